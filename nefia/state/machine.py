@@ -14,8 +14,10 @@ nodes have the same applied index and different digests, one of them is wrong.
 
 from __future__ import annotations
 
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain, islice
 from typing import Any
 
@@ -101,8 +103,17 @@ class CommandFailed(Exception):
         self.position = position
 
 
+def _weakly(method: Any) -> Callable[..., Outcome]:
+    """Return a machine's bound method in a form that does not keep the machine alive."""
+    return partial(method.__func__, weakref.proxy(method.__self__))
+
+
 class Machine:
-    """The state after entry `applied_index`. Only its owner changes it."""
+    """The state after entry `applied_index`. Only its owner changes it.
+
+    Neither the machine nor its parts may form a reference cycle. The daemon's collector ignores old
+    objects, so a state that a snapshot has replaced would then stay in memory for good.
+    """
 
     def __init__(
         self,
@@ -144,13 +155,9 @@ class Machine:
         self._handlers = self._bound_handlers()
 
     def retire(self) -> None:
-        """Free the sessions, tasks and request ids of a state that is never used again.
-
-        A machine is part of reference cycles, and the daemon's collector ignores old objects.
-        """
-        self._sessions, self._queue = Sessions(()), Queue((), INITIAL_COUNTERS)
-        self._requests, self._pending_restore = RequestCache(()), None
-        self._connect(self.budget.limit)
+        """Free all records of a state that is never used again, but is still referred to."""
+        empty = Machine(records={StateLimit: [self.budget.limit]})
+        vars(self).update(vars(empty))
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
         return {
@@ -159,23 +166,24 @@ class Machine:
             commands.UpdateSession: self._sessions.update,
             commands.CloseSession: self._sessions.close,
             **self._handlers_of_tasks(),
-            commands.AdvanceTime: self._advance_time,
-            commands.RecordEvent: self._record_event,
-            commands.SetRetention: self._set_retention,
+            commands.AdvanceTime: _weakly(self._advance_time),
+            commands.RecordEvent: _weakly(self._record_event),
+            commands.SetRetention: _weakly(self._set_retention),
             commands.SetStateLimit: self.budget.set_limit,
-            commands.BeginRestore: self._begin_restore,
-            commands.RestorePart: self._restore_part,
-            commands.EndRestore: self._end_restore,
+            commands.BeginRestore: _weakly(self._begin_restore),
+            commands.RestorePart: _weakly(self._restore_part),
+            commands.EndRestore: _weakly(self._end_restore),
             commands.AcquireTenure: self.service_lease.acquire,
             commands.PledgeTenure: self.service_lease.acquire,
             commands.ReleaseTenure: self.service_lease.release,
             commands.Remember: self.service_lease.remember,
             commands.PutStatement: self.statements.store,
-            commands.ApplicationCommand: self._apply_to_application,
+            commands.ApplicationCommand: _weakly(self._apply_to_application),
             **self._handlers_of_hub(),
         }
 
     def _handlers_of_hub(self) -> dict[type[Command], Callable[..., Outcome]]:
+        tunnels = self.tunnels  # The lambdas must not refer to the machine.
         visitors = Visitors(self.tunnels)
         people = People(self.tunnels)
         passkeys = Passkeys(self.tunnels)
@@ -183,25 +191,25 @@ class Machine:
         return {
             commands.AddTunnelPeer: self.tunnels.add,
             commands.RemoveTunnelPeer: self.tunnels.remove,
-            commands.RestoreTunnelPeers: self._restore_part,
+            commands.RestoreTunnelPeers: _weakly(self._restore_part),
             commands.AddTunnelPeerV3: self.tunnels.add,
             commands.RemoveTunnelPeerV3: self.tunnels.remove,
-            commands.RestoreTunnelPeersV3: self._restore_part,
+            commands.RestoreTunnelPeersV3: _weakly(self._restore_part),
             commands.AddTunnelPeerV4: self.tunnels.add,
             commands.RemoveTunnelPeerV4: self.tunnels.remove,
-            commands.RestoreTunnelPeersV4: self._restore_part,
-            commands.RestoreRecords: self._restore_part,
+            commands.RestoreTunnelPeersV4: _weakly(self._restore_part),
+            commands.RestoreRecords: _weakly(self._restore_part),
             commands.RotateTunnelKey: self.tunnels.rotate,
             commands.SetTunnelDefaults: self.tunnels.set_defaults,
             commands.AllowAccess: self.tunnels.access.change,
             commands.RevokeAccess: self.tunnels.access.change,
             commands.EndAccess: self.tunnels.access.change,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
-            commands.StoreSecret: lambda command, _: store_secret(self.tunnels, command),
-            commands.Reseal: lambda command, _: reseal(self.tunnels, command),
+            commands.StoreSecret: lambda command, _: store_secret(tunnels, command),
+            commands.Reseal: lambda command, _: reseal(tunnels, command),
             commands.RecordFiles: self.tunnels.record_files,
-            commands.RecordSightings: self._record_sightings,
-            commands.RecordSightingsV7: self._record_sightings,
+            commands.RecordSightings: _weakly(self._record_sightings),
+            commands.RecordSightingsV7: _weakly(self._record_sightings),
             commands.SetLogRetention: self.tunnels.connection_log.set_retention,
             commands.SetLogRetentionV7: self.tunnels.connection_log.set_retention_without_reviving,
             commands.EraseConnections: self.tunnels.connection_log.erase,
@@ -219,7 +227,7 @@ class Machine:
             commands.MarkUnchecked: approvals.mark,
             commands.ClearUnchecked: approvals.clear,
             commands.StartLifetimes: approvals.start_lifetimes,
-            commands.MovePerson: lambda command, now: move_person(self.tunnels, command, now),
+            commands.MovePerson: lambda command, now: move_person(tunnels, command, now),
         }
 
     def _handlers_of_tasks(self) -> dict[type[Command], Callable[..., Outcome]]:
@@ -239,8 +247,8 @@ class Machine:
             commands.AckWithLongResult: queue.ack,
             commands.FailTask: queue.fail,
             commands.FailWithLongError: queue.fail,
-            commands.ReleaseClaim: self._release_claim,
-            commands.ReleaseDelivery: self._release_claim,
+            commands.ReleaseClaim: _weakly(self._release_claim),
+            commands.ReleaseDelivery: _weakly(self._release_claim),
             commands.CancelTask: queue.cancel,
             commands.RetryTask: queue.retry,
             commands.SweepTasks: queue.sweep,
@@ -637,9 +645,10 @@ class Machine:
         if notify is None:
             self._queue.table.observe = self._sessions.table.observe = None
         else:
+            machine = weakref.proxy(self)
             self._queue.table.observe = lambda old, new: notify(task_event(old, new))
             self._sessions.table.observe = lambda old, new: notify(
-                session_event(old, new, self.time_ms)
+                session_event(old, new, machine.time_ms)
             )
 
     # Snapshots.
