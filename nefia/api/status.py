@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from msgspec import UNSET, Struct, UnsetType
 
+from nefia.api.backup_record import BackupRecord
 from nefia.api.eligibility import Fitness
 from nefia.api.fields import always_sent
 from nefia.api.history import LastFailover
@@ -234,6 +235,8 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     """The services that the cluster runs, but that this node's nefia.yaml lacks."""
     last_failover: LastFailover | None = None
     """The newest failover or switchover in the history."""
+    last_backup: BackupRecord | None = None
+    """The newest backup on record, complete or not."""
     certificate_expires_at: str = ""
     """With TLS, the end of the certificate in use."""
     ca_key_on: str = ""

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
 from weakref import WeakKeyDictionary
 
-from nefia.admin.actions import cluster, queue, service, session
+from nefia.admin.actions import backups, cluster, queue, service, session
 from nefia.admin.actions.action import actions_of
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
@@ -61,6 +61,7 @@ class Dispatcher:
             self._queue,
             self.sessions,
             service.ServiceActions(context),
+            backups.BackupActions(context),
         ]
         owners += [owner for make in features for owner in make(context)]
         self.actions = {each.name: each for owner in owners for each in actions_of(type(owner))}

@@ -1,0 +1,41 @@
+"""What the cluster knows of one backup."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal, TypeAlias
+
+from msgspec import Struct
+
+Lack: TypeAlias = Literal["ca_key", "state", "push", "files", "copy"]
+
+_LACKS = {
+    "ca_key": "the CA key",
+    "state": "the newest state",
+    "push": "the newest configuration",
+    "files": "some of the services' files",
+    "copy": "a confirmed copy",
+}
+
+
+def describe_lacks(lacks: Iterable[str]) -> str:
+    return " and ".join(_LACKS.get(each, each) for each in lacks)
+
+
+class BackupRecord(Struct):
+    """One run of `nefia backup`."""
+
+    at: str
+    """When it was made, by the leader's clock."""
+    node_id: str
+    """The member that has made it."""
+    sha256: str
+    """The SHA-256 of its file."""
+    complete: bool
+    """It lacks nothing."""
+    lacks: list[str]
+    """Any of `ca_key`, `state`, `push`, `files` and `copy`."""
+
+    @property
+    def verdict(self) -> str:
+        return "complete" if self.complete else f"lacks {describe_lacks(self.lacks)}"
