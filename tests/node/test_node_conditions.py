@@ -137,7 +137,8 @@ async def test_every_condition_of_a_follower_is_recorded(
         held.clear()
         await trio.sleep(recorder.AFTERMATH_SECONDS + 4)
     begun = {each.split()[0][1:] for each in told(cluster) if each.startswith("+")}
-    assert begun == ALERTING.keys() - {*NOT_REPORTED, "tasks_dead"}
+    replicated = {code for code, kind in ALERTING.items() if kind.is_replicated}
+    assert begun == ALERTING.keys() - {*NOT_REPORTED} - replicated
 
 
 # One node.

@@ -1,10 +1,11 @@
-"""The notice about dead tasks."""
+"""The notices about tasks that have failed, or have not run."""
 
 from __future__ import annotations
 
 import shlex
 
 from nefia.api.fields import Public
+from nefia.api.remarks.faults import rough_duration
 from nefia.api.remarks.remark import Notice
 
 
@@ -12,6 +13,7 @@ class TasksDead(Notice, tag="tasks_dead"):
     """A task has failed its last attempt, and no later task for its queue and host has succeeded.
     It is a notice, so that it blocks no rolling restart."""
 
+    headline = "a task in the queue {queue} has failed its last attempt"
     remedy = (
         "Read the task's output with `nefia queue show ID`, and repair the cause. Then run "
         "`nefia queue retry ID`, or `nefia queue remove ID` if the task is no longer needed. If "
@@ -33,12 +35,10 @@ class TasksDead(Notice, tag="tasks_dead"):
     """When the retention of the last of these tasks ends, and with it this notice."""
 
     def __str__(self) -> str:
-        host = f" for {self.host}" if self.host else ""
-        more = "1 other host" if self.other_hosts == 1 else f"{self.other_hosts} other hosts"
-        others = f", and so have tasks for {more}" if self.other_hosts else ""
+        task = _named(self.task, self.host, self.queue)
         return (
-            f"task {self.task}{host} in the queue {shlex.quote(self.queue)} has failed its last "
-            f"attempt{others}; nefia queue show {self.task} prints its output"
+            f"{task} has failed its last attempt{_likewise(self.other_hosts)}; "
+            f"nefia queue show {self.task} prints its output"
         )
 
     def has_lapsed(self, age_seconds: float) -> bool:
@@ -49,3 +49,67 @@ class TasksDead(Notice, tag="tasks_dead"):
         is_same_single_host = self.host == former.host and not self.other_hosts
         has_new_death = self.task > former.task or self.other_hosts > former.other_hosts
         return has_new_death and not is_same_single_host
+
+
+class JobFailed(TasksDead, tag="job_failed"):
+    """The last run of a scheduled job has ended with an exit code other than 0. Its task is `done`
+    all the same, because of the worker's `--retry-on` or `--ssh`."""
+
+    headline = "the scheduled job {queue} has failed"
+    remedy = (
+        "Read the task's output with `nefia queue show ID`, and repair the cause. Then run "
+        "`nefia queue retry --failed ID`, or wait for the next period."
+    )
+    exit_code: int
+    """That of the task."""
+
+    def __str__(self) -> str:
+        task = _named(self.task, self.host, self.queue)
+        return (
+            f"the scheduled {task} has failed (exit code {self.exit_code})"
+            f"{_likewise(self.other_hosts)}; nefia queue show {self.task} prints its output"
+        )
+
+
+class JobNotRun(Notice, tag="job_not_run"):
+    """No worker has claimed the tasks of a scheduled job for ten minutes, or for three periods."""
+
+    headline = "the scheduled job {queue} does not run"
+    remedy = (
+        "Check with `nefia service list` that its worker runs, and that the worker and the timer "
+        "spell the queue alike. Delete the tasks of a wrong queue with "
+        "`nefia queue remove --queue NAME --state pending`."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("queue",)
+    queue: Public[str]
+    task: int
+    """The id of the oldest task that waits."""
+    host: Public[str]
+    """Its host. Empty if it is for any worker."""
+    other_hosts: int
+    """How many other hosts have such a task in this queue."""
+    waited_ms: int
+    """For how long the job has been due."""
+
+    def __str__(self) -> str:
+        task = _named(self.task, self.host, self.queue)
+        return (
+            f"a scheduled job has been due for {rough_duration(self.waited_ms)}: {task} has waited "
+            f"in vain for a worker{_likewise(self.other_hosts)}"
+        )
+
+    def has_spread(self, former: JobNotRun) -> bool:
+        return self.other_hosts > former.other_hosts
+
+
+def _named(task: int, host: str, queue: str) -> str:
+    for_host = f" for {host}" if host else ""
+    return f"task {task}{for_host} in the queue {shlex.quote(queue)}"
+
+
+def _likewise(other_hosts: int) -> str:
+    hosts = "1 other host" if other_hosts == 1 else f"{other_hosts} other hosts"
+    return f", and so have tasks for {hosts}" if other_hosts else ""

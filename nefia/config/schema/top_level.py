@@ -12,7 +12,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from nefia.api.remarks import StatusWarning, declared
+from nefia.api.remarks import Notice, StatusWarning, declared
 from nefia.base.text import InvalidValue
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
@@ -303,7 +303,8 @@ class WorkerSocketConfig:
 
 
 def _warning_code(raw: Scalar) -> str:
-    codes = declared(StatusWarning)
+    kinds = declared(StatusWarning) | declared(Notice)
+    codes = [code for code, kind in kinds.items() if kind.alerts or kind.level == "warning"]
     if raw not in codes:
         close = get_close_matches(str(raw), codes, n=1)
         advice = f"did you mean {close[0]}?" if close else "nefia cluster status shows the codes"
@@ -395,7 +396,8 @@ class Config:
             Texts(Kind("warning code", _warning_code), MAX_IGNORED_WARNINGS),
             "",
             "The codes of [warnings](../operate/monitoring.md) that status shows as notices, so "
-            "that they do not fail `status --check`. A reload applies a change.",
+            "that they do not fail `status --check` or alert. A notice that alerts may be listed "
+            "too. A reload applies a change.",
         ),
     )
     services: tuple[ServiceConfig, ...] = field(

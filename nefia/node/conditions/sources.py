@@ -54,6 +54,6 @@ class Conditions:
             return [SourceFailed(name, type(error).__name__).coded()]
 
     def _unless_ignored(self, condition: Coded) -> Coded:
-        if condition.level == "warning" and condition.code in self.ignored:
+        if condition.level != "fault" and condition.code in self.ignored:
             return replace(condition, level="ignored")
         return condition

@@ -24,12 +24,12 @@ class _Result(msgspec.Struct):
     exit_code: int = 0
 
 
-def _has_succeeded(done: Task) -> bool:
+def exit_code_of(done: Task) -> int:
     """`queue work` with `--ssh` or `--retry-on` stores a command's failure as the result."""
     try:
-        return msgspec.json.decode(done.result, type=_Result).exit_code == 0
+        return msgspec.json.decode(done.result, type=_Result).exit_code
     except msgspec.DecodeError:  # Other workers store what they like.
-        return True
+        return 0
 
 
 class DeadTasks:
@@ -59,7 +59,7 @@ class DeadTasks:
         made_good = set()
         for task, later in machine.newest_dead_tasks():
             death = task.number, task.finished_ms
-            if death in self._made_good or (later is not None and _has_succeeded(later)):
+            if death in self._made_good or (later is not None and exit_code_of(later) == 0):
                 made_good.add(death)
             else:
                 by_queue[task.queue].append((task, machine.expiry_ms_of(task)))

@@ -10,8 +10,9 @@ adding and removing it.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from typing import TypeAlias
@@ -84,6 +85,15 @@ MINUTE_MS = 60_000
 Group: TypeAlias = tuple[str, str, int, int, int]
 """Queue, host, stage, priority and block: the key of tasks that enter a bucket together."""
 
+_PERIOD_IN_KEY = re.compile(r"@([0-9]{10}|[0-9]{4}-(W[0-9]{2}|[0-9]{2}(-[0-9]{2})?))(/|$)")
+
+
+def is_scheduled(task: Task) -> bool:
+    """Return whether the key is one of `queue push --period`. Only some have a `Period` too."""
+    if "@" not in task.key or task.queue.startswith(OWN_QUEUE_PREFIX):
+        return False
+    return _PERIOD_IN_KEY.search(task.key) is not None
+
 
 def timer_ms(timer: Timer) -> int:
     return timer >> NUMBER_BITS
@@ -119,6 +129,8 @@ class TaskIndex:
         self.queue_bytes: defaultdict[str, int] = defaultdict(int)
         """The sum of `Task.size_bytes` for each queue that holds any task."""
         self.senders = Senders()
+        self.scheduled: Counter[tuple[str, str]] = Counter()
+        """The number of tasks that are `is_scheduled`, for each queue and host that has any."""
         self._buckets: dict[tuple[str, str], Bucket] = {(ANY, ANY): self.everything}
         """The buckets by queue and host. Only `everything` stays when it is empty."""
         self.queues: SortedList[str] = SortedList()
@@ -213,6 +225,7 @@ class TaskIndex:
         self.count(task.queue, 0, task.size_bytes)
         if task.key:
             self.senders.remove(task)
+            self._count_scheduled(task, -1)
         self.content_bytes -= footprint.of_content((task,))
         name = (task.queue, task.key)
         if task.key and self.by_key.get(name) == task.number:
@@ -239,6 +252,12 @@ class TaskIndex:
         self._move(task, DELAYED, READY, buckets)
         self.ready_before = (task.run_at_ms, task.number + 1)
 
+    def _count_scheduled(self, task: Task, change: int) -> None:
+        if is_scheduled(task):
+            self.scheduled[task.queue, task.host] += change
+            if not self.scheduled[task.queue, task.host]:
+                del self.scheduled[task.queue, task.host]
+
     def _grouped(self, tasks: Sequence[Task]) -> dict[Group, int]:
         """Group tasks for `_enter`, and start the timers of those that are not ready."""
         self.content_bytes += footprint.of_content(tasks)
@@ -247,6 +266,7 @@ class TaskIndex:
         for task in tasks:
             if task.key:
                 self.senders.add(task)
+                self._count_scheduled(task, 1)
             number, stage = task.number, _STAGE[task.state]
             if stage == READY and task.run_at_ms >= ready_ms:  # Earlier tasks are all ready.
                 stage = self.stage_of(task)

@@ -1,0 +1,35 @@
+"""The notice about a crash loop."""
+
+from __future__ import annotations
+
+from nefia.api.fields import Public
+from nefia.api.remarks.faults import rough_duration
+from nefia.api.remarks.remark import Notice
+
+
+class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
+    """A service has started, run and then failed three times within an hour. The notice ends once
+    there has been no failure for as long as those three took, and for at least ten minutes."""
+
+    headline = "service {service} keeps failing"
+    remedy = (
+        "`nefia cluster history` shows each error, and `journalctl -u nefia-guard` on the leader "
+        "has the service's output. Repair the cause."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    lasts_seconds = 0.0
+    service: Public[str]
+    failures: int
+    """How many of its last failures are counted."""
+    within_ms: int
+    """The time from the first of them to the last."""
+    error: str
+    """The last error."""
+
+    def __str__(self) -> str:
+        return (
+            f"service {self.service} keeps failing after it has started, {self.failures} times "
+            f"within {rough_duration(self.within_ms)}: {self.error}"
+        )

@@ -1,0 +1,66 @@
+"""Reports the services that start well, and then fail again and again.
+
+A command that crashes half a minute after each start is back within a second. So it is never down
+for long enough to be a fault, and its back-off begins anew each time. The failures are counted from
+the history, so that a move of the service does not reset the count either.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from nefia.api import history
+from nefia.api.remarks.crashes import ServiceKeepsFailing
+from nefia.base.clock import NodeClock
+from nefia.node.replication.replica import Replica
+from nefia.state.cluster.events import what_happened
+from nefia.state.records import Event
+
+CRASHES = 3
+WITHIN_MS = 3600_000
+MIN_CALM_MS = 600_000
+"""A loop is over after this long without a crash. A slow loop needs as long as its crashes took."""
+
+
+class _Crash(NamedTuple):
+    time_ms: int
+    error: str
+
+
+class CrashLoops:
+    def __init__(self, replica: Replica, clock: NodeClock) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._newest = 0
+        """The number of the last event that was read."""
+        self._running: dict[str, int] = {}
+        """The term of each service that runs. A failed start is no crash, but `service_down`."""
+        self._crashes: defaultdict[str, deque[_Crash]] = defaultdict(lambda: deque(maxlen=CRASHES))
+
+    def notices(self) -> Iterator[ServiceKeepsFailing]:
+        applier = self._replica.applier
+        if applier.failure is None:
+            for line in applier.machine.history_after(self._newest):
+                self._read(line)
+        now_ms = self._replica.cluster_ms(self._clock.now())
+        for service, crashes in sorted(self._crashes.items()):
+            last = crashes[-1]
+            took_ms = last.time_ms - crashes[0].time_ms
+            is_loop = len(crashes) == CRASHES and took_ms <= WITHIN_MS
+            if is_loop and now_ms < last.time_ms + max(MIN_CALM_MS, took_ms):
+                yield ServiceKeepsFailing(service, CRASHES, took_ms, last.error)
+
+    def _read(self, line: Event) -> None:
+        self._newest = line.number
+        match what_happened(line):
+            case history.ServiceRuns(service=service):
+                self._running[service] = line.term
+            case history.ServiceStopped(service=service):
+                self._running.pop(service, None)
+            case history.ServiceFailure(service=service, error=error):
+                if self._running.pop(service, None) == line.term:
+                    self._crashes[service].append(_Crash(line.time_ms, error))
+            case history.ServiceSwitched(service=service, change="stopped"):
+                self._crashes.pop(service, None)

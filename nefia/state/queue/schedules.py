@@ -1,0 +1,65 @@
+"""Reads from the tasks how each scheduled job fares.
+
+A *job* is a queue and a host that have tasks from `nefia queue push --period`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from attrs import frozen
+
+from nefia.state.commands import NO_HOST
+from nefia.state.queue.index import ANY, CANCELLED, DEAD, DONE, LEASED, READY, Bucket, is_scheduled
+from nefia.state.queue.tasks import REPLACED, Queue
+from nefia.state.records import Task
+
+MAX_READ_TASKS = 8
+"""How many of a job's ready tasks are read, and how many of its cancelled ones."""
+
+
+@frozen
+class Backlog:
+    """The periods of a job that wait while no worker works on the job."""
+
+    task: int
+    """The number of the oldest task that is ready."""
+    periods: int
+    """How many have not run, at least. That includes those that `--only-newest` has replaced."""
+    since_ms: int
+    """When the first became ready, or the end of the job's last run if that is later."""
+
+
+@frozen
+class Job:
+    queue: str
+    host: str
+    last_done: Task | None
+    backlog: Backlog | None
+
+
+def scheduled_jobs(tasks: Queue) -> Iterator[Job]:
+    """The cost grows with the number of jobs, but not with that of their tasks."""
+    for queue, host in tasks.index.scheduled:
+        bucket = tasks.index.bucket(queue, host or NO_HOST)
+        done = bucket.at(DONE)
+        last_done = tasks.table[done.last()] if done else None
+        yield Job(queue, host, last_done, _backlog(tasks, queue, bucket))
+
+
+def _backlog(tasks: Queue, queue: str, bucket: Bucket) -> Backlog | None:
+    def read(stage: int, after: int) -> list[Task]:
+        return [tasks.table[it] for it in islice(bucket.at(stage).above(after), MAX_READ_TASKS)]
+
+    ready = [*filter(is_scheduled, read(READY, after=0))]
+    if not ready or bucket.at(LEASED):
+        return None
+    runs = [tasks.table[bucket.at(stage).last()] for stage in (DONE, DEAD) if bucket.at(stage)]
+    cancelled = read(CANCELLED, after=max((each.number for each in runs), default=0))
+    missed = [each for each in cancelled if each.error == REPLACED] + ready
+    leased = tasks.index.bucket(queue, ANY).at(LEASED)
+    if leased and leased.last() < missed[0].number:
+        return None  # A worker is busy with the earlier tasks of other hosts.
+    since_ms = max([missed[0].run_at_ms, *(each.finished_ms for each in runs)])
+    return Backlog(ready[0].number, len(missed), since_ms)
