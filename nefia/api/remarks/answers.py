@@ -15,6 +15,7 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
     scope = "cluster"
     is_outage = True
     lasts_seconds = 0.0
+    headline = "{service}: no device is heard any more"
     remedy = (
         "If it began with a move, run `nefia cluster transfer-leader` to move the hub away, and "
         "check whether that node's switch port or hypervisor drops the virtual IP. Otherwise check "
@@ -52,6 +53,7 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     is_partial = True
     needs_traffic = True
     subject_fields = ("service", "target")
+    headline = "{service}: its clients get no answer from {target}"
     remedy = (
         "Fix the cause that `nefia cluster status` names. If it names none, run "
         "`nefia tunnel test` with a host of that network, and check the step that fails."
@@ -84,7 +86,7 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     )
     service: Public[str]
     address: Public[str]
-    why: str
+    why: Public[str]
     """The cause, or empty if none is known."""
 
     def __str__(self) -> str:
@@ -102,6 +104,7 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     scope = "cluster"
     is_outage = True
     needs_traffic = True
+    headline = "{service}: the packets of its clients are lost"
     remedy = (
         "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
         "the route back to the devices."

@@ -25,6 +25,7 @@ class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
 class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
     """This node's certificate has under 30 days and a third of its life left."""
 
+    headline = "the certificate expires soon"
     remedy = (
         "nefia renews its own certificates, so check that the member with the CA key runs. A "
         "certificate of your own CA has to be replaced by you."
@@ -41,6 +42,7 @@ class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
 class CertificateExpired(StatusWarning, tag="certificate_expired"):
     """This node's certificate has expired."""
 
+    headline = "the certificate has expired"
     remedy = (
         "Check that machine's clock, and start all daemons, so that the member with the CA key "
         "renews the certificate. If that does not happen, run `nefia cluster why` on that node."
@@ -57,6 +59,7 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
 class CertificateProvisional(StatusWarning, tag="certificate_provisional"):
     """This node's certificate was renewed without a leader, and lasts an hour."""
 
+    headline = "the certificate is only provisional"
     remedy = (
         "Start all members, above all the one with the CA key. The certificate is then replaced by "
         "itself."
@@ -157,6 +160,7 @@ class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
 class CaExpiring(StatusWarning, tag="ca_expiring"):
     """The CA of this node's certificate has under 30 days and a third of its life left."""
 
+    headline = "the CA expires soon"
     remedy = "Replace the CA with `nefia cert rotate-ca`, or by hand if it is not nefia's own."
     lasts_seconds = 0.0
     subject: Public[str]
@@ -170,6 +174,7 @@ class CaExpiring(StatusWarning, tag="ca_expiring"):
 class CaExpired(StatusWarning, tag="ca_expired"):
     """The CA of this node's certificate has expired."""
 
+    headline = "the CA has expired"
     remedy = (
         "Check the clocks. If they are right, run `nefia cluster why`, which prints the commands "
         "for a new CA."
@@ -186,6 +191,7 @@ class CaExpired(StatusWarning, tag="ca_expired"):
 class ClockOverruled(StatusWarning, tag="clock_overruled"):
     """A majority of the voters agree on a time that is over an hour from this machine's."""
 
+    headline = "the clock is wrong"
     remedy = "Synchronize all clocks with NTP."
     ahead_hours: int
     """It is negative if this machine's clock is behind."""
@@ -239,6 +245,7 @@ class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
 class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
     """No reachable member has the CA key."""
 
+    headline = "no reachable member has the CA key"
     remedy = (
         "Start the member that has the CA key. If that machine is lost, put the key from a backup "
         "on another member, or run `nefia cert rotate-ca`."
@@ -285,6 +292,7 @@ class RotationInProgress(StatusWarning, tag="ca_rotation_in_progress"):
 class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
     """This node's next step of a CA rotation waits for other members."""
 
+    headline = "the CA rotation waits for {members}"
     remedy = (
         "Start each of those members. Remove a member that is gone for good with `nefia cluster "
         "remove-peer`."
@@ -363,6 +371,7 @@ class StatementRefused(StatusWarning, tag="statement_refused"):
 class PushNotInstalled(StatusWarning, tag="push_not_installed"):
     """This node has failed to install the pushed configuration. It tries again."""
 
+    headline = "the pushed configuration is not installed"
     remedy = (
         "Read the reason in `nefia cluster status` on that node, and repair it, or push a "
         "corrected configuration. The node tries again by itself."
@@ -401,8 +410,9 @@ class ReloadFailed(StatusWarning, tag="reload_failed"):
 class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
     """The services in nefia.yaml do not suit the timeouts that are in force."""
 
+    headline = "the last reload needs a restart of the daemon"
     remedy = "Restart the daemons one by one, or undo the change in nefia.yaml."
-    reason: str
+    reason: Public[str]
 
     def __str__(self) -> str:
         return f"the last reload changed nothing: {self.reason}"
@@ -411,6 +421,7 @@ class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
 class RestartNeeded(StatusWarning, tag="restart_needed"):
     """Keys of nefia.yaml have changed that a reload does not apply."""
 
+    headline = "a changed setting needs a restart of the daemon"
     remedy = (
         "Restart the daemon on that node, or undo the change in nefia.yaml. Restart one node at a "
         "time."

@@ -12,6 +12,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     """The settings of these members differ from the leader's. `seen_by` is this node, and
     `unpushed` are the files among them that no push copies."""
 
+    headline = "the members' configurations differ"
     remedy = (
         "Run `nefia config push` on the node with the right configuration. `nefia cluster status` "
         "names what a push does not copy."
@@ -22,7 +23,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     seen_by: Public[str]
     keys: Public[dict[str, str]]
     push_helps: bool
-    unpushed: tuple[str, ...] = ()
+    unpushed: Public[tuple[str, ...]] = ()
     needs_restart: bool = False
 
     def __str__(self) -> str:
@@ -54,6 +55,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
 class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
     """The members of each group pin one operator key, and those in `unpinned` none."""
 
+    headline = "the members pin different operator keys"
     remedy = (
         "Run `nefia cert operator-key` on a node with the right key, and the line that it prints "
         "on the others."

@@ -108,6 +108,7 @@ class DiskHangs(Fault, tag="disk_hangs"):
 class NodeUnfit(Fault, tag="node_unfit"):
     """A server could not run the services if it had to."""
 
+    headline = "{node} is not eligible to lead"
     remedy = "Run `nefia cluster why` on that node, and repair what it names."
     scope = "cluster"
     node: Public[str]
@@ -120,6 +121,7 @@ class NodeUnfit(Fault, tag="node_unfit"):
 class ServiceDown(Fault, tag="service_down"):
     """A service that no operator has stopped does not run on the leader."""
 
+    headline = "service {service} is down"
     remedy = (
         "`nefia service list` shows the error, and the leader's log has more. Repair the cause; "
         "nefia keeps trying to start the service."

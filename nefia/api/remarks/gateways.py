@@ -84,6 +84,7 @@ class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
 class ConnectionCopyBehind(StatusWarning, tag="connection_copy_behind"):
     """A standby is connected, but its copy of the open connections has been behind for 10 s."""
 
+    headline = "{service}: connections may not survive a failover to {node}"
     remedy = (
         "Check the link between the leader and that standby, and the standby's load. Postpone "
         "planned switchovers to it."
@@ -121,6 +122,7 @@ class ConnectionsOverCap(Notice, tag="connections_over_cap"):
 class ConnectionsRefused(StatusWarning, tag="connections_refused"):
     """The leader's conntrack table is nearly full, so the gateway refuses some new connections."""
 
+    headline = "{service}: new connections of some devices are refused"
     remedy = (
         "Find out what opens so many connections on those devices, or raise "
         "`net.netfilter.nf_conntrack_max` on all nodes."
@@ -131,5 +133,5 @@ class ConnectionsRefused(StatusWarning, tag="connections_refused"):
         "refused; find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"
     )
     service: Public[str]
-    devices: str
+    devices: Public[str]
     """The names of the first few refused devices, or `all devices`."""

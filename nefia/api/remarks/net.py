@@ -9,6 +9,7 @@ from nefia.api.remarks.remark import StatusWarning
 class ClonedNode(StatusWarning, tag="cloned_node"):
     """A second machine, at `host`, runs with a copy of a member's data directory."""
 
+    headline = "a second machine runs as {node_id}"
     remedy = (
         "Stop nefia on the second machine, and empty its data directory. To use that machine, "
         "invite it under a name of its own."
@@ -29,6 +30,7 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
 class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
     """A tunnel without access rules runs although the kernel has refused its table."""
 
+    headline = "the peers of {interface} can reach the members' ports"
     remedy = (
         "Use Linux 5.12 or later with nf_tables on that node, or close the members' ports to the "
         "tunnel in your firewall."

@@ -27,6 +27,7 @@ class ClocksDiffer(Notice, tag="clocks_differ"):
 class ClocksStrandClients(StatusWarning, tag="clocks_strand_clients"):
     """Two servers' clocks are over 5 s apart, and WireGuard refuses a handshake from the past."""
 
+    headline = "the clock of {behind} is behind that of {ahead}"
     remedy = "Synchronize all clocks with NTP."
     scope = "cluster"
     behind: Public[str]
@@ -50,6 +51,7 @@ def _skew(behind: str, ahead: str, seconds: int) -> str:
 class LowDisk(StatusWarning, tag="low_disk"):
     """The disk with the data directory is nearly full."""
 
+    headline = "the disk with the data directory is nearly full"
     remedy = "Free space on that disk, or enlarge it. Delete nothing in nefia's data directory."
     lasts_seconds = 0.0
     free_bytes: int
@@ -84,6 +86,7 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
 class LostEntries(StatusWarning, tag="entries_lost"):
     """A node has lost acknowledged entries. `record` is a line of this node's `file`."""
 
+    headline = "acknowledged changes are lost"
     remedy = (
         "Never revert a member to a snapshot of its machine. Check whether recent changes are "
         "missing, and make them again. Then delete the file that `nefia cluster status` names."
@@ -131,6 +134,7 @@ class LogWasRepaired(Notice, tag="log_was_repaired"):
 class SlowVoters(StatusWarning, tag="slow_voters"):
     """These voters always answer late."""
 
+    headline = "voters answer late"
     remedy = (
         "Check the links and the load of those voters. If they are just far away, raise the "
         "timeouts below `cluster.raft` on all nodes."
@@ -151,6 +155,7 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
 
 
 class LeaderStuck(StatusWarning, tag="leader_stuck"):
+    headline = "changes fail on the leader {leader}"
     remedy = (
         "Run `nefia cluster why` on the leader, and repair the disks or links that it names. "
         "Running services are not stopped, but nothing can be changed."
@@ -187,6 +192,7 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
 class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
     """The leader's datagrams do not arrive. `port_error` is set if this node cannot listen."""
 
+    headline = "the Raft port does not work for UDP"
     remedy = "Open the Raft port for UDP as well as TCP between all members."
     leader: Public[str]
     port_error: Public[str]
@@ -204,6 +210,7 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
 class LeaseTooShort(StatusWarning, tag="lease_too_short"):
     """A shortened `leader_lease` has repeatedly run out, or nearly."""
 
+    headline = "leader_lease is too short"
     remedy = (
         "Raise the timeouts below `cluster.raft` on all nodes, or remove them to get the defaults."
     )
@@ -224,6 +231,7 @@ class LeaseTooShort(StatusWarning, tag="lease_too_short"):
 class ServicesInterrupted(StatusWarning, tag="services_interrupted"):
     """This node's lease has lapsed again and again, and each time a service was stopped."""
 
+    headline = "the services are interrupted again and again"
     remedy = (
         "Check that node's links to the others and its load, or raise the timeouts below "
         "`cluster.raft` on all nodes."
@@ -268,6 +276,7 @@ class LeaseReturned(Notice, tag="lease_returned"):
 
 
 class SplitBrain(StatusWarning, tag="split_brain"):
+    headline = "split brain, so the services may run twice"
     remedy = (
         "Stop the daemons of the nodes that the recovery left out now, and keep them off until "
         "their data directories are emptied."
@@ -284,6 +293,7 @@ class SplitBrain(StatusWarning, tag="split_brain"):
 
 
 class ReplacedClusterRuns(StatusWarning, tag="replaced_cluster_runs"):
+    headline = "the replaced cluster still runs, so services may run twice"
     remedy = (
         "Stop the daemon on those peers now, and keep it off until their data directories are "
         "emptied."
@@ -323,6 +333,7 @@ class UnprovenCluster(StatusWarning, tag="unproven_cluster"):
 class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
     """This cluster runs no services, and yields to `other`, which is null if it has another CA."""
 
+    headline = "the services do not run, because there is a second cluster"
     remedy = (
         "Decide which cluster to keep. On each node of the other one, stop the daemon and move its "
         "data away; then add the node to the kept cluster."
@@ -362,6 +373,7 @@ class StateDiverged(StatusWarning, tag="state_differs"):
 class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     """The state has reached this part of its limit, or of a fixed bound if that is null."""
 
+    headline = "the state is nearly full"
     remedy = (
         "`nefia cluster status` says what takes the room, and how to delete it. Or raise "
         "`state_limit`, if all members have the memory."
@@ -409,6 +421,7 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
 
 
 class TooLittleMemory(StatusWarning, tag="too_little_memory"):
+    headline = "{node} has too little memory"
     remedy = "Give that machine more memory, or lower `state_limit` on all nodes."
     scope = "cluster"
     lasts_seconds = 0.0
@@ -420,6 +433,7 @@ class TooLittleMemory(StatusWarning, tag="too_little_memory"):
 class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
     """The `state_limit` in this node's nefia.yaml is not the one in force."""
 
+    headline = "its state_limit is not in force"
     remedy = (
         "Write the same `state_limit` into nefia.yaml on all nodes, and reload them. During an "
         "upgrade, finish that first."
@@ -444,6 +458,7 @@ class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
 class NoStateLimit(StatusWarning, tag="no_state_limit"):
     """An upgraded cluster has no `state_limit`, and is outgrowing this node's memory."""
 
+    headline = "the state has no limit, and may exhaust the memory"
     remedy = "Set `state_limit` in nefia.yaml on all nodes, and reload them."
     used_bytes: int
     memory_bytes: int
@@ -466,6 +481,7 @@ def _each(causes: dict[str, AnyCause]) -> str:
 class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     """No other node is ready to take over, for these causes."""
 
+    headline = "no other node is ready to take over"
     remedy = (
         "Run `nefia cluster why` on the other servers, and repair what it names. Until then, do "
         "not stop the leader."
@@ -565,6 +581,7 @@ class WeightedCheckFails(Notice, tag="weighted_check_fails"):
 
 
 class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
+    headline = "{service} cannot run on {node}"
     remedy = (
         "Bring up that node's interface in the virtual IP's network, or correct the service's "
         "`interface`."
@@ -574,7 +591,7 @@ class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
     says = "{service} cannot run on {node}: {problem}"
     service: Public[str]
     node: Public[str]
-    problem: str
+    problem: Public[str]
 
 
 class _OtherNetwork(Worded):
@@ -595,6 +612,7 @@ _DIFFERS = (
 
 
 class VirtualIpOnOtherLink(_OtherNetwork, StatusWarning, tag="virtual_ip_on_other_link"):
+    headline = "clients cannot follow {service} between {node} and {other_node}"
     remedy = (
         "Correct the service's `interface`, or give the nodes addresses in one network there. Put "
         "a routed address on `interface: lo`."

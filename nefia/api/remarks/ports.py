@@ -10,6 +10,7 @@ class PortDiverted(StatusWarning, tag="port_diverted"):
     """DNAT on the leader sends a tunnel's or the portal's port elsewhere, as an ingress does."""
 
     says = "no client reaches {protocol} port {port} of {service}, since DNAT sends it to {target}"
+    headline = "no client reaches {protocol} port {port} of {service}"
     remedy = (
         "Move the leadership to a node without that rule, with nefia cluster transfer-leader. Then "
         "let the other program leave the virtual IP alone, or give one of the two another port."

@@ -35,6 +35,7 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
     """The Reactor refuses a host's events, because their tasks have used up its share of the
     state."""
 
+    headline = "the Reactor refuses the events of {host}"
     remedy = (
         "Quieten that host, and delete finished tasks with `nefia queue remove --queue _reactor "
         "--state done`; or raise `state_limit`."

@@ -16,6 +16,7 @@ class _AboutPeople(StatusWarning):
 class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
     """Some people have access, but no refresh token by which the provider could be asked."""
 
+    headline = "the provider cannot be asked about some people"
     remedy = (
         "Have those people sign in to the portal again. If the warning stays, allow the portal "
         "offline access at the provider."
@@ -30,6 +31,7 @@ class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
 class RecheckFailed(_AboutPeople, tag="recheck_failed"):
     """The provider gave no usable answer about some people, whose access stays for now."""
 
+    headline = "the provider could not be asked about some people"
     remedy = (
         "See the provider's answers with `nefia portal rechecks`. Check that the leader reaches "
         "the provider, and that the client's secret is valid."
@@ -43,6 +45,7 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
     """The provider's answers take access from many people at once, or it refuses a token whose
     successor may have been lost."""
 
+    headline = "people are about to lose their access"
     remedy = (
         "See why with `nefia portal rechecks`. Repair the cause at the provider, or run `nefia "
         "portal confirm-losses` if those people should lose access."
@@ -60,6 +63,7 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
 class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
     """The provider cannot be asked about some people, who lose access unless they sign in."""
 
+    headline = "people must sign in again to keep their access"
     remedy = (
         "Tell the people in `nefia portal rechecks` to sign in, or undo the change of the issuer, "
         "the client or the tunnel's key."
@@ -87,6 +91,7 @@ class RecheckLapsed(Notice, tag="recheck_lapsed"):
 class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
     """Some people are suspended or restricted under another issuer than the portal's."""
 
+    headline = "suspensions or restrictions do not apply at the present issuer"
     remedy = "Carry each suspension or restriction over with `nefia person move`."
     scope = "cluster"
     says = (

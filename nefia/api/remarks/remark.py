@@ -17,6 +17,9 @@ class Remark(Worded):
     """Something that nefia tells an operator, at the level that its base class gives."""
 
     level: ClassVar[Level]
+    headline: ClassVar[str] = ""
+    """A template for the title of its alert. Declare one if the first clause of its sentence is too
+    long for a title, or does not make the point."""
     remedy: ClassVar[str] = ""
     """What the operator should do about it, in plain sentences."""
     alerts: ClassVar[bool] = False
@@ -25,6 +28,8 @@ class Remark(Worded):
     """Whether clients are not served while it holds."""
     is_partial: ClassVar[bool] = False
     """Whether such an outage hits only the clients that need one network or server."""
+    is_certain: ClassVar[bool] = True
+    """False if such an outage cannot be told from something harmless, like laptops that close."""
     needs_traffic: ClassVar[bool] = False
     """Whether only the clients' attempts show it. Then it also ends when nobody tries any more, or
     when the hub moves, so its end is no all-clear."""

@@ -29,6 +29,7 @@ class MemberNotApplying(StatusWarning, tag="member_not_applying"):
         "{node} cannot run the services, because it does not apply the committed entries of its "
         "log; see the log of its daemon"
     )
+    headline = "{node} cannot run the services"
     remedy = "Read the log of that member's daemon, check its disk, and then restart the daemon."
     scope = "cluster"
     follows_from = ("node_unfit",)

@@ -32,7 +32,10 @@ class Worded(Struct, tag_field="code", tag=""):
         return data
 
     def __str__(self) -> str:
+        return self.filled(self.says)
+
+    def filled(self, template: str) -> str:
         fields = msgspec.structs.asdict(self).items()
-        return self.says.format_map(
+        return template.format_map(
             {name: ", ".join(map(str, it)) if type(it) is tuple else it for name, it in fields}
         )
