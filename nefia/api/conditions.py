@@ -28,6 +28,9 @@ class Condition(Struct, kw_only=True):
     """What to do. Empty if only a later version knows the code."""
     is_outage: bool
     """True if clients are affected."""
+    is_gone: bool = False
+    """True if the leader knows that it does not hold at the moment. Its end is then recorded within
+    seconds, or held back because it keeps returning. Absent before 0.7.0."""
 
 
 class Conditions(ReadResult):

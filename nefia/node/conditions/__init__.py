@@ -10,5 +10,6 @@ the leader records their beginnings and ends in the history, which the alerts an
     reports         times this node's conditions, and exchanges them with the leader
     member_faults   the leader's own verdict on whether a member is unreachable or ineligible
     recorder        decides when a condition has begun or ended, and records that
+    survey          what holds now, which the history shows only with a delay (pure)
     own_events      the conditions that have an event of their own, which earlier releases know
 """

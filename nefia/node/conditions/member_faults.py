@@ -5,7 +5,6 @@ A dead member cannot report that itself, and a follower sees only its own links.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterator
 
 from nefia.api import history as events
@@ -24,6 +23,8 @@ SILENT_TIMEOUTS = 5
 """A member is unreachable after this many heartbeat timeouts, which is longer than a restart."""
 STOPPED_SECONDS = 180.0
 """A member whose daemon was stopped alerts only after this long: an upgrade or a reboot is over."""
+MAINTENANCE_SECONDS = 3600.0
+"""The same for a drained member, however it was switched off."""
 LACKING_SECONDS = 10.0
 """A new service reaches the members one by one. Lacking it is a fault only after this long, and so
 is a stalled disk."""
@@ -40,7 +41,8 @@ class MemberFaults:
         self._clock = clock
         self._read_facts = read_facts
         self._unfit_since: dict[str, float] = {}
-        self._stopped_since: dict[str, float] = {}
+        self._silent_since: dict[str, float] = {}
+        self._stopped: set[str] = set()
         """The link forgets a goodbye when the daemon connects again, before it has answered."""
 
     def alive(self) -> frozenset[str]:
@@ -49,7 +51,8 @@ class MemberFaults:
 
     def findings(self) -> Iterator[Finding]:
         alive = self.alive()
-        self._stopped_since = {it: at for it, at in self._stopped_since.items() if it not in alive}
+        self._silent_since = {it: at for it, at in self._silent_since.items() if it not in alive}
+        self._stopped -= alive
         for node_id in sorted(self._raft.log.configuration.ids):
             if node_id not in alive:
                 yield self._unreachable(node_id)
@@ -67,16 +70,22 @@ class MemberFaults:
         links = {each.id: each for each in self._read_facts().evidence.peers}
         fault = unreachable(links[node_id]) if node_id in links else MemberUnreachable(node_id)
         now = self._clock.now()
+        since = self._silent_since.setdefault(node_id, now)
         if fault.is_stopped:
-            self._stopped_since.setdefault(node_id, now)
+            self._stopped.add(node_id)
         return Finding(
             condition=fault.coded(),
             node_id=node_id,
             subject=(node_id,),
             event=events.Unreachable(limit),
             is_lasting=node_id in followers.silent(self._raft, now, limit),
-            alerts=now >= self._stopped_since.get(node_id, -math.inf) + STOPPED_SECONDS,
+            alerts=now >= since + self._excused_seconds(node_id),
         )
+
+    def _excused_seconds(self, node_id: str) -> float:
+        if node_id in self._health.placement.drained:
+            return MAINTENANCE_SECONDS
+        return STOPPED_SECONDS if node_id in self._stopped else 0.0
 
     def _unfit(self, node_id: str) -> Finding | None:
         report = self._health.report_of(node_id)

@@ -21,6 +21,7 @@ from nefia.node.conditions import own_events
 from nefia.node.conditions.finding import Finding, declaration_of, fitted
 from nefia.node.conditions.member_faults import MemberFaults
 from nefia.node.conditions.reports import CHECK_SECONDS, JUDGED_BY_LEADER, ConditionReports
+from nefia.node.conditions.survey import Survey
 from nefia.node.history import EventRecorder
 from nefia.node.placement.member_health import MemberHealth
 from nefia.state.cluster.conditions import CONDITIONS_LEVEL, OpenCondition, OpenConditions
@@ -78,6 +79,16 @@ class ConditionRecorder:
             await self._compare()
             with self._clock.deadline_scope(next_tick(self._clock, CHECK_SECONDS)):
                 await changed.wait()
+
+    def survey(self) -> Survey:
+        self._reports.renew_own()
+        findings = self._findings()
+        gone = frozenset(
+            key
+            for key, known in self._open.by_key.items()
+            if key not in findings and self._is_over(key, known, clear_seconds=0.0)
+        )
+        return Survey(findings, gone)
 
     async def _compare(self) -> None:
         self._read_history()
@@ -192,7 +203,9 @@ class ConditionRecorder:
 
     # Ends.
 
-    def _is_over(self, key: ConditionKey, known: OpenCondition) -> bool:
+    def _is_over(
+        self, key: ConditionKey, known: OpenCondition, clear_seconds: float = CLEAR_SECONDS
+    ) -> bool:
         """Return whether a condition that nobody reports is known to be gone."""
         node_id, code, now = known.node_id, known.condition.code, self._clock.now()
         is_of_member = node_id in known.subject and node_id in self._health.members
@@ -206,7 +219,7 @@ class ConditionRecorder:
         if is_of_member and self._reports.findings_of(node_id) is None:
             return False
         is_known = key in self._last_seen or known.condition.level == "fault"
-        seconds = CLEAR_SECONDS if is_known else RELEARN_SECONDS
+        seconds = clear_seconds if is_known else RELEARN_SECONDS
         return now >= self._gone_since.setdefault(key, now) + seconds
 
     def _may_end(self, key: ConditionKey) -> bool:

@@ -101,10 +101,15 @@ class ConditionReports:
         while True:
             is_idle = all(each.is_lasting for each in findings)
             await tick(self._clock, IDLE_CHECK_SECONDS if is_idle else CHECK_SECONDS)
-            findings = self._examine()
-            self._store(self._raft.node_id, self._raft.term, findings)
+            findings = self.renew_own()
             self._tell_all_members(findings)
             await self._tell_leader(findings)
+
+    def renew_own(self) -> list[Finding]:
+        """Ask this node's sources now."""
+        findings = self._examine()
+        self._store(self._raft.node_id, self._raft.term, findings)
+        return findings
 
     def peer_connected(self, peer: str) -> None:
         """Send the report again, because the leader may have restarted."""

@@ -40,7 +40,11 @@ class OpenCondition:
     time_ms: int
     """The cluster time of that event."""
 
-    def shown(self) -> Condition:
+    @property
+    def key(self) -> ConditionKey:
+        return self.condition.code, *self.subject
+
+    def shown(self, *, is_gone: bool = False) -> Condition:
         kind = kind_of(self.condition.code) or StatusWarning
         return Condition(
             node_id=self.node_id if self.node_id in self.subject else "",
@@ -48,6 +52,7 @@ class OpenCondition:
             **asdict(self.condition),
             remedy=kind.remedy,
             is_outage=kind.is_outage,
+            is_gone=is_gone,
         )
 
 
