@@ -555,6 +555,16 @@ class DeviceAssigned(Happening, tag="device_assigned"):
     """The person's id, or `nobody`."""
 
 
+class LifetimeShortened(Happening, tag="lifetime_shortened"):
+    group = "tunnel"
+    says = "the lifetime of devices is cut to {lifetime}, which ends {devices} of them earlier"
+    service: Public[str]
+    lifetime: str
+    """A duration, such as `30d`."""
+    devices: int
+    """The number of devices that have got an earlier expiry."""
+
+
 class AccessAllowed(Happening, tag="access_allowed"):
     group, says = "tunnel", "the group {peer_group} of {service} may reach {rules}"
     service: Public[str]

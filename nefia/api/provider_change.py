@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from nefia.api.action import Change, Read, ReadResult
 from nefia.api.grants import PersonName
+from nefia.api.values import Duration
 
 
 class LeftBehind(ReadResult):
@@ -35,6 +36,27 @@ class ProviderPreview(Read[LeftBehind]):
     """The future `client_id`."""
     rechecks: bool = True
     """`recheck` will be set."""
+
+
+class EndingEarlier(ReadResult):
+    """The devices that have more time left than a shorter `openid.lifetime`."""
+
+    devices: str
+    """The first of their names."""
+    count: int
+    """The number of all of them. It is 0 unless the lifetime is shorter than the present one."""
+    are_bound: bool
+    """False if they keep their expiry, because the tunnel has not yet run with nefia 0.7 or later
+    on all members."""
+
+
+class LifetimePreview(Read[EndingEarlier]):
+    """List the devices that would end earlier with this `openid.lifetime`."""
+
+    action = "lifetime_preview"
+
+    lifetime: Duration
+    """The future `lifetime`."""
 
 
 class Moved(Struct):

@@ -1,11 +1,13 @@
-"""Names the people whom a push of other `openid` settings leaves behind."""
+"""Names the people and devices that a push of other `openid` settings affects."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from nefia.api.provider_change import ProviderPreview
+from nefia.api.provider_change import LifetimePreview, ProviderPreview
+from nefia.api.values import Duration
 from nefia.base.errors import NefiaError
+from nefia.base.text import format_days
 from nefia.cli.framework import Setup
 from nefia.cli.output import line, note
 
@@ -14,9 +16,17 @@ if TYPE_CHECKING:
 
 
 def show_left_behind(setup: Setup, config: Config, bundle: bytes) -> None:
-    request = _preview_of(bundle)
-    if request is None or request == _preview_of_installed(config):
+    new = _openid_in(bundle)
+    if not new:
         return
+    old = _installed_openid(config)
+    if not old or _preview_of(new) != _preview_of(old):
+        _show_people(setup, _preview_of(new))
+    if not old or _lifetime_of(new).ms != _lifetime_of(old).ms:
+        _show_devices(setup, _lifetime_of(new))
+
+
+def _show_people(setup: Setup, request: ProviderPreview) -> None:
     try:
         found = setup.call(request)
     except NefiaError as error:  # The push may be what repairs the leader.
@@ -32,26 +42,55 @@ def show_left_behind(setup: Setup, config: Config, bundle: bytes) -> None:
         line(f"warning: the refresh token of {found.without_token} will no longer be used{effect}")
 
 
-def _preview_of(bundle: bytes) -> ProviderPreview | None:
-    """Return the settings that decide who is left behind, or None without an `openid` block."""
+def _show_devices(setup: Setup, lifetime: Duration) -> None:
+    try:
+        found = setup.call(LifetimePreview(lifetime))
+    except NefiaError as error:
+        note(f"Could not ask the leader which devices openid.lifetime affects: {error.message}")
+        return
+    if not found.count:
+        return
+    devices = "1 device" if found.count == 1 else f"{found.count} devices"
+    if found.are_bound:
+        line(
+            f"warning: openid.lifetime is shorter, so {devices} will end "
+            f"{format_days(lifetime.ms / 1000)} after this push unless renewed by a sign-in: "
+            f"{found.devices}"
+        )
+    else:
+        line(
+            f"warning: the shorter openid.lifetime will not bind {devices} before the next "
+            f"sign-in, unless the tunnel first runs with nefia 0.7 on all members: {found.devices}"
+        )
+
+
+def _preview_of(openid: dict[str, Any]) -> ProviderPreview:
+    """Return the settings that decide who is left behind."""
+    return ProviderPreview(openid["issuer"], openid["client_id"], bool(openid.get("recheck")))
+
+
+def _lifetime_of(openid: dict[str, Any]) -> Duration:
+    from nefia.config.schema.portal import DEFAULT_LIFETIME_HOURS
+
+    return Duration(openid.get("lifetime", f"{DEFAULT_LIFETIME_HOURS}h"))
+
+
+def _openid_in(bundle: bytes) -> dict[str, Any]:
     from nefia.config.parsing.services_block import services_in
     from nefia.config.push.bundle import Bundle
     from nefia.config.push.provider_changes import openid_in
 
-    openid = openid_in(services_in(Bundle.decode(bundle).services))
-    if not openid:
-        return None
-    return ProviderPreview(openid["issuer"], openid["client_id"], bool(openid.get("recheck")))
+    return openid_in(services_in(Bundle.decode(bundle).services))
 
 
-def _preview_of_installed(config: Config) -> ProviderPreview | None:
-    """Return those of the last push. This node's own files have the edits already."""
+def _installed_openid(config: Config) -> dict[str, Any]:
+    """Return the block of the last push. This node's own files have the edits already."""
     from nefia.config.push.store import PushStore
 
     assert config.path is not None
     store = PushStore(config.path)
     try:
         bundle = store.bundle(store.installed())
-        return _preview_of(bundle) if bundle else None
+        return _openid_in(bundle) if bundle else {}
     except NefiaError:
-        return None
+        return {}

@@ -227,6 +227,8 @@ class Machine:
             commands.MarkUnchecked: approvals.mark,
             commands.ClearUnchecked: approvals.clear,
             commands.StartLifetimes: approvals.start_lifetimes,
+            commands.ShortenLifetimes: approvals.shorten_lifetimes,
+            commands.RecordLifetime: approvals.record_lifetime,
             commands.MovePerson: lambda command, now: move_person(tunnels, command, now),
         }
 

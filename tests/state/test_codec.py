@@ -175,6 +175,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.SetLogRetentionV7(3_600_000),
     c.EraseConnections(wire_records.IDENTITY),
     c.RecordSightingsV7((wire_records.SIGHTING,)),
+    c.ShortenLifetimes("wg0", ("k=",), 7),
+    c.RecordLifetime(wire_records.LIFETIME),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

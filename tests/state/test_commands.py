@@ -29,7 +29,7 @@ from nefia.state.deduplication import fingerprint
 from nefia.state.machine import Machine
 from nefia.state.records import Identity
 from tests.state.state_driver import NEW_SESSION
-from tests.state.wire_records import GRANT, PASSKEY
+from tests.state.wire_records import GRANT, LIFETIME, PASSKEY
 
 CLAIM = ClaimTasks("worker", "default", "", 30_000, 1)
 TASK = NewTask(b"1")
@@ -110,6 +110,8 @@ GOOD: list[Command] = [
     commands.MarkUnchecked((GRANT.holder,)),
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes("wg0", ("A" * 43 + "=",), 1),
+    commands.ShortenLifetimes("wg0", ("A" * 43 + "=",), 1),
+    commands.RecordLifetime(LIFETIME),
     commands.MovePerson(Identity("https://a", "1"), Identity("https://b", "1"), "Anna"),
     commands.ChangePerson(GRANT.holder, "Anna"),
     commands.VouchForPerson(GRANT.holder, "Anna", None),

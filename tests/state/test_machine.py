@@ -39,7 +39,7 @@ from nefia.state.records import (
 )
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
-from tests.state.wire_records import GRANT, PASSKEY, RECORDS
+from tests.state.wire_records import GRANT, LIFETIME, PASSKEY, RECORDS
 from tests.state.words import Words
 
 
@@ -327,6 +327,8 @@ STRANGE: list[Command] = [
     commands.MarkUnchecked((GRANT.holder,)),
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes(NO_TEXT, (NO_TEXT,), HUGE),
+    commands.ShortenLifetimes(NO_TEXT, (NO_TEXT,), HUGE),
+    commands.RecordLifetime(LIFETIME),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),

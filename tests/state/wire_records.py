@@ -12,6 +12,7 @@ from nefia.state.records import (
     ClientSettings,
     Counters,
     Denial,
+    DeviceLifetime,
     DisabledKey,
     Event,
     Grant,
@@ -109,6 +110,7 @@ OUTCOMES: tuple[Outcome, ...] = (
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
 ISSUED_FILE = IssuedFile("wg0", "A" * 43 + "=", b"\x01" * 28)
+LIFETIME = DeviceLifetime("wg0", 60_000)
 PERIOD = Period(3, "report", 604_800_000)
 
 RECORDS: tuple[Record, ...] = (
@@ -139,4 +141,5 @@ RECORDS: tuple[Record, ...] = (
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
     UncheckedPerson(IDENTITY, 9, True),
     PERIOD,
+    LIFETIME,
 )

@@ -218,7 +218,8 @@ class OpenIdConfig:
         duration("1m", "8760h"),
         f"{DEFAULT_LIFETIME_HOURS}h",
         "A person's device expires this long after they got it or last signed in, unless an "
-        "administrator has set its expiry.",
+        "administrator has set its expiry. A shorter one also binds the existing devices, from the "
+        "push on.",
     )
     recheck: float | None = setting(
         optional(duration("10s", "168h"), absent=None),

@@ -1,20 +1,34 @@
-"""Gives the portal's `lifetime` to the devices that people at the provider get from others."""
+"""Binds the devices of people at the provider by the portal's `lifetime`, between sign-ins."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
 
 import structlog
 from msgspec.structs import replace
 
+from nefia.api.history import LifetimeShortened
 from nefia.api.tunnels import TunnelAdd
 from nefia.api.values import Duration
-from nefia.base.text import listed
+from nefia.base.clock import tick
+from nefia.base.errors import NefiaError
+from nefia.base.text import format_days, listed
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.visit import Visit
-from nefia.state.commands import MAX_APPROVALS_AT_ONCE, StartLifetimes
-from nefia.state.records import Grant, GrantKind, TunnelPeer
-from nefia.state.tunnels.approvals import lacks_lifetime
+from nefia.state.commands import (
+    MAX_APPROVALS_AT_ONCE,
+    RecordLifetime,
+    ShortenLifetimes,
+    StartLifetimes,
+)
+from nefia.state.records import DeviceLifetime, Grant, GrantKind, PeerProfile, TunnelPeer
+from nefia.state.tunnels.approvals import lacks_lifetime, outlasts
 from nefia.state.tunnels.rule import earlier
+
+POLL_SECONDS = 5.0
+"""How often the leader compares the configured lifetime with the recorded one."""
 
 _log = structlog.get_logger()
 
@@ -35,15 +49,62 @@ async def start_lifetimes(gate: Gate, openid: OpenIdConfig) -> None:
     if gate.hubs.node.replica.feature_level < StartLifetimes.level:
         return
     service = gate.grants.portal()[1]
-    devices = await _endless_devices(gate, service)
+    if devices := await _devices(gate, service, lacks_lifetime):
+        await _commit_for(gate, devices, StartLifetimes(service, (), round(openid.lifetime * 1000)))
+        _log.info("lifetimes_started", devices=listed([each.name for each in devices]))
+
+
+async def follow_lifetime(gate: Gate) -> None:
+    """Apply each cut of the lifetime to the existing devices. It is a task of the leader."""
+    while True:
+        await tick(gate.hubs.node.history.clock, POLL_SECONDS)
+        with suppress(NefiaError):  # The record comes last, so the next look does what is left.
+            await _apply_lifetime(gate)
+
+
+async def _apply_lifetime(gate: Gate) -> None:
+    """The first lifetime is only recorded, so that an upgrade alone ends nobody's access."""
+    portal = gate.grants.configured()
+    if portal is None or portal.openid is None:
+        return
+    if gate.hubs.node.replica.feature_level < RecordLifetime.level:
+        return
+    tunnel = gate.hubs.tunnel(portal.tunnel)
+    if not tunnel.is_up:
+        return  # A leader that has missed a push starts no service, and has an outdated lifetime.
+    service = tunnel.config.name
+    lifetime_ms = round(portal.openid.lifetime * 1000)
+    recorded_ms = recorded_lifetime_ms(gate, service)
+    if lifetime_ms == recorded_ms:
+        return
+    if recorded_ms is not None and lifetime_ms < recorded_ms:
+        devices = await outlasting(gate, service, lifetime_ms)
+        await _commit_for(gate, devices, ShortenLifetimes(service, (), lifetime_ms))
+        lifetime = format_days(portal.openid.lifetime)
+        await gate.hubs.record(LifetimeShortened(service, lifetime, len(devices)))
+    await gate.grants.commit(RecordLifetime(DeviceLifetime(service, lifetime_ms)))
+
+
+def recorded_lifetime_ms(gate: Gate, service: str) -> int | None:
+    record = gate.hubs.node.machine.tunnels.of(DeviceLifetime).records.get(service)
+    return record.lifetime_ms if record else None
+
+
+async def outlasting(gate: Gate, service: str, lifetime_ms: int) -> list[TunnelPeer]:
+    """Return the devices that would end earlier if the lifetime were cut to this one now."""
+    end_ms = gate.hubs.now() + lifetime_ms
+    return await _devices(gate, service, lambda peer, profile: outlasts(peer, profile, end_ms))
+
+
+async def _commit_for(gate: Gate, devices: list[TunnelPeer], command: StartLifetimes) -> None:
     for first in range(0, len(devices), MAX_APPROVALS_AT_ONCE):
-        some = devices[first : first + MAX_APPROVALS_AT_ONCE]
-        keys = tuple([each.public_key for each in some])
-        await gate.grants.commit(StartLifetimes(service, keys, round(openid.lifetime * 1000)))
-        _log.info("lifetimes_started", devices=listed([each.name for each in some]))
+        keys = [each.public_key for each in devices[first : first + MAX_APPROVALS_AT_ONCE]]
+        await gate.grants.commit(replace(command, public_keys=tuple(keys)))
 
 
-async def _endless_devices(gate: Gate, service: str) -> list[TunnelPeer]:
+async def _devices(
+    gate: Gate, service: str, is_wanted: Callable[[TunnelPeer, PeerProfile], bool]
+) -> list[TunnelPeer]:
     """No sign-in renews a device that the portal may not touch, so such a one is left out."""
     tunnels = gate.hubs.node.machine.tunnels
     peers = tunnels.table.records
@@ -51,7 +112,7 @@ async def _endless_devices(gate: Gate, service: str) -> list[TunnelPeer]:
 
     def find() -> list[TunnelPeer]:
         own = (place for place in profiles if place[0] == service and place in peers)
-        return [peers[place] for place in own if lacks_lifetime(peers[place], profiles[place])]
+        return [peers[place] for place in own if is_wanted(peers[place], profiles[place])]
 
     found = await gate.hubs.in_thread(find)
     if not found:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from nefia.admin.actions.action import performs
 from nefia.api import provider_change as api
@@ -10,6 +11,8 @@ from nefia.api.history import PersonChanged
 from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
 from nefia.base.errors import NotFound
+from nefia.base.text import listed
+from nefia.hub.actions import lifetimes
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.state.commands import MovePerson
@@ -27,6 +30,23 @@ class ProviderChange:
         self._restricted: tuple[PersonRecords, list[Identity]] = ({}, [])
         """Status is asked often and the people are many, so this is kept until one changes."""
         self._node.conditions.add_source(self._remarks)
+        self._node.leader_tasks.append(partial(lifetimes.follow_lifetime, gate))
+
+    @performs(api.LifetimePreview)
+    async def lifetime_preview(self, request: api.LifetimePreview) -> api.EndingEarlier:
+        await self._hubs.context.machine(request)
+        nobody = api.EndingEarlier("", 0, are_bound=True)
+        portal = self._gate.grants.configured()
+        if portal is None:
+            return nobody
+        service = self._hubs.tunnel(portal.tunnel).config.name
+        recorded_ms = lifetimes.recorded_lifetime_ms(self._gate, service)
+        configured_ms = round(portal.openid.lifetime * 1000) if portal.openid else 0
+        if request.lifetime.ms >= (recorded_ms or configured_ms):
+            return nobody
+        devices = await lifetimes.outlasting(self._gate, service, request.lifetime.ms)
+        names = listed(sorted(each.name for each in devices))
+        return api.EndingEarlier(names, len(devices), are_bound=recorded_ms is not None)
 
     @performs(api.ProviderPreview)
     async def provider_preview(self, request: api.ProviderPreview) -> api.LeftBehind:

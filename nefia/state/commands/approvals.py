@@ -5,7 +5,7 @@ from __future__ import annotations
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command
-from nefia.state.records import Identity
+from nefia.state.records import DeviceLifetime, Identity
 from nefia.state.tunnels import validation
 from nefia.state.validation import between, lasts, not_empty
 
@@ -67,6 +67,25 @@ class StartLifetimes(Command, frozen=True, tag=172):
     @property
     def weight(self) -> int:
         return max(len(self.public_keys), 1)
+
+
+class ShortenLifetimes(StartLifetimes, frozen=True, tag=174):
+    """Let those of these devices that a sign-in would renew expire within `lifetime_ms`."""
+
+    action = "shorten_lifetimes"
+    level = 8
+
+
+class RecordLifetime(Command, frozen=True, tag=175):
+    """Store the portal's `lifetime`. It changes no device."""
+
+    action = "record_lifetime"
+    level = 8
+
+    lifetime: DeviceLifetime
+
+    def check(self) -> None:
+        self.lifetime.check()
 
 
 class MovePerson(Command, frozen=True, tag=173):

@@ -1,11 +1,11 @@
-"""The record of a person about whom the provider cannot be asked."""
+"""The records that say when the provider's approval runs out."""
 
 from __future__ import annotations
 
 from nefia.state import limits
 from nefia.state.records.record import Restore, Stored, TunnelRecord
-from nefia.state.records.tunnels import Identity
-from nefia.state.validation import between
+from nefia.state.records.tunnels import TUNNEL, Identity
+from nefia.state.validation import between, lasts, not_empty
 
 
 class UncheckedPerson(TunnelRecord, frozen=True):
@@ -31,3 +31,16 @@ class UncheckedPerson(TunnelRecord, frozen=True):
     def check(self) -> None:
         self.identity.check()
         between("since_ms", self.since_ms, 0, limits.MAX_TIME_MS)
+
+
+class DeviceLifetime(TunnelRecord, frozen=True):
+    """The portal's `lifetime` as a leader saw it last, by which a later one notices a cut."""
+
+    stored = Stored("device_lifetime", type_byte=111, level=8, key=TUNNEL, restore=Restore.KEEP)
+
+    service: str
+    lifetime_ms: int
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        lasts("lifetime", self.lifetime_ms, 1, limits.MAX_LIFETIME_MS)

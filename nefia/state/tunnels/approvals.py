@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from nefia.state.commands import ClearUnchecked, MarkUnchecked, StartLifetimes
+from nefia.state.commands import (
+    ClearUnchecked,
+    MarkUnchecked,
+    RecordLifetime,
+    ShortenLifetimes,
+    StartLifetimes,
+)
 from nefia.state.records import (
+    DeviceLifetime,
     Outcome,
     PeerProfile,
     Refusal,
@@ -15,7 +22,7 @@ from nefia.state.records import (
     UncheckedPerson,
 )
 from nefia.state.tunnels.peers import Tunnels
-from nefia.state.tunnels.validation import MAX_ALL_KEYS
+from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEFAULTS
 
 
 @frozen
@@ -48,9 +55,33 @@ class Approvals:
                 started += 1
         return SweepOutcome(started, started, None)
 
+    def shorten_lifetimes(self, command: ShortenLifetimes, now: int) -> Outcome:
+        end_ms = now + command.lifetime_ms
+        for key in command.public_keys:
+            peer = self.tunnels.table.records.get((command.service, key))
+            if peer and outlasts(peer, self.tunnels.profiles.of(command.service, key), end_ms):
+                self.tunnels.set_expiry(peer, end_ms, now)
+        return TimeOutcome()
+
+    def record_lifetime(self, command: RecordLifetime, _: int) -> Outcome:
+        table = self.tunnels.of(DeviceLifetime)
+        if command.lifetime.service not in table.records and len(table.records) >= MAX_DEFAULTS:
+            return Refusal("too_large", f"{MAX_DEFAULTS} tunnels have had a portal.")
+        table.store(command.lifetime)
+        return TimeOutcome()
+
 
 def lacks_lifetime(peer: TunnelPeer, profile: PeerProfile) -> bool:
     """Tell whether a device of somebody at a provider never expires, though nobody has said so."""
-    if peer.is_removed or peer.is_undone or peer.expires_ms or profile.is_expiry_fixed:
+    return not peer.expires_ms and _follows_sign_ins(peer, profile)
+
+
+def outlasts(peer: TunnelPeer, profile: PeerProfile, end_ms: int) -> bool:
+    """Tell whether a device has an expiry after `end_ms` that no administrator has set."""
+    return peer.expires_ms > end_ms and _follows_sign_ins(peer, profile)
+
+
+def _follows_sign_ins(peer: TunnelPeer, profile: PeerProfile) -> bool:
+    if peer.is_removed or peer.is_undone or profile.is_expiry_fixed:
         return False
     return profile.identity is not None and not profile.identity.is_local

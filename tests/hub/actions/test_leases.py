@@ -10,6 +10,7 @@ from attrs import evolve
 
 from nefia.api.rechecks import ProviderAnswer
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.hub.actions.lifetimes import POLL_SECONDS
 from nefia.state.records import SealedSecret, UncheckedPerson
 from tests.hub.actions.directory import Directory
 from tests.hub.actions.office import HOUR, HUB_KEY, ISSUER, WG0, Office, new_key
@@ -286,3 +287,52 @@ async def test_existing_devices_get_their_lifetime_from_the_upgrade(unformed, mo
     index = (await office.ask("status"))["last_index"]
     await Directory(office).round()
     assert (await office.ask("status"))["last_index"] == index
+
+
+async def push_lifetime(office: Office, hours: float) -> None:
+    office.configure(lifetime=hours * HOUR)
+    await trio.sleep(POLL_SECONDS + 1)
+
+
+async def test_a_shorter_lifetime_binds_the_existing_devices(office):
+    await push_lifetime(office, hours=2)
+    keys = {"early": (await (await office.sign_in("bob")).add_device("early"))["public_key"]}
+    await push_lifetime(office, hours=24)
+    await office.sign_in("anna")
+    for name, terms in {"usual": {}, "fixed": {"expires": "20h"}, "routed": {}}.items():
+        invitation = await office.invite(name, person="anna", **terms)
+        keys[name] = (await invitation.use())["public_key"]
+    await office.tunnel("set", name="routed", allowed_ips=["10.77.0.20/32", "192.168.9.0/24"])
+
+    preview = await office.ask("lifetime_preview", lifetime="8h")
+    assert preview == {"devices": "usual", "count": 1, "are_bound": True}
+    for hours in (8, 100):
+        await push_lifetime(office, hours)
+        left = {name: hours_left(office, key) for name, key in keys.items()}
+        assert left == {"early": 2, "usual": 8, "fixed": 20, "routed": 24}
+    assert "cut to 8h, which ends 1 of them" in (await office.history())[-1][0]
+
+
+async def test_an_upgrade_alone_shortens_no_lifetime(unformed):
+    office = unformed
+    current = await of_0_4_0(office)
+    key = (await (await office.sign_in("anna")).add_device("phone"))["public_key"]
+    assert not (await office.ask("lifetime_preview", lifetime="8h"))["are_bound"]
+    await push_lifetime(office, hours=8)
+    await upgrade(office, current)
+    await push_lifetime(office, hours=8)
+    assert hours_left(office, key) == 24
+    await push_lifetime(office, hours=7)
+    assert hours_left(office, key) == 7
+
+
+async def test_a_shorter_lifetime_waits_for_a_leader_that_runs_the_tunnel(three):
+    key = (await (await three.sign_in("anna")).add_device("phone"))["public_key"]
+    await push_lifetime(three, hours=24)
+    three.is_up = False
+    await push_lifetime(three, hours=8)
+    assert hours_left(three, key) == 24
+    await three.fail_over()
+    three.is_up = True
+    await push_lifetime(three, hours=8)
+    assert hours_left(three, key) == 8
