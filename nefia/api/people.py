@@ -106,6 +106,10 @@ class PersonDetail(ReadResult, kw_only=True):
     same_owner: tuple[str, ...] = ()
     """The first 1000 peers that are not the person's, but whose `owner` is the person's name or the
     owner of one of their devices, ignoring case. They do not end with the person."""
+    existed: bool = False
+    """The request was to add a person, but has found this one, and has added nobody."""
+    regrouped: tuple[str, ...] = ()
+    """The names of the devices to which the request has given another group."""
 
 
 class PersonPage(ReadResult):

@@ -11,6 +11,7 @@ from starlette.responses import Response
 from nefia.api import people as api
 from nefia.api.audit import PortalAccess
 from nefia.api.portal import refusal
+from nefia.base.text import listed
 from nefia.portal import words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
@@ -32,7 +33,14 @@ async def add(visit: Visit) -> Response:
             if not name or not name.isprintable():
                 raise words.Invalid("name", "Enter a name in ordinary text.")
             added = await visit.site.ask(api.PortalAddPerson(visit.secret, name))
-            return _done(visit, added, "was added" if added.changed else "was known already")
+            if added.existed:
+                devices = listed([each.name for each in added.devices]) or "none"
+                raise words.Invalid(
+                    "name",
+                    f"{added.person.name} exists already, so nobody was added. Their devices: "
+                    f"{devices}. If you mean somebody else, enter another name.",
+                )
+            return _done(visit, added, "was added")
     return visit.page("add_person", wrong=wrong)
 
 
@@ -102,4 +110,7 @@ async def _detail(visit: Visit) -> api.PersonDetail:
 
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
     to = f"/person?{urlencode({'id': detail.person.id})}"
-    return visit.done(to, f"{detail.person.name} {done}.", in_effect=detail.in_effect)
+    notice = f"{detail.person.name} {done}."
+    if detail.regrouped:
+        notice += f" This has changed the group of these devices: {listed(detail.regrouped)}."
+    return visit.done(to, notice, in_effect=detail.in_effect)

@@ -50,7 +50,7 @@ class PersonAdmin:
                 hint = "leave out the subject, or add openid to the portal"
                 raise InvalidConfiguration("the portal has no provider", hint=hint)
             identity = Identity(openid.issuer, request.subject)
-        return await self.change(ChangePerson(identity, name), "added", request.request_id)
+        return await self._add(ChangePerson(identity, name), request.request_id)
 
     @performs(api.PersonSet)
     async def person_set(self, request: api.PersonSet) -> api.PersonDetail:
@@ -88,7 +88,7 @@ class PersonAdmin:
         async with self._gate.visit(request, admin=True) as visit:
             name = composed(request.name)
             command = ChangePerson(Identity.local(name), name, by=visit.grant.hash)
-            return _within(visit.grant.service, await self.change(command, "added"))
+            return _within(visit.grant.service, await self._add(command))
 
     @performs(api.PortalSetPerson)
     async def portal_set_person(self, request: api.PortalSetPerson) -> api.PersonDetail:
@@ -114,6 +114,14 @@ class PersonAdmin:
             visit.require_assignable(peer)
             asked = api.PersonAssign(peer.public_key, visit.grant.service, who=request.who)
             return visit.changed(await self._assign(asked, visit.grant.hash))
+
+    async def _add(self, command: ChangePerson, request_id: str = "") -> api.PersonDetail:
+        """A person may exist without a record, so `changed` does not tell whether they are new."""
+        roster = Roster.of(self._hubs)
+        is_retry = self._node.machine.remembers(request_id)
+        known = await self._hubs.in_thread(lambda: {each.identity for each in roster.everybody})
+        detail = await self.change(command, "added", request_id)
+        return replace(detail, existed=command.identity in known and not is_retry)
 
     async def _for_operator(self, asked: api.Who, verb: Verb, request_id: str) -> api.PersonDetail:
         await self._node.replica.read()
@@ -154,15 +162,29 @@ class PersonAdmin:
 
         self._hubs.require_people()
         before = stored()
+        old_groups = self._groups_of_devices(command.identity)
         await self._grants.commit(command, request_id)
         person, _ = after = stored()
+        new_groups = self._groups_of_devices(command.identity)
+        regrouped = [
+            it.name for it, group in new_groups.items() if old_groups.get(it, group) != group
+        ]
         in_effect = await self._hubs.sync_all()
         if after != before:
             roster = Roster.of(self._hubs)
             was, now = (roster.shown(each, 0) for each in (before[0], person))
             settings = new_settings(was, now, "group", "expires_at", "device_limit")
             await self._hubs.record(PersonChanged(person.name, person.id, verb, settings))
-        return replace(await self._detail(person), changed=after != before, in_effect=in_effect)
+        return replace(
+            await self._detail(person),
+            changed=after != before,
+            in_effect=in_effect,
+            regrouped=tuple(regrouped),
+        )
+
+    def _groups_of_devices(self, who: Identity) -> dict[TunnelPeer, str]:
+        roster = Roster.of(self._hubs)
+        return {it: self._device(it, roster).group or "" for it in self._people.devices(who)}
 
     async def _assign(self, asked: api.PersonAssign, by: str = "") -> PeerResult:
         hubs = self._hubs

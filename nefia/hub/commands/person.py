@@ -70,7 +70,16 @@ def show_person(setup: Setup, who: str) -> None:
 @pass_setup
 def add(setup: Setup, name: str, subject: str) -> None:
     """Add a person to assign devices to. A sign-in or an invitation adds one by itself."""
-    _report(setup.answer(api.PersonAdd(name, subject)))
+    answer = setup.answer(api.PersonAdd(name, subject))
+    _report(answer)
+    if answer.result.existed:
+        known = answer.result.person
+        devices = ", ".join(each.name for each in answer.result.devices) or "none"
+        note(
+            f"warning: {known.name} ({known.id}) exists already, so nobody was added. "
+            f"Their devices: {devices}. "
+            f"If you mean somebody else, give another {'subject' if subject else 'name'}."
+        )
 
 
 @person.command("set", cls=NefiaCommand)
@@ -95,6 +104,8 @@ def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) 
     if not asked:
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     _report(answer := setup.answer(api.PersonSet(who, **asked)))
+    if answer.result.regrouped:
+        note(f"This has changed the group of these devices: {', '.join(answer.result.regrouped)}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
     if given["group"] is not None or "group" in unset:
         check_name_servers(setup, service="")

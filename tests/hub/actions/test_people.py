@@ -268,3 +268,13 @@ async def test_a_namesake_inherits_no_group(office):
         await office.invite("gina", person=who, group="guests")
     await (await office.invite("gina", person=who)).use()
     assert (await office.peer("gina"))["group"] == "office"
+
+
+async def test_adding_a_namesake_says_that_the_person_exists(office):
+    await (await office.invite("Carl")).use()
+    assert (await office.ask("person_add", name="Carl"))["existed"]
+    for _ in range(2):
+        assert not (await office.ask("person_add", name="Carla", request_id="once"))["existed"]
+    for regrouped in (["Carl"], []):
+        changed = await office.ask("person_set", who="Carl", group="finance")
+        assert changed["regrouped"] == regrouped

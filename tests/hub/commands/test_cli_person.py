@@ -80,3 +80,14 @@ def test_the_unassigned_peers_are_printed_as_a_list(tmp_path):
         result = run("person", "unassigned")
     assert result.stdout == 'Device, Person\nlaptop, "Roe, Zoe"\n'
     assert "2 more" in result.stderr
+
+
+def test_a_namesake_and_a_change_of_group_name_the_devices(tmp_path):
+    laptop = {"service": "wg0", "name": "laptop", "state": "disabled", "group_from": "person"}
+    detail = DETAIL | {"devices": [laptop], "existed": True, "regrouped": ["laptop"]}
+    with FakeDaemon(tmp_path, person_add=detail, person_set=detail):
+        added = run("person", "add", "Bob")
+        changed = run("person", "set", "Bob", "--group", "finance")
+    assert added.exit_code == 0
+    assert "exists already, so nobody was added. Their devices: laptop." in added.stderr
+    assert "changed the group of these devices: laptop." in changed.stderr
