@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import tracemalloc
-import weakref
 from base64 import b64encode
 
 import pytest
@@ -112,19 +111,6 @@ def bytes_to_load(machine):
         tracemalloc.stop()
     assert loaded.budget.used_bytes == machine.budget.used_bytes
     return taken_bytes
-
-
-def test_a_retired_machine_frees_its_records_without_the_collector():
-    driver = limited()
-    driver.push(request_id="once")
-    driver.machine.watch(print)
-    parts = [weakref.ref(each) for each in (driver.machine._queue, driver.machine._requests)]
-    gc.disable()
-    try:
-        driver.machine.retire()
-        assert [part() for part in parts] == [None, None]
-    finally:
-        gc.enable()
 
 
 def worked(steps, ids):

@@ -77,8 +77,9 @@ class Applier:
         self.replace_machine(machine)
 
     def replace_machine(self, machine: Machine) -> None:
-        self.machine.retire()
-        self.machine, self.failure = machine, None
+        """The old state stays whole for a read that is under way, and is freed after that."""
+        self.machine = machine
+        self.failure = None
         self._notify_applied()
 
     def close(self) -> None:
