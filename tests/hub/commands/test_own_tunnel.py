@@ -12,6 +12,7 @@ from nefia.hub.commands.setup import questions
 from tests.cli.fake_daemon import run
 from tests.hub.commands.test_cli_setup import OPTIONS, STOPPED
 from tests.hub.commands.test_cli_setup import machine as machine
+from tests.processes import free_ports
 
 pytestmark = pytest.mark.release
 
@@ -32,6 +33,38 @@ def test_setup_takes_a_free_name_and_port(machine, monkeypatch, tmp_path):
     port = read_tunnel_file(tunnel.config).listen_port
     assert (tunnel.interface, tunnel.endpoint) == ("wg2", f"vpn.example.com:{port}")
     assert port > taken
+
+
+def test_setup_takes_the_name_and_port_that_it_is_given(machine):
+    (port,) = free_ports(1)
+    options = OPTIONS | {"--tunnel": "office", "--port": port}
+    assert STOPPED in machine.set_up(options, "--acme")
+    tunnel = load(machine.config, state_dir="/s", environ={}, is_root=False).services[1]
+    assert tunnel.interface == "office"
+    assert tunnel.endpoint == f"vpn.example.com:{port}"
+    assert read_tunnel_file(tunnel.config).listen_port == port
+    before = machine.files()
+    assert STOPPED in machine.set_up(options, "--acme")
+    assert "is set up with office" in machine.set_up({"--tunnel": "wg0"})
+    assert f"is set up with {port}" in machine.set_up({"--port": 1})
+    assert machine.files() == before
+
+
+def test_setup_refuses_a_name_or_port_that_cannot_work(machine):
+    before = machine.files()
+    with socket.socket(type=socket.SOCK_DGRAM) as own:
+        own.bind(("127.0.0.1", 0))
+        for option, value, why in (
+            ("--tunnel", "lo", "has an interface lo"),
+            ("--tunnel", "--nat", "at most 15"),
+            ("--tunnel", "x" * 16, "at most 15"),
+            ("--tunnel", "portal", "portal"),
+            ("--port", own.getsockname()[1], "is in use"),
+            ("--port", 9700, "between them"),
+            ("--port", 65536, "65535"),
+        ):
+            assert why in machine.set_up(OPTIONS | {option: value}, "--acme")
+            assert machine.files() == before
 
 
 def test_tunnel_init_refuses_the_name_of_a_link(machine):

@@ -37,6 +37,16 @@ def _routes(_: click.Context, __: click.Option, texts: tuple[str, ...]) -> tuple
     metavar="NETWORKS",
     help="The networks inside the tunnel. Default: 10.77.0.0/24, or the next one that is free.",
 )
+@click.option(
+    "--tunnel",
+    metavar="NAME",
+    help="The name of the tunnel and its interface. Default: wg0, or the next one that is free.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    help="The tunnel's UDP port. Default: 51820, or the next one that is free.",
+)
 @click.option("--name", metavar="HOST", help="The public name of the hub and its portal.")
 @click.option(
     "--route",

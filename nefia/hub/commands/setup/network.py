@@ -105,19 +105,26 @@ def hub_address_outside(routes: Iterable[str]) -> Interface | None:
     return next((it for it in candidates if not any(map(it.network.overlaps, taken))), None)
 
 
-def free_tunnel_name(directory: Path) -> str:
+def is_free_name(name: str, directory: Path) -> bool:
     """A tunnel of the machine's own has a link, or a file in `directory` while it is down."""
     from nefia.hub.link.device import link_exists
 
+    return not (os.path.lexists(directory / f"{name}.conf") or link_exists(name))
+
+
+def free_tunnel_name(directory: Path) -> str:
     names = (f"wg{number}" for number in count())
-    without_file = (each for each in names if not os.path.lexists(directory / f"{each}.conf"))
-    return next(each for each in without_file if not link_exists(each))
+    return next(each for each in names if is_free_name(each, directory))
+
+
+def is_free_port(port: int) -> bool:
+    from nefia.hub.ports import is_taken
+
+    return not is_taken(socket.SOCK_DGRAM, port)
 
 
 def free_udp_port(first: int) -> int:
-    from nefia.hub.ports import is_taken
-
-    return next(port for port in count(first) if not is_taken(socket.SOCK_DGRAM, port))
+    return next(filter(is_free_port, count(first)))
 
 
 def is_answered(address: Interface) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +21,7 @@ from nefia.hub.commands.tunnel.options import parse_routes
 from nefia.hub.commands.tunnel_init import FIRST_NAME, FIRST_PORT
 
 RAFT_PORT = 9700
+_TUNNEL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 T = TypeVar("T")
 
@@ -35,6 +37,8 @@ class Answers:
     address: str | None
     virtual_ip: str | None
     network: str | None
+    tunnel: str | None
+    port: int | None
     name: str | None
     route: tuple[str, ...] | None
     dns: tuple[str, ...] | None
@@ -67,9 +71,12 @@ class Answers:
         return {"enabled": True, "node_id": self.node_id or "node-1", **places}
 
     def tunnel_options(self) -> list[str]:
+        name = _tunnel_name(self.tunnel)
+        if self.port:
+            _require_free_port(self.port)
         question = "The virtual IP, a free address in the same network"
         virtual_ip = self._get("virtual_ip", question, network.parse_virtual_ip)
-        words = [_tunnel_name(), f"--virtual-ip={virtual_ip}"]
+        words = [name, f"--virtual-ip={virtual_ip}"]
         words += [*self._passed("network"), *self.wg_easy_options()]
         if network.is_floating(virtual_ip):
             words.append(f"--interface={network.uplink_for(virtual_ip)}")
@@ -80,11 +87,11 @@ class Answers:
         if self.source:
             from nefia.hub import wg_easy
 
-            words.append(f"--from={self.source}")
+            words += [f"--from={self.source}", *self._passed("port")]
             if endpoint := wg_easy.read(self.source, self.env, self.variables).endpoint:
                 self._name(parse_address(endpoint)[0])
             return words  # The clients go on dialling what their files say.
-        port = _tunnel_port()
+        port = self.port or _tunnel_port()
         words += [f"--port={port}", f"--endpoint={format_address(self._name(), port)}"]
         routes = self.routes(str(virtual_ip.ip))
         if not self.network and (address := network.hub_address_outside(routes)):
@@ -147,11 +154,28 @@ class Answers:
         return click.prompt(question, proposed, value_proc=checked, err=True)
 
 
-def _tunnel_name() -> str:
+def _tunnel_name(given: str | None) -> str:
+    if given is not None:
+        if not _TUNNEL_NAME.fullmatch(given):
+            why = "write at most 15 letters, digits and _.-, and begin with a letter or a digit"
+            raise click.BadParameter(why, param_hint="--tunnel")
+        if not network.is_free_name(given, tunnel_init.DIRECTORY):
+            why = f"this machine has an interface {given}, or a file {given}.conf; choose another"
+            raise click.BadParameter(why, param_hint="--tunnel")
+        return given
     name = network.free_tunnel_name(tunnel_init.DIRECTORY)
     if name != FIRST_NAME:
         note(f"This machine has a {FIRST_NAME} of its own, so the hub's tunnel will be {name}.")
     return name
+
+
+def _require_free_port(port: int) -> None:
+    if port == RAFT_PORT:
+        why = f"the machines need UDP port {port} between them; choose another"
+        raise click.BadParameter(why, param_hint="--port")
+    if not network.is_free_port(port):
+        why = f"UDP port {port} is in use on this machine; free it, or choose another"
+        raise click.BadParameter(why, param_hint="--port")
 
 
 def _tunnel_port() -> int:

@@ -77,6 +77,10 @@ def _require_fit(old: Config, answers: Answers) -> None:
     if old.cluster.enabled:
         _require_same("--id", answers.node_id, old.node_id)
         _require_same("--address", answers.address, parse_address(old.cluster.advertise_addr)[0])
+    if tunnel:
+        _require_same("--tunnel", answers.tunnel, tunnel.name)
+    if tunnel and answers.port:
+        _require_same("--port", str(answers.port), str(read_tunnel_file(tunnel.config).listen_port))
     if tunnel and answers.virtual_ip:
         _require_same("--virtual-ip", answers.virtual_ip.partition("/")[0], *tunnel.sources)
     if tunnel and answers.network:
