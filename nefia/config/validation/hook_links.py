@@ -1,0 +1,111 @@
+"""Finds the interfaces that a tunnel's hooks name and this machine lacks.
+
+iptables accepts `-o eth0` on a machine whose link is `ens18`. The tunnel starts there, and the rule
+never matches. Only plain commands that always run are read: no variable, condition or script.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from nefia.api.remarks.hooks import HookLinkMissing
+from nefia.config.kinds import kind_of
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.validation.service_programs import unconditional_commands
+
+_NAME = r"(\w[\w.-]{0,14})"
+_IPTABLES = r"ip6?tables(?:-nft|-legacy)?"
+_FORMS = {
+    _IPTABLES: rf"(?<!!) (?:-[io] |--(?:in|out)-interface[ =]){_NAME}(?= |$)",
+    "nft": rf'\b[io]if(?:name)? \\?"?(?!(?:v?map|eq|ne|not)\b|\d+\b){_NAME}(?=[\\" ;]|$)',
+    "ufw": rf" (?:in|out) on {_NAME}(?= |$)",
+    "ip|tc": rf" (?:dev|iif|oif) {_NAME}(?= |$)",
+    "sysctl": r" net\.ipv[46]\.conf\.(?!all\.|default\.)([\w-]{1,15})\.",
+}
+"""How each program is given an interface. A negated name and a wildcard do not match."""
+_UNLESS_PRESENT = re.compile(rf"[\w/]*{_IPTABLES}\s(?:[^;|&]*\s)?-C\s(?:[^;|&]|>&|&>)*\|\|")
+"""The first half of `iptables -C RULE || iptables -A RULE`."""
+_IN_NAMESPACE = re.compile(r"(?:ip|tc) (?:.* )?(?:-n|-?netns) ")
+_MAKES_LINK = re.compile(r"\b(?:(?:link|tuntap|tunnel)\s+add|addbr|wg-quick\s+up)\s([^;|&]*)")
+
+
+class _Mention(NamedTuple):
+    interface: str
+    before: str
+    after: str
+    """The rest of the command, on both sides of the name."""
+
+    @property
+    def is_rule(self) -> bool:
+        """A rule may name a link that does not exist. Any other command fails without its link."""
+        return not re.search(r" dev $|^sysctl |^nft .*\b[io]if \W*$", self.before)
+
+    def is_among(self, links: set[str]) -> bool:
+        """Only `dev` also takes an altname. A firewall's rule compares the main name."""
+        if self.interface in links:
+            return True
+        try:
+            return self.before.endswith(" dev ") and socket.if_nametoindex(self.interface) > 0
+        except OSError:
+            return False
+
+
+def missing_links(node_id: str, services: Sequence[ServiceConfig]) -> list[HookLinkMissing]:
+    """Return one warning for each tunnel and missing interface. Blocks."""
+    try:
+        links = {name for _, name in socket.if_nameindex()}
+    except OSError:
+        return []
+    hooks = {each.name: [*kind_of(each).start_scripts()] for each in services}
+    made = {each.created_interface for each in services if each.created_interface}
+    for service in services:
+        for _, hook in hooks[service.name]:
+            made.update(re.findall(_NAME, " ".join(_MAKES_LINK.findall(hook))))
+    return [
+        HookLinkMissing(node_id or "this machine", service, stage, interface)
+        for service in hooks
+        for interface, stage in _missing_in(hooks[service], links, made).items()
+    ]
+
+
+def _missing_in(
+    hooks: Sequence[tuple[str, str]], links: set[str], made: set[str]
+) -> dict[str, str]:
+    """Return the stage that names each missing interface. The services make those in `made`.
+
+    A file for unlike machines may have a rule once for each machine's link. One of them is enough.
+    """
+    variants: defaultdict[tuple[str, str, str], list[_Mention]] = defaultdict(list)
+    for stage, hook in hooks:
+        for each in _mentions(hook):
+            if each.interface not in made:
+                variants[stage, each.before, each.after].append(each)
+    missing: dict[str, str] = {}
+    for (stage, _, _), mentions in variants.items():
+        if not any(each.is_rule and each.is_among(links) for each in mentions):
+            missing |= {it.interface: stage for it in mentions if not it.is_among(links)}
+    return missing
+
+
+def _mentions(hook: str) -> Iterator[_Mention]:
+    for words in unconditional_commands(_UNLESS_PRESENT.sub("", hook)):
+        if words[0] == "sudo" and len(words) > 1:
+            words = words[1:]
+        program = os.path.basename(words[0])
+        command = " ".join([program, *(it if _is_plain(it, program) else "?" for it in words[1:])])
+        for programs, form in _FORMS.items():
+            if re.fullmatch(programs, program) and not _IN_NAMESPACE.match(command):
+                for found in re.finditer(form, command):
+                    yield _Mention(found[1], command[: found.start(1)], command[found.end(1) :])
+
+
+def _is_plain(word: str, program: str) -> bool:
+    """nft takes a whole rule as one argument. For any other program, such a text is a comment."""
+    if "$" in word or "`" in word:
+        return False
+    return program == "nft" or " " not in word
