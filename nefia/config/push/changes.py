@@ -45,6 +45,7 @@ _SECRETS = (
 )
 """Each pattern matches a secret within a line, after the text in its group."""
 _HUB_SETTING = re.compile(rb"(?im)^[ \t]*(?:PrivateKey|ListenPort)[ \t]*=[ \t]*([^\s#]+)")
+_LISTEN_PORT = re.compile(rb"(?im)^[ \t]*ListenPort[ \t]*=[ \t]*([0-9]+)")
 _PUBLIC_KEY = re.compile(r".\s*PublicKey\s*=\s*\S+\s*", re.IGNORECASE)
 _NOT_TEXT = re.compile(r"true|false|null|-?[\d.]+")
 """Text that would look like a value of another type without quotes."""
@@ -58,6 +59,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines = [f"warning: {ungated_warning(unit)}" for unit in sorted(_units(old) - _units(new))]
     if tunnels and _hub_identity(before, old) - _hub_identity(after, new):
         lines.insert(0, "warning: a hub's address, port or key changes; its clients need new files")
+    lines += _ports_left_behind(before, after)
     lines += provider_warnings(old.values(), new.values())
     lines += _services(old, new, reveal)
     for path, file in after.files.items():
@@ -88,6 +90,30 @@ def _hub_identity(plan: PushPlan, services: dict[Any, Any]) -> set[tuple[object,
             }
         for file in (file for path, file in plan.files.items() if path.name == name):
             found |= {(name, value) for value in _HUB_SETTING.findall(file.content)}
+    return found
+
+
+def _ports_left_behind(before: PushPlan, after: PushPlan) -> Iterator[str]:
+    """Point out a ListenPort that changes without `endpoint`. A router may map one to the other."""
+    old = _ports(before)
+    for name, (listens, dialled) in _ports(after).items():
+        listened, was_dialled = old.get(name, (listens, dialled))
+        if listens not in (listened, dialled) and dialled == was_dialled:
+            yield (
+                f"warning: ListenPort of {name} becomes {listens}, but its endpoint keeps the port "
+                f"{dialled}, and so will new client files; change endpoint too, or let your router "
+                f"forward {dialled} to {listens}"
+            )
+
+
+def _ports(plan: PushPlan) -> dict[object, tuple[str, str]]:
+    """Return the ListenPort and the endpoint's port of each tunnel that has both."""
+    contents = {path.name: file.content for path, file in plan.files.items()}
+    found = {}
+    for each in sections_of_tunnels(plan.services()):
+        ports = _LISTEN_PORT.findall(contents.get(Path(str(each.get("config"))).name, b""))
+        if ports and each.get("endpoint"):
+            found[each.get("name")] = ports[-1].decode(), str(each["endpoint"]).rpartition(":")[2]
     return found
 
 
