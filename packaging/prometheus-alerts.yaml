@@ -72,6 +72,15 @@ groups:
           action: Run `nefia cluster why` on that node. To accept it, add the code to ignore_warnings.
           runbook: docs/reference/codes.md
 
+      - alert: NefiaRoleMisplaced
+        expr: nefia_remarks{level="fault", code=~"role_vacant|role_contested|role_not_followed"} and on (instance) nefia_is_leader == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} serves, but is not the one node with the role: {{ $labels.code }}."
+          action: Run `nefia cluster why` on that node.
+          runbook: docs/reference/codes.md
+
       - alert: NefiaPeerSilent
         expr: nefia_peer_contact_age_seconds > 10
         for: 1m

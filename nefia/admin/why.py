@@ -334,7 +334,7 @@ def _obstacles(status: Status) -> Sentences:
 
 def _ineligibility(status: Status) -> Sentence | str:
     clause = _not_eligible(status)
-    return _fault(clause) if status.evidence.fitness.fitness == "unfit" else _sentence(clause)
+    return _fault(clause) if status.evidence.fitness.is_fault else _sentence(clause)
 
 
 def _not_eligible(status: Status) -> str:

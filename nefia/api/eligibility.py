@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nefia.api.remarks import Coded
+from nefia.api.remarks import Coded, causes
 
 
 class Fitness(Struct, kw_only=True):
     fitness: str = "fit"
     """Its eligibility to lead: `fit`, `suspect` (eligible, but others are preferred), `unfit` (not
-    eligible), `drained` or `witness`."""
+    eligible), `drained` or `witness`. With the cause `lacks_role`, `unfit` is no fault."""
     priority: int = 50
     """Its priority, with the weights of its checks."""
     unfit_because: str | None = None
@@ -19,3 +19,9 @@ class Fitness(Struct, kw_only=True):
     """The same, with its code and data."""
     config_drift: str | None = None
     """The settings in which it differs from the leader."""
+
+    @property
+    def is_fault(self) -> bool:
+        """True if it is `unfit`, and not only for a role that belongs to one node at a time."""
+        lacks_only_role = self.cause is not None and self.cause.code == causes.LacksRole.code()
+        return self.fitness == "unfit" and not lacks_only_role

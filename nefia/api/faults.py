@@ -50,7 +50,7 @@ def faults_of(status: Status, leader_services: LeaderServices = None) -> list[Fa
     if hung := hung_disk(status):
         found.append(hung)
     fitness = status.evidence.fitness
-    if fitness.fitness == "unfit":
+    if fitness.is_fault:
         cause = fitness.cause or Coded("", "cause", fitness.unfit_because or "")
         found.append(NodeUnfit(status.node_id, cause))
     return services_down(status, leader_services, ignore_moving=True) + found

@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from nefia.api.remarks import Cause
+from nefia.api.remarks import Cause, causes
 
 MIN_PRIORITY, DEFAULT_PRIORITY, MAX_PRIORITY = 1, 50, 255
 
@@ -74,6 +74,11 @@ class Eligibility:
     """Orders UNFIT voters, except for its `weight`, for which `priority` accounts."""
     lowered_by: str = ""
     """The names of the services whose weighted `can_run` fails."""
+
+    @property
+    def lacks_only_role(self) -> bool:
+        """True for a node that is UNFIT as intended, such as a database's replica."""
+        return isinstance(self.cause, causes.LacksRole)
 
     @property
     def fitness(self) -> tuple[int, ...]:

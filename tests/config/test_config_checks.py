@@ -432,6 +432,14 @@ def load_command(directory: Path, keys: str) -> Config:
         ("can_run_weight: -20", "can_run_weight: has no effect without an eligibility check"),
         ("can_run_successes: 2", "can_run_successes: has no effect without an eligibility check"),
         ("can_run_tcp: 5, can_run_weight: 1", "can_run_tcp: "),
+        ("can_run_is_role: true", "can_run_is_role: has no effect without an eligibility check"),
+        ("can_run: [x], can_run_is_role: true, can_run_weight: 1", "remove can_run_weight"),
+        ("can_run: [x], role_grace: 5s", "role_grace: has no effect without a role"),
+        (
+            "can_run: [x], can_run_is_role: true}, "
+            "{name: b, kind: command, run: [x], can_run: [x], can_run_is_role: true",
+            "services[1].can_run_is_role: is set for a too",
+        ),
         ("rise: 2", 'did you mean "can_run_successes"?'),
         ("fall: 2", 'did you mean "can_run_failures"?'),
         ("weight: 2", 'did you mean "can_run_weight"?'),

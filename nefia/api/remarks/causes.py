@@ -96,10 +96,10 @@ class IsDrained(Cause, tag="drained"):
 
 class FailedCheck(Struct):
     check: str
-    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `can_run` or
-    `apply`."""
+    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `can_run`, `role`
+    or `apply`."""
     service: Public[str] = ""
-    """The service of a `link`, an `uplink`, a `port` or a `can_run`."""
+    """The service of a `link`, an `uplink`, a `port`, a `can_run` or a `role`."""
 
 
 class ChecksFail(Cause, tag="checks_fail"):
@@ -109,6 +109,18 @@ class ChecksFail(Cause, tag="checks_fail"):
     summary: str
     """The failures in words."""
     failing: tuple[FailedCheck, ...] = ()
+
+
+class LacksRole(Cause, tag="lacks_role"):
+    """Only a role that belongs to one node at a time keeps it from leading. That is no fault."""
+
+    says = "it does not have the role that {service} follows"
+    service: Public[str]
+    answer: str = ""
+    """What the check has found."""
+
+    def __str__(self) -> str:
+        return super().__str__() + (f" ({self.answer})" if self.answer else "")
 
 
 class LacksServices(Cause, tag="lacks_services"):

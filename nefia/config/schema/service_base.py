@@ -9,6 +9,7 @@ from attrs import field, frozen
 
 from nefia.base.text import InvalidValue, is_printable
 from nefia.config.schema.keys import (
+    BOOLEAN,
     DIAL_ADDRESS,
     PATH,
     SECRET,
@@ -194,6 +195,19 @@ class ServiceBase:
         "With a weight other than 0, the eligibility checks change the node's `priority` instead "
         "of its eligibility. A positive weight is added while they pass, and a negative one while "
         "they fail.",
+    )
+    can_run_is_role: bool = setting(
+        BOOLEAN,
+        False,
+        "The eligibility checks ask for a [role](../guides/database-primary.md) that only one node "
+        "should have, such as a database's primary. The services follow it, and lacking it is no "
+        "fault. Only one service can have a role.",
+    )
+    role_grace: float = setting(
+        _STOP,
+        "1m",
+        "After this long, it is a fault if no node has the role, if several have it, or if the "
+        "services have not followed it.",
     )
 
     @property

@@ -27,6 +27,7 @@ from nefia.config.validation.services import (
     check_environments,
     check_names,
     check_no_accounts,
+    check_role,
     check_validators,
 )
 
@@ -97,6 +98,7 @@ CHECKS: tuple[Check, ...] = (
     check_socket_groups,
     check_worker_directory,
     check_eligibility,
+    check_role,
     check_environments,
     check_validators,
 )

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from attrs import fields
+
 from nefia.base.container import is_container
-from nefia.config.schema.service_base import SET_BY_NEFIA
+from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
@@ -42,13 +44,34 @@ def sandbox_advice(config: Config) -> Iterator[str]:
 def check_eligibility(config: Config) -> Iterator[Finding]:
     """`can_run_failures` is left out, since releases have accepted it without a check."""
     checks = ("can_run", "can_run_tcp", "can_run_http")
+    defaults = {"can_run_successes": 1, "can_run_weight": 0, "can_run_is_role": False}
     for number, service in enumerate(config.services):
-        for name, default in (("can_run_successes", 1), ("can_run_weight", 0)):
+        for name, default in defaults.items():
             if getattr(service, name) != default and not service.has_can_run:
                 yield Finding(
                     tuple(f"services[{number}].{key}" for key in (name, *checks)),
                     f"has no effect without an eligibility check; add {' or '.join(checks)}",
                 )
+
+
+def check_role(config: Config) -> Iterator[Finding]:
+    first = next((each for each in config.services if each.can_run_is_role), None)
+    for number, service in enumerate(config.services):
+        key = f"services[{number}].can_run_is_role"
+        if not service.can_run_is_role:
+            if service.role_grace != fields(ServiceBase).role_grace.default:
+                yield Finding(
+                    (f"services[{number}].role_grace", key),
+                    "has no effect without a role; add can_run_is_role: true",
+                )
+        elif service.can_run_weight:
+            yield Finding((key,), "cannot be combined with a weight; remove can_run_weight")
+        elif first is not None and service is not first:
+            yield Finding(
+                (key,),
+                f"is set for {first.name} too, but all services move together and can follow only "
+                "one role; remove the role and its check from one of the two",
+            )
 
 
 def check_validators(config: Config) -> Iterator[Finding]:

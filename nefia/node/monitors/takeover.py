@@ -99,7 +99,7 @@ class Takeover:
             return causes.OnlyVotes()
         if self._is_repairing(node_id):
             return causes.RepairingLog()
-        cause = self._raft.eligibility.get(node_id, UNKNOWN).cause
+        cause = self._health.cause_besides_role(node_id)  # The role may pass to it in a failover.
         if isinstance(cause, causes.FailedRecently):  # It would take over, and needs no repair.
             cause = None
         return cause or (None if self._health.is_examined(node_id) else causes.ChecksRunning())

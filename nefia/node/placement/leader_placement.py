@@ -24,7 +24,7 @@ from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import TRANSFER_SECONDS, LeadershipTransfer, allowance
-from nefia.node.placement.picture import Move, Stay
+from nefia.node.placement.picture import Move, Stay, Voter
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.results import Results
@@ -180,7 +180,7 @@ class LeaderPlacement:
         await records.blame()  # The results may have come since the last update.
         if move.to.via:
             self._detours.back_off()
-        elif records.own.ability is move.to.eligibility.ability is Ability.UNFIT:
+        elif self._fails_further_check(move.to):
             # It was unfit already, so `blame` has not counted the further check that it fails.
             await records.note_fault(self._raft.node_id, is_suspect=False)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
@@ -194,6 +194,14 @@ class LeaderPlacement:
             _log.warning("hand_over_failed", to=to, reason=error.message)
             await records.write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, CHECK_SECONDS)
+
+    def _fails_further_check(self, successor: Voter) -> bool:
+        """Return whether both are unfit, and this node does not just follow the role."""
+        health = self.records.health
+        report = health.report_of(successor.node_id)
+        if health.own.lacked_role and report and not report.lacked_role:
+            return False
+        return self.records.own.ability is successor.eligibility.ability is Ability.UNFIT
 
     async def _stand_down(self) -> None:
         """Stop the services of a drained leader, unless a successor turns up in a moment."""

@@ -37,6 +37,7 @@ from nefia.raft.leader_preference import (
     MIN_PRIORITY,
     NONE_FAILED,
     NOT_COUNTED,
+    UNKNOWN,
     Ability,
     Eligibility,
     FailedChecks,
@@ -54,6 +55,10 @@ MAX_REPORT_BYTES = 128 * 1024
 MAX_PROBLEMS = 8
 MAX_NETWORKS = 8
 MAX_FAILING = 8
+ROLE = "role"
+"""The name of a `can_run` with `can_run_is_role`, among the failed checks."""
+ROLES_LEVEL = 8
+"""The members below this feature level take a role for any other check."""
 NOT_APPLYING = causes.ChecksFail("it does not apply its log", (FailedCheck("apply"),))
 
 R = TypeVar("R", bound="BasicReport")
@@ -141,7 +146,7 @@ class Level4Report(Level3Report):
     rechecked: dict[str, int] = field(factory=dict)
     """The `turns` of each other member after which it has run all its own `can_run` checks."""
     failing: tuple[FailedCheck, ...] = field(default=(), validator=max_len(MAX_FAILING))
-    """The checks behind `reason`."""
+    """The checks behind `reason`. A role is first, and `reason` tells of it only if it is alone."""
     drift: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
     """The keys in which it finds itself to differ from the leader. A witness relies on that."""
     clock_ahead_s: int = 0
@@ -156,6 +161,11 @@ class Level4Report(Level3Report):
             raise ValueError("the clock in the health report is out of bounds")
         if not is_printable("".join((self.lowered_by, self.drift, *names))):
             raise ValueError("the health report is not printable")
+
+    @property
+    def lacked_role(self) -> str:
+        """The service whose role it lacks, or ""."""
+        return next((each.service for each in self.failing if each.check == ROLE), "")
 
     @property
     def weighted_priority(self) -> int:
@@ -291,7 +301,16 @@ class MemberHealth:
     def has_failed(self, node_id: str) -> bool:
         """Return whether the member itself reports a failure."""
         report = self.report_of(node_id)
-        return report is not None and bool(report.reason)
+        return report is not None and self._failure_in(report) is not None
+
+    def cause_besides_role(self, node_id: str) -> Cause | None:
+        """Return why the member would not be fit, even if it had the role."""
+        eligibility = self.replica.raft.eligibility.get(node_id, UNKNOWN)
+        report = self.report_of(node_id)
+        if report is None or not eligibility.lacks_only_role:
+            return eligibility.cause
+        _, cause = self._assess(node_id, report)
+        return cause
 
     def turns_of_others(self) -> dict[str, int]:
         """Return the `turns` of each other member that has had any."""
@@ -440,6 +459,9 @@ class MemberHealth:
         if report is None:
             return Eligibility(Ability.UNFIT, cause=causes.NotReported(), failed=NOT_COUNTED)
         ability, cause = self._assess(node_id, report)
+        if ability.is_eligible and report.lacked_role:
+            ability = Ability.UNFIT
+            cause = causes.LacksRole(report.lacked_role, report.reason)
         failed = report.failed
         if report.reason and failed == NONE_FAILED:  # It runs an earlier version.
             failed = NOT_COUNTED
@@ -452,15 +474,15 @@ class MemberHealth:
         return Eligibility(ability, priority, cause, drift, failed, report.lowered_by)
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, Cause | None]:
-        """Return the member's ability and its cause. The first case that applies decides."""
+        """Return the member's ability and its cause, roles aside. The first case decides."""
         placement = self.placement
         missing = self.missing_services(report)
         if not report.may_lead:
             return Ability.WITNESS, causes.IsWitness()
         if node_id in placement.drained:
             return Ability.DRAINED, causes.IsDrained()
-        if report.reason:
-            return Ability.UNFIT, causes.ChecksFail(report.reason, report.failing)
+        if failure := self._failure_in(report):
+            return Ability.UNFIT, failure
         if missing:
             return Ability.UNFIT, causes.LacksServices(tuple(missing))
         if report.is_not_applying and node_id != self.replica.raft.leader_id:
@@ -474,6 +496,13 @@ class MemberHealth:
         if self.suspect_seconds(node_id) > 0:
             return Ability.SUSPECT, causes.FailedRecently()
         return Ability.FIT, None
+
+    def _failure_in(self, report: HealthReport) -> causes.ChecksFail | None:
+        """Return the failed checks that need a repair, which a role does not."""
+        if report.lacked_role and self.replica.feature_level >= ROLES_LEVEL:
+            others = tuple(each for each in report.failing if each.check != ROLE)
+            return causes.ChecksFail(report.reason, others) if others else None
+        return causes.ChecksFail(report.reason, report.failing) if report.reason else None
 
     def _has_harmful_clock(self, node_id: str, report: HealthReport) -> bool:
         """A leader whose clock is ahead stays, since it is the switchover that strands clients.

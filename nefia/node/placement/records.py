@@ -15,6 +15,8 @@ recur at once also makes the node *suspect* for a while.
     gave up on a service with `on_failure: auto`     `give_up`                  until it is repaired
     made way for a node that is only less unfit      `leader_placement`         no
     had a tenure refused by its guard                `services.tenure`          yes
+
+Losing a role (`can_run_is_role`) is no fault.
 """
 
 from __future__ import annotations

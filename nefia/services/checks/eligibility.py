@@ -7,7 +7,7 @@ failed checks are also counted, so that the least affected node leads while none
 
 Nodes check at different moments. So when a `can_run` has a new result on another member, this node
 runs its own at once, which shows the leader whether the change affects both. A feature's own
-`Condition` counts as one more `can_run`.
+`Condition` counts as one more `can_run`, and so does a `role`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ import structlog
 import trio
 from attrs import define, frozen
 
+from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import FailedCheck
+from nefia.api.remarks.hooks import HookLinkMissing
 from nefia.api.services import CheckCannotStart
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
@@ -29,10 +31,12 @@ from nefia.config import ServiceConfig
 from nefia.config.kinds import problems
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
+from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
-from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
+from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.health import Health
+from nefia.services.checks.role import RoleMonitor
 from nefia.services.fencing_status import NFTABLES_NEEDED
 from nefia.services.interface import Guard
 from nefia.services.kinds import kind_of
@@ -48,7 +52,7 @@ FILES_SECONDS = 5.0
 """The pause between checks of files and units, and the time limit for checking files."""
 MAX_HUNG_THREADS = 2
 PROBLEMS_SECONDS = 15.0
-"""The pause between checks of the services that are not vital, which load keys."""
+"""The pause between checks that only warn. Some of them load keys."""
 HOLD_GRACE_SECONDS = 5.0
 """Every `config push` holds the services for a moment, which must not move the leadership."""
 LEADER_GRACE_SECONDS = HOLD_GRACE_SECONDS + 3.0
@@ -123,6 +127,7 @@ class EligibilityCheck:
         self._guard = guard
         self._has_seen_guard = False
         self._health = health
+        self._role = RoleMonitor(member_health, clock)
         self._reasons: dict[str, str] = {}
         """The latest result of each check: the reason why this node is not eligible, or ""."""
         self._standing: dict[str, str] = {}
@@ -140,6 +145,7 @@ class EligibilityCheck:
         self._problems_thread = trio.CapacityLimiter(1)
         self.problems: list[str] = []
         """What the services that are not vital lack here. It never costs the eligibility."""
+        self._missing_links: list[HookLinkMissing] = []
         self._reconfigured = trio.Event()
         member_health.update(is_examined=not member_health.own.may_lead)
 
@@ -150,8 +156,10 @@ class EligibilityCheck:
         self._configs, self._guard = configs, guard
         self._reconfigured.set()
 
-    def remarks(self) -> Iterator[CheckCannotStart]:
-        """Such a check mostly fails on all nodes alike, which moves nothing and so goes unseen."""
+    def remarks(self) -> Iterator[Remark]:
+        yield from self._role.remarks()
+        yield from self._missing_links
+        # Such a check mostly fails on all nodes alike, which moves nothing and so goes unseen.
         for each in self._configs:
             if each.has_can_run and (error := self._health.unstartable.get(each.name)):
                 yield CheckCannotStart(each.name, printable(error, MAX_REASON_CHARACTERS))
@@ -172,6 +180,9 @@ class EligibilityCheck:
                 for check in checks.values():
                     nursery.start_soon(check)
                 nursery.start_soon(self._watch_problems)
+                nursery.start_soon(self._watch_hook_links)
+                with_role = next((each for each in self._configs if each.can_run_is_role), None)
+                nursery.start_soon(self._role.watch, with_role)
                 await self._reconfigured.wait()
                 nursery.cancel_scope.cancel()
 
@@ -195,12 +206,14 @@ class EligibilityCheck:
     def _can_runs(self) -> Iterator[Condition]:
         for it in self._configs:
             if it.has_can_run:
-                ask, in_a_row = (
-                    partial(self._health.can_run, it),
-                    (it.can_run_failures, it.can_run_successes),
-                )
                 yield Condition(
-                    "can_run", it.name, ask, it.check_interval, *in_a_row, it.can_run_weight
+                    check=ROLE if it.can_run_is_role else "can_run",
+                    service=it.name,
+                    ask=partial(self._health.can_run, it),
+                    interval=it.check_interval,
+                    failures=it.can_run_failures,
+                    successes=it.can_run_successes,
+                    weight=it.can_run_weight,
                 )
 
     @property
@@ -220,10 +233,12 @@ class EligibilityCheck:
             self._standing = {}
         failing = self._failing
         vital = {what: why for what, why in failing.items() if not what.startswith(WEIGHTED)}
-        reason = "; ".join(dict.fromkeys(vital.values()))
+        role = {what: why for what, why in vital.items() if _failed_check(what).check == ROLE}
+        faults = {what: why for what, why in vital.items() if what not in role}
+        reason = "; ".join(dict.fromkeys((faults or role).values()))
         changes: dict[str, object] = {
             "reason": printable(reason, MAX_REASON_CHARACTERS - len("...")),
-            "failing": tuple(map(_failed_check, vital)),
+            "failing": tuple(map(_failed_check, [*role, *faults])),
         }
         fatal = sum(what in FATAL for what in vital)
         can_run = sum(what in self._verdicts for what in vital)
@@ -275,6 +290,17 @@ class EligibilityCheck:
             )
             await tick(self._clock, PROBLEMS_SECONDS)
         self.problems = []
+
+    async def _watch_hook_links(self) -> None:
+        """This only warns, since the tunnel may work without the rule that names the link."""
+        while any(each.created_interface for each in self._configs):
+            self._missing_links = await trio.to_thread.run_sync(
+                partial(missing_links, self._member_health.node_id, self._configs),
+                abandon_on_cancel=True,
+                limiter=self._problems_thread,
+            )
+            await tick(self._clock, PROBLEMS_SECONDS)
+        self._missing_links = []
 
     async def _lasting_hold(self) -> str:
         hold, now = self._health.hold(), self._clock.now()

@@ -14,7 +14,8 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from nefia.api.remarks import Coded, Remark, StatusWarning, declared
+from nefia.api.remarks import Coded, Fault, Remark, StatusWarning, declared
+from nefia.api.remarks.roles import RoleVacant
 from nefia.api.status import Disk, Status
 from nefia.daemon.http.metrics import Meters
 from tests import ROOT
@@ -116,6 +117,10 @@ CASES: dict[str, tuple[list[Status], list[str]]] = {
     "a new certificate lasts a week": ([leader(certificate_expires_at=WEEK)], []),
     "a warning": ([leader(WARNING, NOTICE)], ["NefiaWarning warning low_disk"]),
     "an ignored warning and a notice": ([ignoring(leader(WARNING, NOTICE), WARNING)], []),
+    "nobody has the role": (
+        [leader(RoleVacant("db", "node-1"))],
+        ["NefiaRoleMisplaced critical role_vacant"],
+    ),
     "the quorum is lost": ([LEADERLESS, WAITING], ["NefiaNoLeader critical"]),
     "a voter is gone": (
         [status([HEARD[0], gone("node-3")], **LEADING, failure_tolerance=0, healthy=False)],
@@ -175,7 +180,7 @@ def test_a_node_of_an_older_version_is_still_watched(tmp_path: Path) -> None:
     assert_fires(tmp_path, [[older]], alerts)
 
 
-def test_the_rules_name_only_declared_warnings() -> None:
+def test_the_rules_name_only_declared_codes() -> None:
     patterns = re.findall(r'code[=!]~?"([^"]+)"', RULES.read_text())
     named = {code for pattern in patterns for code in pattern.split("|")}
-    assert UNSAFE < named <= declared(StatusWarning).keys()
+    assert UNSAFE < named <= declared(StatusWarning).keys() | declared(Fault).keys()

@@ -1,0 +1,54 @@
+"""The faults of a role that exactly one node should have (`can_run_is_role`)."""
+
+from __future__ import annotations
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import Fault
+
+
+class RoleVacant(Fault, tag="role_vacant"):
+    """No node has had a service's role for `role_grace`, as when a database has no primary."""
+
+    says = "no reachable node has the role that {service} follows, so {service} stays on {leader}"
+    remedy = (
+        "Look at the program that assigns the role, such as the database's manager. If a machine "
+        "has the role, check that nefia runs there. `nefia cluster members -o wide` shows what "
+        "each node's check has answered."
+    )
+    scope = "cluster"
+    is_outage = True
+    service: Public[str]
+    leader: Public[str]
+    """The node that runs the services without the role."""
+
+
+class RoleContested(Fault, tag="role_contested"):
+    """Several nodes have a service's role, as when a database has two primaries."""
+
+    says = "several nodes have the role that {service} follows ({nodes}); {service} is on {leader}"
+    remedy = (
+        "nefia cannot tell which of them is right. Take the role from the others with the program "
+        "that assigns it. If only one has the role, correct the check: each node must ask about "
+        "itself, not through the virtual IP."
+    )
+    scope = "cluster"
+    service: Public[str]
+    nodes: Public[tuple[str, ...]]
+    """The nodes on which the check passes."""
+    leader: Public[str]
+
+
+class RoleNotFollowed(Fault, tag="role_not_followed"):
+    """One node has a service's role, but cannot take over the services."""
+
+    says = "{holder} has the role that {service} follows, but {service} is still on {leader}"
+    remedy = (
+        "Run `nefia cluster why` on the node with the role. Resume or repair that node, or give "
+        "the role to another."
+    )
+    scope = "cluster"
+    is_outage = True
+    service: Public[str]
+    holder: Public[str]
+    """The node with the role."""
+    leader: Public[str]
