@@ -239,7 +239,7 @@ MESSAGES = {
     "gateway_set": "Set up a gateway's rules: at its start, after a firewall reload or a change.",
     "connections_inherited": "Took over the open connections of the previous leader's gateway.",
     "connections_at_risk": "A gateway's open connections may be lost in a failover.",
-    "peers_called_again": "Called a tunnel's peers again, now that the later services are ready.",
+    "peers_called_again": "Repeated the call to peers that have not answered the new hub.",
     "gateway_not_admitted": "Could not admit a tunnel's packets through a firewall; retrying.",
     "gateway_not_removed": "Could not remove the rules of a tunnel that has stopped.",
     "routes_lost": "Routes of a tunnel have disappeared.",

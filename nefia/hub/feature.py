@@ -54,6 +54,7 @@ from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import stay_prepared
+from nefia.node.outages.attendance import Attendance
 from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
@@ -119,6 +120,7 @@ class HubServices:
         self._uplinks: dict[str, Uplinks] = {}
         self._diverted = DivertedPorts(site.node, site.clock)
         site.node.conditions.add_source(self._remarks)
+        site.node.failovers.count_devices_with(self._attendance)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
         site.nursery.start_soon(self._replication.run)
@@ -153,14 +155,16 @@ class HubServices:
         )
 
     async def _await_services_after(self, name: str) -> None:
-        """Return once the vital services after this one are ready. Without any, never return."""
+        """Return once the vital services after this one are ready."""
         services = self._site.node.services
         vital = services.supervisor.vital if isinstance(services, TenureManager) else []
         later = [*dropwhile(lambda each: each.name != name, vital)][1:]
-        if not later:
-            await trio.sleep_forever()
         for each in later:
             await each.unblocks_next.wait()
+
+    async def _attendance(self, deadline: float) -> list[Attendance]:
+        counts = [await each.roll_call.attendance(deadline) for each in self._running()]
+        return [each for each in counts if each is not None]
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._replication.configure(services)

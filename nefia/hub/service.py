@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from heapq import nlargest
@@ -39,14 +39,16 @@ from nefia.hub.link.device import USUAL_MTU, Device, PeerStatus
 from nefia.hub.link.endpoints import (
     CONNECTED_SECONDS,
     EndpointRecorder,
-    are_most_unanswered,
     last_sightings,
     missing_source,
+    peers_to_call,
 )
 from nefia.hub.link.foreign_links import require_free_name
 from nefia.hub.link.forwarding import IPV4_FORWARDING, HookNat, forwarding_off, is_gateway
 from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.link.repeated_calls import removable
 from nefia.hub.link.resolver import Resolver
+from nefia.hub.link.roll_call import RollCall
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.hub.link.shared_files import SharedFiles
@@ -73,8 +75,6 @@ HUNG_SECONDS = 15.0
 """The service fails if wg hangs for this long, since such a link forwards nothing either."""
 LAST_ENDPOINT_SECONDS = 10.0
 """Time for two handshakes at a peer's last endpoint. Then its configured endpoint is used."""
-ANSWER_SECONDS = 1.0
-"""The peers get at least this long to answer a new hub, before it may call them again."""
 RECORD_SECONDS = 0.5
 """How long a tunnel goes on serving so that its newest endpoints are committed before it stops."""
 HAND_OVER_SHARE = 0.25
@@ -117,9 +117,9 @@ class Tunnel:
         gateways: Gateways | None = None,
         enforcer: Enforcer | None = None,
         connections: Connections | None = None,
-        await_later_services: Callable[[], Awaitable[None]] = trio.sleep_forever,
+        await_later_services: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        """`await_later_services` returns once those after this one are ready, if there are any."""
+        """`await_later_services` returns once the services after this one are ready."""
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
         self._inner = inner
@@ -130,8 +130,8 @@ class Tunnel:
         self._enforcer = enforcer or Enforcer(self.config.interface, clock)
         self._connections = connections or Connections()
         self._await_later_services = await_later_services
-        self._may_call_again_at = math.inf
-        """The earliest time for the one second call of each start. Infinity once it is done."""
+        self.roll_call = RollCall(self, clock, connected=(), others=())
+        """The calls of its last start."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
@@ -220,9 +220,11 @@ class Tunnel:
                 present = await self._bring_up(routes_first=routes_first)
                 self._hook_nat = HookNat(config.interface, self._file)
                 self._term = tenure.term
+                await self._admit(self._hub)
+                connected, others = peers_to_call(self.store, self._admission.peers, time.time())
+                self.roll_call = RollCall(self, self._clock, connected, others)
                 await self._apply_peers(self._hub, present)
                 self._last_endpoints_deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
-                self._may_call_again_at = self._clock.now() + ANSWER_SECONDS
             self._enforcer.check_soon()
             self._replicate_connections()
         except (OSError, ValueError) as error:
@@ -338,31 +340,30 @@ class Tunnel:
                 nursery.start_soon(self._follow_state)
                 nursery.start_soon(self._resolve)
                 nursery.start_soon(self._follow_names)
-                nursery.start_soon(self._call_again_when_reachable)
+                nursery.start_soon(self.roll_call.run, self._await_later_services)
         return failures[0]
 
-    async def _call_again_when_reachable(self) -> None:
-        """A later service may be what brings the hub's address here, as in a cloud or by BGP.
+    # The next three methods are the `roll_call.Link`. If wg fails, `_monitor` reports that.
 
-        The answers to the first calls have then gone to the old leader.
-        """
-        await self._await_later_services()
-        await self._clock.sleep_until(self._may_call_again_at)
-        self._may_call_again_at = math.inf
-        await self._try(self._call_again)
+    async def peers_with_handshake(self) -> set[str]:
+        with suppress(OSError):
+            handshakes = await self._with_timeout(self._device.has_handshake)
+            return {key for key, has_one in handshakes.items() if has_one}
+        return set()
 
-    async def _call_again(self) -> None:
+    async def repeat_calls(self, keys: Collection[str]) -> None:
+        await self._try(partial(self._sync_peers, call_again=keys))
+
+    async def send_keepalives(self, keys: Collection[str]) -> None:
+        if keys and self.is_up:
+            with suppress(OSError):
+                await self._with_timeout(partial(self._send_keepalives, keys))
+
+    async def _send_keepalives(self, keys: Collection[str]) -> None:
         async with self._device_lock:
-            peers, key = await self._device.read_peers(), self._hub.private_key
-            if not (key and are_most_unanswered(self.store, peers, time.time())):
-                return
-            try:
-                await self._with_timeout(partial(self._device.expire_sessions, key), shield=True)
-            except OSError:
-                self.fence()  # With a wrong key, it would run and serve nobody.
-                raise
-            await self._device.call(peers)
-            _log.info("peers_called_again", service=self.config.name)
+            # Somebody may have revoked a peer with `wg`, and a keepalive would add its key again.
+            present = await self._device.has_handshake()
+            await self._device.send_keepalives(present.keys() & keys)
 
     async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
         """Correct the peers and record their endpoints, until the link hangs or lacks its rules.
@@ -457,7 +458,8 @@ class Tunnel:
     async def _recall_peers(self) -> None:
         await self._sync_peers()  # The file may have been edited together with the link.
         async with self._device_lock:
-            await self._device.send_keepalives(await self._read_peers())
+            peers = await self._read_peers()
+            await self._device.send_keepalives(key for key in peers if peers[key].latest_handshake)
 
     async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
         if not self.is_up:
@@ -488,7 +490,7 @@ class Tunnel:
         )
         await self._hook_nat.check()
 
-    async def _sync_peers(self) -> None:
+    async def _sync_peers(self, call_again: Collection[str] = ()) -> None:
         async with self._device_lock:
             found = await self._read_peers()
             before, self.peer_status = self.peer_status, self.probes.hidden_in(found)
@@ -499,8 +501,21 @@ class Tunnel:
             if self._clock.now() > self._last_endpoints_deadline:
                 self._last_endpoints_deadline = math.inf
                 self._device.abandon_last_endpoints(found)
-            await self._apply_peers(self._hub, found)
+            present = await self._remove_unanswered(call_again, found) if call_again else found
+            await self._apply_peers(self._hub, present)
             self._corrections.report(changed, found, self._admission.peers)
+
+    async def _remove_unanswered(
+        self, keys: Collection[str], found: Mapping[str, PeerStatus]
+    ) -> dict[str, PeerStatus]:
+        """Return the peers that stay. `_apply_peers` calls the others, unless they are revoked."""
+        if removed := await trio.to_thread.run_sync(removable, keys, found):
+            await self._device.remove(removed)
+            _log.info("peers_called_again", service=self.config.name, peers=len(removed))
+            # They return with their last endpoint, which may have been given up already.
+            deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
+            self._last_endpoints_deadline = min(self._last_endpoints_deadline, deadline)
+        return {key: status for key, status in found.items() if key not in removed}
 
     async def _follow_file(self, found: Container[str]) -> None:
         """Take the peers that the file has now, unless it cannot be used.
@@ -558,6 +573,7 @@ class Tunnel:
         """Hand the newest connections and endpoints to the standbys, and stop."""
         was_up = bool(self._term)
         self._term = 0
+        self.roll_call.abandon()
         try:
             if was_up:
                 seconds = HAND_OVER_SHARE * self.config.stop_timeout
@@ -576,6 +592,7 @@ class Tunnel:
 
     def fence(self) -> None:
         self._term = 0
+        self.roll_call.abandon()
         self._inner.fence()
         self._connections.end()
 
@@ -638,7 +655,8 @@ class Tunnel:
         await self._routes.route(admission.routes)
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
-            await self._device.set_peers(wanted, present, last_sightings(self.store))
+            sightings = last_sightings(self.store)
+            await self._device.set_peers(wanted, present, sightings, self.roll_call.uncalled)
 
     def _admission_inputs(self, hub: TunnelFile) -> _Inputs:
         return hub, self.store.registry(), self._resolver.addresses, self.overrides
@@ -664,10 +682,9 @@ class Tunnel:
             raise ValueError("is empty")
         return hub
 
-    async def _with_timeout(self, do: Callable[[], Awaitable[T]], *, shield: bool = False) -> T:
+    async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
         """Await `do` with a time limit. Raises TimeoutError, which is an OSError."""
-        with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS) as scope:
-            scope.shield = shield
+        with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS):
             return await do()
         raise TimeoutError(f"wg or the disk has not answered for {COMMAND_TIMEOUT_SECONDS:g} s")
 

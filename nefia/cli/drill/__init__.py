@@ -138,6 +138,8 @@ def _show(report: DrillReport) -> None:
     }
     if report.services:
         fields["Service downtime"] = _ms(report.services_gap_ms)
+    if report.devices:
+        fields["Devices"] = str(report.devices)
     fields["Nodes asked"] = ", ".join(report.compared) or None
     if report.missing:
         fields["Not back yet"] = ", ".join(report.missing)

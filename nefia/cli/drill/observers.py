@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from nefia.api.cluster import GetHistory, GetStatus
-from nefia.api.history import Elected
+from nefia.api.history import Elected, Failover
 from nefia.api.legacy.history import happening_of
 from nefia.api.queue import QueueList, QueuePush
 from nefia.api.remarks import Cause
@@ -106,6 +106,8 @@ class Observer:
         """For each applied index, the digests that were seen, each with a node that reported it."""
         self.causes: dict[int, Cause] = {}
         """The reason for the election in each term."""
+        self.failovers: dict[int, Failover] = {}
+        """The record of the move to each term's leader."""
 
     def poll(self, without: str | None = None) -> dict[str, Status]:
         """Return the status of every node that answers, except `without`, by node id."""
@@ -124,13 +126,15 @@ class Observer:
         holders.setdefault(status.digest, status.node_id)
 
     def remember_history(self, client: NodeClient) -> None:
-        """Record the elections in this node's history. Raises NefiaError."""
+        """Record the elections and failovers in this node's history. Raises NefiaError."""
         history = client.call(GetHistory(limit=EVENTS), READ_SECONDS, consistency="local")
         for event in history.events:
             if event.kind == Elected.kind():
                 self.claims.add((event.term, event.node_id))
             if isinstance(what := happening_of(event), Elected):
                 self.causes[event.term] = what.cause
+            elif isinstance(what, Failover):
+                self.failovers[event.term] = what
 
 
 def leader_of(statuses: dict[str, Status]) -> TermLeader | None:

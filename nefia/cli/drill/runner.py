@@ -12,6 +12,7 @@ from enum import StrEnum
 from attrs import frozen
 
 from nefia.api.cluster import GetMembers, GetStatus, TransferLeader
+from nefia.api.history import Failover
 from nefia.api.members import Members
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
@@ -26,6 +27,7 @@ ID_BYTES = 4
 BASELINE_SECONDS = 1.0
 """How long the drill writes undisturbed, before the failover and again after it."""
 POLL_SECONDS = 0.02
+HISTORY_POLL_SECONDS = 0.2
 TRANSFER_SECONDS = 60.0
 SETTLE_SECONDS = 20.0
 """How long to wait for the old leader to return, and for all nodes to catch up."""
@@ -55,6 +57,8 @@ class Drill:
     local: NodeClient | None
     """The leader, if its daemon is to be signalled on this machine."""
     services: tuple[str, ...]
+    has_devices: bool = False
+    """Whether a tunnel has peers."""
 
     @property
     def by_hand(self) -> bool:
@@ -89,6 +93,7 @@ def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
         address=status.leader_addr or "",
         local=local,
         services=tuple(service.name for service in _wanted(view)),
+        has_devices=any(each.detail and each.detail.peer_count for each in _wanted(view)),
     )
 
 
@@ -170,6 +175,7 @@ class DrillRunner:
                     self._await_services()
                 self._baseline()
             missing, leader_index = self._settle()
+            self._await_record()
             evidence = self._gather(missing, leader_index)
         except BaseException:
             self._clean_up()
@@ -258,6 +264,22 @@ class DrillRunner:
                 return True
         return False
 
+    def _await_record(self) -> None:
+        """A new hub records the failover only once its devices have had time to answer."""
+
+        def is_recorded() -> bool:
+            for client in self._drill.watchers:
+                with suppress(NefiaError):
+                    self._observer.remember_history(client)
+            return self._record() is not None
+
+        if self._drill.has_devices and self._ran_at is not None:
+            seconds = min(SETTLE_SECONDS, self._patience_seconds)
+            poll_until(is_recorded, seconds, HISTORY_POLL_SECONDS)
+
+    def _record(self) -> Failover | None:
+        return self._observer.failovers.get(self._after.term) if self._after else None
+
     def _settle(self) -> tuple[tuple[str, ...], int]:
         """Wait for all nodes to catch up. Return the unreachable voters and the leader's last
         index.
@@ -294,6 +316,7 @@ class DrillRunner:
                 continue
         self._observer.poll()
         drill = self._drill
+        record = self._record()
         return Evidence(
             kind=drill.kind,
             before=drill.before,
@@ -308,6 +331,7 @@ class DrillRunner:
             leader_index=leader_index,
             missing=missing,
             causes=self._observer.causes,
+            devices=record.devices if record else None,
         )
 
     def _clean_up(self) -> int:

@@ -9,7 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from attrs import asdict, frozen
+from msgspec import to_builtins
 
+from nefia.api.history import DevicesBack
 from nefia.api.remarks import Cause
 from nefia.api.remarks.causes import LeaderEnded, LeaderSilent
 
@@ -79,6 +81,8 @@ class Evidence:
     missing: tuple[str, ...]
     causes: Mapping[int, Cause]
     """The reason for the election in each term, from the history."""
+    devices: DevicesBack | None = None
+    """From the failover's record. None if no device was connected."""
 
 
 @frozen
@@ -109,13 +113,14 @@ class DrillReport:
     compared: tuple[str, ...]
     missing: tuple[str, ...]
     findings: tuple[DrillFinding, ...]
+    devices: DevicesBack | None = None
 
     @property
     def passed(self) -> bool:
         return all(finding.holds is not False for finding in self.findings)
 
     def to_json(self) -> dict[str, Any]:
-        return asdict(self) | {"passed": self.passed}
+        return asdict(self) | {"passed": self.passed, "devices": to_builtins(self.devices)}
 
 
 def judge(seen: Evidence) -> DrillReport:
@@ -133,6 +138,7 @@ def judge(seen: Evidence) -> DrillReport:
         compared=tuple(sorted(seen.nodes)),
         missing=seen.missing,
         findings=tuple(_findings(seen)),
+        devices=seen.devices,
     )
 
 

@@ -13,7 +13,7 @@ import json
 import os
 import socket
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import TypeVar
 
@@ -130,6 +130,8 @@ class Device:
         """Staged peers with an endpoint. The next `set_peers` starts their handshakes."""
         self._without_keepalive: set[str] = set()
         """Peers whose keepalive is held back until their endpoint is known."""
+        self._uncalled: frozenset[str] = frozenset()
+        """Peers whose keepalive is held back until it is their turn to be called."""
 
     async def bring_up(self, hub: TunnelFile) -> int:
         """Apply the [Interface] of `hub`. Returns the link's MTU."""
@@ -148,10 +150,15 @@ class Device:
 
     async def read_peers(self) -> dict[str, PeerStatus]:
         """Return the link's peers by public key."""
-        text = await self._dump()
+        text = await self._show("dump")
         port = "".join(text.split("\t", 3)[2:3])
         self.port = int(port) if port.isdecimal() else None
         return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
+
+    async def has_handshake(self) -> dict[str, bool]:
+        """Tell that of each peer on the link, by public key. It costs less than `read_peers`."""
+        lines = (await self._show("latest-handshakes")).splitlines()
+        return {line.partition("\t")[0]: not line.endswith("\t0") for line in lines}
 
     async def changed_by_others(self, present: Mapping[str, PeerStatus]) -> set[str]:
         """Return the keys of the peers that are not as this device has left them."""
@@ -165,20 +172,25 @@ class Device:
 
     async def identity(self) -> tuple[str, int]:
         """Return the private key and the listen port that the link has now."""
-        private_key, _, port, *_ = (await self._dump()).split("\t", 3)
+        private_key, _, port, *_ = (await self._show("dump")).split("\t", 3)
         return "" if private_key == _NONE else private_key, int(port)
 
-    async def _dump(self) -> str:
+    async def _show(self, what: str) -> str:
         """Each correction of the peers begins here, and must not reach somebody else's link."""
         if self._index and link_index(self._name) not in (None, self._index):
             raise OSError(f"another link has replaced {self._name}")
-        return await self._run(("wg", "show", self._name, "dump"), "")
+        return await self._run(("wg", "show", self._name, what), "")
 
     async def set_key(self, private_key: str) -> None:
         await self._run(("wg", "set", self._name, "private-key", "/dev/stdin"), private_key)
 
-    async def remove(self, keys: Iterable[str]) -> None:
-        await self._set(dict.fromkeys(keys, ("remove",)))
+    async def remove(self, keys: Collection[str]) -> None:
+        if keys:
+            self._forget(keys)
+            await self._set(dict.fromkeys(keys, ("remove",)))
+
+    def _forget(self, keys: Container[str]) -> None:
+        self._configured = {key: it for key, it in self._configured.items() if key not in keys}
 
     async def _set(self, changes: Mapping[str, tuple[str, ...]]) -> None:
         if words := [word for key in sorted(changes) for word in ("peer", key, *changes[key])]:
@@ -223,19 +235,24 @@ class Device:
         wanted: Mapping[str, WireguardPeer],
         present: Mapping[str, PeerStatus],
         sightings: Mapping[str, PeerSighting],
+        uncalled: frozenset[str] = frozenset(),
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
-        The hub starts a handshake with each new peer that is in `sightings`. All three mappings are
-        by public key.
+        The hub starts a handshake with each new peer that is in `sightings`, as soon as it is not
+        in `uncalled`. All three mappings are by public key.
         """
+        self._staged |= self._uncalled - uncalled
+        self._uncalled = uncalled
 
         def compose() -> tuple[set[str], set[str], str]:
             due, held = dict(self._updates(wanted, present, sightings)), set()
             for key, peer in due.items():
                 # A keepalive without an endpoint would start a handshake that goes nowhere.
                 has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
-                if peer.keepalive and not has_endpoint:
+                if key in uncalled:
+                    due[key] = evolve(peer, keepalive="")
+                elif peer.keepalive and not has_endpoint:
                     due[key] = evolve(peer, keepalive="")
                     held.add(key)
             return set(due), held, _peer_sections(due.values(), sightings, clears_key=True)
@@ -243,9 +260,7 @@ class Device:
         due, held, sections = await _in_thread(compose)
         if due:
             # If wg fails halfway, the state of these peers is unknown.
-            self._configured = {
-                key: peer for key, peer in self._configured.items() if key not in due
-            }
+            self._forget(due)
             await self._add(sections)
         self._configured, self._staged = wanted, set()
         self._without_keepalive = (self._without_keepalive - due) | held
@@ -280,32 +295,18 @@ class Device:
         if sections:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
 
-    async def send_keepalives(self, present: Mapping[str, PeerStatus]) -> None:
-        """Send a packet to each peer that has been connected.
+    async def send_keepalives(self, keys: Iterable[str]) -> None:
+        """Send a packet to each of these peers. Without a session, that starts a handshake.
 
         WireGuard sends a keepalive at once only when its interval changes from off to on. That
         needs `wg set`, since each [Peer] of `wg addconf` first takes the peer's networks away.
         """
-        await self._send_keepalives(each for each in present.values() if each.latest_handshake)
-
-    async def expire_sessions(self, private_key: str) -> None:
-        """End all sessions, and let each peer be called at once. An error may leave a wrong key.
-
-        WireGuard waits 5 s before it repeats a handshake. Only a change of the link's key ends that
-        wait without removing the peer, which takes the kernel about 20 ms for each.
-        """
-        await self.set_key(b64encode(os.urandom(_KEY_BYTES)).decode())
-        await self.set_key(private_key)
-
-    async def call(self, present: Mapping[str, PeerStatus]) -> None:
-        """Send a packet to each peer that has been connected, or that the hub has called before."""
-        peers = present.values()
-        await self._send_keepalives(it for it in peers if it.latest_handshake or it.keepalive)
-
-    async def _send_keepalives(self, peers: Iterable[PeerStatus]) -> None:
-        intervals = {it.public_key: it.keepalive or self._keepalive for it in peers if it.endpoint}
+        peers = [self._configured[key] for key in keys if key in self._configured]
+        intervals = {each.public_key: each.keepalive or self._keepalive for each in peers}
+        are_on = intervals.keys() - self._uncalled
+        self._uncalled = self._uncalled.difference(intervals)
         self._staged |= intervals.keys()  # If wg fails, `set_peers` turns them on again.
-        await self._set(dict.fromkeys(intervals, ("persistent-keepalive", "off")))
+        await self._set(dict.fromkeys(are_on, ("persistent-keepalive", "off")))
         await self._set({key: ("persistent-keepalive", it) for key, it in intervals.items()})
         self._staged -= intervals.keys()
 

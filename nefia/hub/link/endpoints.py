@@ -75,13 +75,17 @@ def recently_connected(sightings: Mapping[str, PeerSighting], unix_time: float) 
     return {key for key, each in sightings.items() if each.handshake > since}
 
 
-def are_most_unanswered(
-    memory: EndpointStore, peers: Mapping[str, PeerStatus], unix_time: float
-) -> bool:
-    """Tell whether a new hub has not heard most of the peers that were connected to the last."""
-    connected = recently_connected(memory.sightings(), unix_time)
-    expected = [peers[key] for key in peers.keys() & connected]
-    return 2 * sum(not each.latest_handshake for each in expected) > len(expected)
+def peers_to_call(
+    memory: EndpointStore, admitted: Container[str], unix_time: float
+) -> tuple[list[str], list[str]]:
+    """Return the keys of the peers that were connected, and of the others with a known endpoint.
+
+    Both begin with the peer that was heard last.
+    """
+    sightings = {key: each for key, each in last_sightings(memory).items() if key in admitted}
+    in_order = sorted(sightings, key=lambda key: sightings[key].handshake, reverse=True)
+    connected = len(recently_connected(sightings, unix_time))
+    return in_order[:connected], in_order[connected:]
 
 
 def missing_source(

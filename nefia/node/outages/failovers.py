@@ -8,8 +8,9 @@ downtime counts from the last heartbeat that any member received from it.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import TypeAlias
 
 import structlog
 import trio
@@ -33,6 +34,7 @@ from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.history import RETRY_SECONDS, EventRecorder
 from nefia.node.leader_services import LeaderServices
+from nefia.node.outages.attendance import Attendance, devices_back
 from nefia.node.placement.member_health import MemberHealth
 from nefia.state.cluster.events import what_happened
 from nefia.state.limits import MAX_TIME_MS
@@ -41,11 +43,16 @@ from nefia.state.records import Event
 ASK_SECONDS = 0.5
 PATIENCE_SECONDS = 60.0
 """If the services do not all run this long after their start, the record is written anyway."""
+DEVICES_SECONDS = 15.0
+"""The record waits at most this long for the devices' answers, once the services run."""
 CONGESTED_LEASES = 0.4
 """A link is congested if packets wait for this fraction of the lease. The lease ends at 0.8, but
 the kernel's average lags behind a queue that grows."""
 CONGESTION_LEVEL = 7
 """The members below this feature level do not know `LinkCongested`."""
+
+CountDevices: TypeAlias = Callable[[float], Awaitable[Sequence[Attendance]]]
+"""Returns the count of each tunnel that had connected devices, at the latest at the given time."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -110,7 +117,13 @@ class FailoverRecorder:
         """The newest term that `record` has dealt with, so that it can tell a resumed one."""
         self._sightings: dict[int, _Sighting] = {}
         """By term. There are two, since the next leader asks when its own services already run."""
+        self._count_devices: CountDevices | None = None
+        self._waiting: dict[int, Failover] = {}
+        """The record that waits for the devices, by its term. A lapse can cancel that wait."""
         calls.serve(LAST_SEEN, lambda _, request: self._last_seen(request.term))
+
+    def count_devices_with(self, count: CountDevices) -> None:
+        self._count_devices = count
 
     # Every node.
 
@@ -191,6 +204,8 @@ class FailoverRecorder:
         """Record how the services come to run here, each time that this node leads `term`."""
         health = self._member_health
         queues = self._queue_seconds()  # They may be forgotten by the time that the services run.
+        if term in self._waiting:
+            await self._write(self._waiting.pop(term))
         if health.own.may_lead and not (health.own.services or health.placement.services):
             await self._lead_without_services()
         elif await self._is_described(term):
@@ -206,11 +221,12 @@ class FailoverRecorder:
         states = self._services().status()
         down = [each.name for each in states if each.wanted and each.state != "running"]
         is_up = term in self._sightings
-        sightings = await self._collect(term, self._sightings[term].at if is_up else None)
+        until = self._sightings[term].at if is_up else self._clock.now()
+        sightings = await self._collect(term, until)
         node_id = self._replica.raft.node_id
         failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
         if failover is not None:
-            await self._write(failover, queues)
+            await self._write(await self._completed(failover, term, until, queues))
         self._described_term = term
 
     async def _is_described(self, term: int) -> bool:
@@ -226,14 +242,28 @@ class FailoverRecorder:
             return
         while health.own.serving_term != term:
             await health.changed.wait()
-        seconds = self._sightings[term].at - last.at
+        until = self._sightings[term].at
+        seconds = until - last.at
         if seconds >= raft.options.heartbeat_timeout:
-            lost, downtime_ms = causes.LeadershipLost(), round(seconds * 1000)
-            await self._write(Failover(raft.node_id, raft.node_id, (lost,), downtime_ms), queues)
+            lost = causes.LeadershipLost()
+            failover = Failover(raft.node_id, raft.node_id, (lost,), round(seconds * 1000))
+            await self._write(await self._completed(failover, term, until, queues))
 
-    async def _write(self, failover: Failover, queues: Mapping[str, float]) -> None:
+    async def _completed(
+        self, failover: Failover, term: int, until: float, queues: Mapping[str, float]
+    ) -> Failover:
+        """Add a congested link, and the devices' answers. The downtime has lasted `until` then."""
         if self._replica.feature_level >= CONGESTION_LEVEL:
             failover = with_congestion(failover, queues, self._replica.raft.options.leader_lease)
+        if self._count_devices is None:
+            return failover
+        self._waiting = {term: failover}
+        tunnels = await self._count_devices(self._clock.now() + DEVICES_SECONDS)
+        self._waiting = {}
+        down_since = None if failover.downtime_ms is None else until - failover.downtime_ms / 1000
+        return replace(failover, devices=devices_back(tunnels, down_since))
+
+    async def _write(self, failover: Failover) -> None:
         before = _newest(self._events(), Failover)
         _log.warning("failover", summary=str(failover))
         while not await self._history.record(failover):
@@ -258,9 +288,8 @@ class FailoverRecorder:
             while term not in self._sightings:
                 await health.changed.wait()
 
-    async def _collect(self, term: int, until: float | None) -> list[LastSeen]:
-        """Ask all members. Each answer's `now_ms` is moved back to `until`, by default to now."""
-        until = self._clock.now() if until is None else until
+    async def _collect(self, term: int, until: float) -> list[LastSeen]:
+        """Ask all members. Each answer's `now_ms` is moved back to `until`."""
         found: list[LastSeen] = []
 
         def add(seen: LastSeen) -> None:
