@@ -5,9 +5,11 @@ from __future__ import annotations
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
 
 from tests.end_to_end.office import IPV4, Office
+from tests.hosts import Host
 from tests.waiting import LIMIT_SECONDS, until
 
 SSHD_PROGRAM = "/usr/sbin/sshd"
@@ -29,7 +31,8 @@ OPTIONS = (
 )
 
 
-def start_sshd(office: Office) -> None:
+def start_sshd(office) -> None:
+    """`office` is anything with a `server` and a `directory`."""
     key, settings = office.directory / "ssh-key", office.directory / "sshd_config"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     settings.write_text(SSHD.format(server=IPV4.server, key=key))
@@ -38,16 +41,18 @@ def start_sshd(office: Office) -> None:
     until(lambda: office.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
 
 
+def ssh(office: Office, program: str, *options: str) -> AbstractContextManager[socket.socket]:
+    return ssh_from(office.laptops[0], office.directory, program, *options)
+
+
 @contextmanager
-def ssh(office: Office, program: str, *options: str) -> Iterator[socket.socket]:
-    """Run `program` on the server, and yield the keyboard and screen of the first laptop."""
+def ssh_from(host: Host, directory: Path, program: str, *options: str) -> Iterator[socket.socket]:
+    """Run `program` on the server, and yield the keyboard and screen of `host`."""
     keyboard, terminal = socket.socketpair()
-    argv = ["ssh", "-q", "-F", "none", "-i", str(office.directory / "ssh-key"), *options]
+    argv = ["ssh", "-q", "-F", "none", "-i", str(directory / "ssh-key"), *options]
     argv += [*(f"-o{each}" for each in OPTIONS), IPV4.server, f"printf .; exec {program}"]
     with terminal:
-        client = subprocess.Popen(
-            [*office.laptops[0].prefix, *argv], stdin=terminal, stdout=terminal
-        )
+        client = subprocess.Popen([*host.prefix, *argv], stdin=terminal, stdout=terminal)
     with keyboard:
         try:
             keyboard.settimeout(LIMIT_SECONDS)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import select
-import shutil
 import signal
 import socket
 from collections.abc import Iterator
@@ -385,60 +384,3 @@ def test_a_switchover_hands_over_the_newest_endpoint(tmp_path):
         office.transfer(first, (first + 1) % 3)
         page = office.nodes[(first + 1) % 3].call("tunnel_list", consistency="local")
         assert [each for each in page["peers"] if each["endpoint"]]
-
-
-@contextmanager
-def hub_without_answers(moved):
-    """Yield an office and its new leader. The table `cloud` drops the answers to that hub's calls,
-    and a later service becomes ready once the file `moved` exists.
-    """
-    moved.touch()
-    office = NefiaOffice(moved.parent, raft=PATIENT)
-    provider = {"name": "provider", "kind": "command", "run": ["sleep", "infinity"]}
-    office.configure(after=[provider | {"ready": ["test", "-e", str(moved)]}])
-    with office:
-        office.connect(0)
-        office.await_endpoints(1)
-        first = office.active()
-        new = office.nodes[(first + 1) % 3]
-        new.host.run(
-            "nft",
-            "table ip cloud { chain in { type filter hook input priority 0; "
-            f"udp dport {PORT} counter drop; }}; }}",
-        )
-        moved.unlink()
-        office.nodes[first].ask("transfer_leader", to=new.node_id)
-
-        def answers() -> int:
-            listing = new.host.run("nft", "list", "table", "ip", "cloud")
-            return int(listing.split("packets ")[1].split()[0])
-
-        at_leisure(answers, "the laptop answers the first call")
-        yield office, new
-
-
-def test_clients_are_called_again_once_a_provider_has_moved_the_address(tmp_path):
-    moved = tmp_path / "moved"
-    with hub_without_answers(moved) as (office, new):
-        moved.touch()
-        at_leisure(lambda: "peers_called_again" in new.log_text, "the hub calls again")
-        new.host.run("nft", "delete", "table", "ip", "cloud")
-        at_leisure(lambda: office.reaches_server(0), "the hub has its own key again")
-
-
-def test_a_hub_that_hangs_with_a_wrong_key_is_restarted_for_its_clients(tmp_path):
-    """wireguard-go can deadlock in the change of key that comes before the second call."""
-    moved, hung, wrapper = tmp_path / "moved", tmp_path / "hung", tmp_path / "wrapper"
-    real = shutil.copy(shutil.which("wg"), tmp_path)
-    wrapper.write_text(
-        f'#!/bin/sh\n{real} "$@" || exit\n'
-        f'if [ "$3" = private-key ] && mkdir {hung}; then exec sleep infinity; fi\n'
-    )
-    wrapper.chmod(0o755)
-    with hub_without_answers(moved) as (office, new):
-        new.host.run("mount", "--bind", str(wrapper), shutil.which("wg"))
-        moved.touch()
-        at_leisure(hung.exists, "the hub has a random key")
-        new.host.run("nft", "delete", "table", "ip", "cloud")
-        at_leisure(lambda: "service_failed " in new.log_text, "the tunnel counts as failed")
-        at_leisure(lambda: office.reaches_server(0), "a hub serves with the right key")

@@ -1,4 +1,4 @@
-"""A cable with a delay between two test hosts, for kernels that lack netem."""
+"""A cable with delay and loss between two hosts. It needs no netem, which some kernels lack."""
 
 from __future__ import annotations
 
@@ -9,14 +9,62 @@ import struct
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from random import Random
 
 from tests.hosts import Host
 
-TUNSETIFF, TAP_WITHOUT_HEADER = 0x400454CA, 0x1002
+TUNSETIFF = 0x400454CA
+TAP_WITHOUT_HEADER = 0x1002
 IDLE_SECONDS = 0.1
+MAX_FRAME_BYTES = 2048
+
+
+class Link:
+    """`delay` is in seconds, and `loss` is a fraction. Both apply to each direction."""
+
+    def __init__(self, delay: float = 0.0, loss: float = 0.0) -> None:
+        self.delay = delay
+        self.loss = loss
+        self._random = Random(0)
+
+    @contextmanager
+    def between(
+        self,
+        one: tuple[Host, str],
+        other: tuple[Host, str],
+        lets_through: Callable[[bytes], bool] = lambda _: True,
+    ) -> Iterator[None]:
+        """Give each host an interface of that name. `lets_through` sees a frame as it arrives."""
+        first = _tap(*one)
+        second = _tap(*other)
+        ended = threading.Event()
+        far_end = {first: second, second: first}
+        carrier = threading.Thread(target=self._carry, args=(far_end, lets_through, ended))
+        carrier.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            carrier.join()
+            os.close(first)
+            os.close(second)
+
+    def _carry(self, far_end, lets_through, ended) -> None:
+        under_way: deque[tuple[float, int, bytes]] = deque()
+        while not ended.is_set():
+            wait = max(under_way[0][0] - time.monotonic(), 0) if under_way else IDLE_SECONDS
+            for tap in select.select([*far_end], [], [], wait)[0]:
+                frame = os.read(tap, MAX_FRAME_BYTES)
+                if self._random.random() >= self.loss:
+                    under_way.append((time.monotonic() + self.delay, far_end[tap], frame))
+            while under_way and under_way[0][0] <= time.monotonic():
+                _, tap, frame = under_way.popleft()
+                if lets_through(frame):
+                    with suppress(OSError):  # The interface is still down.
+                        os.write(tap, frame)
 
 
 def _tap(host: Host, name: str) -> int:
@@ -28,31 +76,3 @@ def _tap(host: Host, name: str) -> int:
 
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(make).result()
-
-
-@contextmanager
-def delay_line(one: tuple[Host, str], other: tuple[Host, str], seconds: float) -> Iterator[None]:
-    """Give each host a link of that name. A frame takes `seconds` from one to the other."""
-    first, second = _tap(*one), _tap(*other)
-    far_end = {first: second, second: first}
-    ended = threading.Event()
-
-    def carry() -> None:
-        frames: deque[tuple[float, int, bytes]] = deque()
-        while not ended.is_set():
-            wait = max(frames[0][0] - time.monotonic(), 0) if frames else IDLE_SECONDS
-            for tap in select.select([*far_end], [], [], wait)[0]:
-                frames.append((time.monotonic() + seconds, far_end[tap], os.read(tap, 2048)))
-            while frames and frames[0][0] <= time.monotonic():
-                with suppress(OSError):  # The link is still down.
-                    os.write(*frames.popleft()[1:])
-
-    carrier = threading.Thread(target=carry)
-    carrier.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        carrier.join()
-        for tap in far_end:
-            os.close(tap)

@@ -29,9 +29,9 @@ from random import Random
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.conversations import socket_on, tcp_pair
-from tests.end_to_end.delay_line import delay_line
 from tests.end_to_end.office import Node
 from tests.hosts import Host, Switch
+from tests.lab.links import Link
 from tests.opened import Opened
 from tests.waiting import at_leisure
 
@@ -89,7 +89,7 @@ class Sites(Opened):
         if not self._delay_seconds:
             internet.plug_in(modem, address, "wan")
             return
-        stack.enter_context(delay_line((modem, "wan"), (internet, port), self._delay_seconds))
+        stack.enter_context(Link(self._delay_seconds).between((modem, "wan"), (internet, port)))
         internet.run("ip", "link", "set", port, "master", "switch", "up")
         modem.run("sh", "-ec", f"ip address add {address} dev wan; ip link set wan up")
 

@@ -1,0 +1,152 @@
+"""A failover ends when the last device is back, also on links that lose packets.
+
+With NEFIA_TEST_RELEASE=COMMIT, the sites run that release instead of this checkout.
+"""
+
+import os
+import shutil
+import time
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT
+from tests.end_to_end.office import lost_among
+from tests.end_to_end.ssh import SSH_PROGRAMS
+from tests.end_to_end.tunnels import needs_wireguard
+from tests.hosts import needs
+from tests.lab import faults
+from tests.lab.cloud import Provider
+from tests.lab.links import Link
+from tests.lab.site import Site
+from tests.lab.typing_users import start_server, typing_users
+from tests.lab.wire import PACKETS
+from tests.waiting import at_leisure
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
+
+RELEASE = os.environ.get("NEFIA_TEST_RELEASE")
+DELAY = 0.015
+GRACE_SECONDS = 2.0
+
+
+class TestOffice:
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def site(tmp_path_factory):
+        with Site(tmp_path_factory.mktemp("site"), release=RELEASE, raft=PATIENT) as site:
+            site.connect(3, Link(DELAY))
+            yield site
+
+    @pytest.fixture
+    def devices(self, site):
+        devices = site.groups[0]
+        devices.await_server()
+        devices.wire.forget()
+        return devices
+
+    @pytest.mark.parametrize("packet", PACKETS)
+    def test_a_lost_packet_costs_a_device_less_than_two_seconds(self, site, devices, packet):
+        lucky, sending, idle = devices.all
+        devices.handshake(sending).to_drop = packet
+        devices.handshake(idle).to_drop = packet
+
+        with devices.sending([sending], every=0.1), faults.switchover(site):
+            without_loss, *with_loss = devices.await_back([lucky, sending, idle])
+
+        assert devices.handshake(sending).to_drop == ""
+        assert devices.handshake(idle).to_drop == ""
+        waits = [round(each - without_loss, 2) for each in with_loss]
+        print(f"A lost {packet} has cost the sending and the idle device {waits} s.")
+        assert max(waits) < GRACE_SECONDS
+        devices.await_server()
+        assert not any(devices.handshake(each).has_called for each in devices.all)
+
+    def test_a_device_with_a_round_trip_of_700_ms_gets_in(self, site, devices):
+        satellite = site.connect(1, Link(delay=0.35))
+        satellite.wire.forget()
+
+        with faults.switchover(site):
+            near = max(devices.await_back())
+            [far] = satellite.await_back()
+
+        undisturbed = near + 3 * 0.35
+        assert far < undisturbed + GRACE_SECONDS
+        satellite.await_server()
+        assert not satellite.handshake(satellite.all[0]).has_called
+
+
+def test_the_record_and_the_drill_tell_how_many_devices_answered_and_when(tmp_path):
+    with Site(tmp_path, release=RELEASE, raft=PATIENT) as site:
+        devices = site.connect(3, Link(DELAY))
+        devices.switch_off(devices.all[2])
+        devices.wire.forget()
+        devices.handshake(devices.all[1]).to_drop = "call"
+
+        with faults.kill(site) as began:
+            last = max(devices.await_back())
+            record = site.record_of_move(site.hub())
+
+        assert "2 of 3 devices answered within " in record["detail"]
+        counted = record["data"]["devices"]
+        assert counted["within_ms"] / 1000 == pytest.approx(last - began, abs=1)
+        assert counted["within_ms"] > record["data"]["downtime_ms"] + 300
+        assert site.hub().status()["last_failover"]["devices"] == counted
+        assert "2 of 3 devices answered within " in site.hub().cli("drill", "--yes").stdout
+
+
+@pytest.fixture
+def cloud(tmp_path):
+    provider = Provider(tmp_path)
+    with Site(tmp_path, release=RELEASE, raft=PATIENT, later_services=[provider.service]) as site:
+        yield site, provider, site.connect(1, Link(DELAY))
+
+
+def test_devices_are_called_again_once_a_provider_has_moved_the_address(cloud):
+    site, provider, devices = cloud
+    devices.wire.forget()
+    provider.begin_move(site)
+
+    with faults.switchover(site):
+        at_leisure(lambda: devices.handshake(devices.all[0]).session, "the device answers in vain")
+        time.sleep(8)  # The rounds are over, and WireGuard's own next call is 3 s away.
+        moved = provider.finish_move(site)
+        [back] = devices.await_back()
+
+    assert back - moved < GRACE_SECONDS
+    devices.await_server()
+
+
+def test_a_device_returns_although_wg_hangs_between_its_removal_and_its_call(cloud, tmp_path):
+    site, provider, devices = cloud
+    hung = tmp_path / "hung"
+    wrapper = tmp_path / "wrapper"
+    real = shutil.copy(shutil.which("wg"), tmp_path)
+    wrapper.write_text(
+        f'#!/bin/sh\n{real} "$@" || exit\n'
+        f'if [ "$5" = remove ] && mkdir {hung}; then exec sleep infinity; fi\n'
+    )
+    wrapper.chmod(0o755)
+    for node in site.nodes:
+        node.host.run("mount", "--bind", str(wrapper), shutil.which("wg"))
+    devices.wire.forget()
+    provider.begin_move(site)
+
+    with faults.switchover(site):
+        at_leisure(hung.exists, "the hub has removed the device")
+        provider.finish_move(site)
+        devices.await_back()
+
+    devices.await_server()
+
+
+@needs(*SSH_PROGRAMS)
+def test_ssh_sessions_behind_a_lossy_link_survive_each_fault(tmp_path):
+    with Site(tmp_path, release=RELEASE, raft=PATIENT) as site:
+        devices = site.connect(5, Link(DELAY, loss=0.02))
+        start_server(site)
+        for name, fault in faults.FAULTS.items():
+            with typing_users(site, devices) as sessions:
+                devices.wire.forget()
+                with fault(site):
+                    devices.await_back()
+                    assert lost_among(sessions) == {}, name

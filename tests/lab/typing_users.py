@@ -1,0 +1,40 @@
+"""A real `ssh` session from each device to the site's server, in which somebody types."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+
+from tests.end_to_end.conversations import Conversation
+from tests.end_to_end.ssh import ssh_from, start_sshd
+from tests.lab.devices import Devices
+from tests.lab.site import Site
+
+COPIED_SECONDS = 3.0
+"""A crash may end the connections that are younger."""
+
+
+def start_server(site: Site) -> None:
+    start_sshd(site)
+    for host in (site.server, *(each.host for each in site.groups)):
+        # Otherwise a session would inherit the round-trip times that an earlier one has suffered.
+        host.run("sysctl", "-qw", "net.ipv4.tcp_no_metrics_save=1")
+
+
+@contextmanager
+def typing_users(site: Site, devices: Devices) -> Iterator[dict[str, Conversation]]:
+    """Yield the sessions by their device's address."""
+    with ExitStack() as stack:
+        keyboards = {
+            each.address: stack.enter_context(
+                ssh_from(devices.host, site.directory, "cat", "-b", each.address)
+            )
+            for each in devices.all
+        }
+        sessions = {
+            address: stack.enter_context(closing(Conversation(keyboard, keyboard, echo=True)))
+            for address, keyboard in keyboards.items()
+        }
+        time.sleep(COPIED_SECONDS)
+        yield sessions
