@@ -497,10 +497,12 @@ class Daemon:
             node.conditions.add_source(self._conditions)
             freeze_objects()
             listeners = await self._listen()
-            self._alerts.attach(node)
+            alert_actions = self._alerts.attach(node)
             first_run, self._node = self._node is None, node
             provisioner = self._provisioner
-            self._dispatcher = make_dispatcher(node, self._lifetimes, self._requeuer, provisioner)
+            self._dispatcher = make_dispatcher(
+                node, self._lifetimes, self._requeuer, provisioner, alert_actions
+            )
             async with trio.open_nursery() as nursery:
                 self._service_factory = ServiceFactory(
                     node,
@@ -680,10 +682,15 @@ class Daemon:
 
 
 def make_dispatcher(
-    node: Node, lifetimes: SessionLifetimes, requeuer: ClaimRequeuer, parts: Provisioner | None
+    node: Node,
+    lifetimes: SessionLifetimes,
+    requeuer: ClaimRequeuer,
+    parts: Provisioner | None,
+    *owners: object,
 ) -> Dispatcher:
-    """Return the dispatcher for a node, with the actions of its provisioner if it has one."""
+    """Return the dispatcher for a node, with the actions of its provisioner and of `owners`."""
     features = [each.owners for each in _FEATURES]
+    features.append(lambda _: owners)
     if parts is not None:
         features.append(
             lambda _: filter(None, [parts.statements, parts.certificates, parts.sender])

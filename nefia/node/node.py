@@ -59,6 +59,7 @@ from nefia.node.fence_proofs import FenceProofs
 from nefia.node.history import EventRecorder
 from nefia.node.housekeeping import Housekeeping
 from nefia.node.leader_services import LeaderServices
+from nefia.node.monitors.backups import Backups
 from nefia.node.monitors.clock_skew import ClockJudge, ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
@@ -361,6 +362,8 @@ class Node:
         )
         self.conditions.add_source(self._own_conditions)
         self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
+        self.backups = Backups(self.replica, self._clock, _utc_ms)
+        self.conditions.add_source(self.backups.notices)
 
     # Tasks.
 
@@ -514,6 +517,7 @@ class Node:
         shown.failed_index = applier.machine.failed_index
         shown.garbage = Garbage(garbage.connections, garbage.last)
         shown.last_failover = self.failovers.last()
+        shown.last_backup = self.backups.last()
         self.placement.annotate(shown)
         self.annotate(shown)
         return shown
