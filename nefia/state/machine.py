@@ -35,6 +35,7 @@ from nefia.state.deduplication import RequestCache, with_texts, without_texts
 from nefia.state.format3 import Format3Change
 from nefia.state.memory_limit import Budget
 from nefia.state.queue.index import timer_ms
+from nefia.state.queue.schedules import Job, scheduled_jobs
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
     KINDS,
@@ -582,6 +583,9 @@ class Machine:
             (table[dead], None if done is None else table[done])
             for dead, done in self._queue.index.newest_dead()
         ]
+
+    def scheduled_jobs(self) -> list[Job]:
+        return [*scheduled_jobs(self._queue)]
 
     def expiry_ms_of(self, task: Task) -> int:
         """Return when a finished task is removed."""
