@@ -207,6 +207,20 @@ def test_a_change_that_strands_a_hubs_clients_is_pointed_out(source, conf, warns
     assert ("clients need new files" in shown[0]) is warns
 
 
+@pytest.mark.parametrize(
+    ("listens", "endpoint", "warns"),
+    [(2, "vpn:443", True), (1, "vpn:443", False), (443, "vpn:443", False), (2, "vpn:2", False)],
+)
+def test_a_port_that_changes_without_the_endpoint_is_pointed_out(listens, endpoint, warns):
+    def plan(listens, endpoint):
+        tunnel = {"name": "wg0", "kind": "wireguard", "config": "/wg0.conf", "endpoint": endpoint}
+        file = File(b"ListenPort = %d" % listens, 0o600)
+        return PushPlan(json.dumps({"services": [tunnel]}), {Path("/wg0.conf"): file})
+
+    shown = describe(plan(1, "vpn:443"), plan(listens, endpoint))
+    assert any("its endpoint keeps the port 443" in line for line in shown) is warns
+
+
 def test_the_changes_show_no_secrets():
     tunnel = {"name": "wg0", "kind": "wireguard", "config": "/etc/wireguard/wg0.conf"}
     alert = {"action": "alert", "webhook": "https://h/SECRET", "headers": {"X": "SECRET"}}

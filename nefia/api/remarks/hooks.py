@@ -14,6 +14,7 @@ class HookLinkMissing(StatusWarning, tag="hook_link_missing"):
         "clients may not get through while {node} leads; make the hook fit all machines, as "
         "with -s NETWORK ! -o %i in a NAT rule"
     )
+    headline = "{node} lacks the interface {interface} that {service} needs"
     remedy = (
         "Compare the tunnel's file with `ip link` on that node, correct the file and push it. If "
         "the interface exists only while the services run, add this code to `ignore_warnings`."

@@ -10,6 +10,7 @@ class RoleVacant(Fault, tag="role_vacant"):
     """No node has had a service's role for `role_grace`, as when a database has no primary."""
 
     says = "no reachable node has the role that {service} follows, so {service} stays on {leader}"
+    headline = "no node has the role that {service} follows"
     remedy = (
         "Look at the program that assigns the role, such as the database's manager. If a machine "
         "has the role, check that nefia runs there. `nefia cluster members -o wide` shows what "
@@ -26,6 +27,7 @@ class RoleContested(Fault, tag="role_contested"):
     """Several nodes have a service's role, as when a database has two primaries."""
 
     says = "several nodes have the role that {service} follows ({nodes}); {service} is on {leader}"
+    headline = "several nodes have the role that {service} follows"
     remedy = (
         "nefia cannot tell which of them is right. Take the role from the others with the program "
         "that assigns it. If only one has the role, correct the check: each node must ask about "
@@ -42,6 +44,7 @@ class RoleNotFollowed(Fault, tag="role_not_followed"):
     """One node has a service's role, but cannot take over the services."""
 
     says = "{holder} has the role that {service} follows, but {service} is still on {leader}"
+    headline = "{service} has not followed its role to {holder}"
     remedy = (
         "Run `nefia cluster why` on the node with the role. Resume or repair that node, or give "
         "the role to another."
