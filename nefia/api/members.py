@@ -106,8 +106,9 @@ class Transferred(Struct):
     term: int
     """Its term."""
     phases: dict[str, int] = {}
-    """How long each step took: `record_ms`, `stop_ms`, `catch_up_ms` and `election_ms`. It is empty
-    if the target was the leader already."""
+    """How long each step took: `record_ms`, `stop_ms`, `catch_up_ms` and `election_ms`. If workers
+    ran, `jobs_ms` comes first, during which the other services still served. It is empty if the
+    target was the leader already."""
 
 
 class SnapshotTaken(Struct):

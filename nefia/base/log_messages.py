@@ -178,6 +178,8 @@ MESSAGES = {
     "check_helper_lost": "The process that runs health checks ended.",
     "checks_cannot_run": "Cannot run health checks.",
     "links_not_watched": "Cannot monitor the network interfaces.",
+    "jobs_awaited": "The workers take no new tasks; the services stop once their jobs have ended.",
+    "jobs_not_awaited": "Because of a failure, the services stop without waiting for running jobs.",
     "workers_interrupted": "This leader cannot serve, so its workers interrupt their commands.",
     "worker_socket_failed": "The workers' socket cannot be opened, so the daemon runs without it.",
     "unit_ungated": "A systemd unit was removed from services:, and can start without the lease.",

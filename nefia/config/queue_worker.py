@@ -37,7 +37,7 @@ def describe_stops(services: Sequence[ServiceConfig]) -> str:
     total = format_duration(sum(seconds.values()))
     text = f"The services' stops can hold up a switchover for {total} ({parts})."
     if any(map(launcher_of_worker, services)):
-        text += " Workers wait for their jobs only while the virtual IPs and tunnels work."
+        text += " A failure that moves the services ends the wait for the workers' jobs."
     return text
 
 

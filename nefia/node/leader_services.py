@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import cached_property
 
 import trio
 
@@ -11,12 +12,17 @@ from nefia.api.remarks.causes import TransferFailed
 from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoQuorum, NotFound, ServiceFailed
+from nefia.node.job_wait import JobWait, Workers
 from nefia.node.replication.replica import Replica
 from nefia.state.commands import AdvanceTime
 
 
 class LeaderServices:
     """The node's interface to the services. This base class is for a node without services."""
+
+    @cached_property
+    def job_wait(self) -> JobWait:
+        return JobWait(Workers())
 
     async def lead(self, term: int) -> None:
         """Run the services for as long as this node leads `term`.
@@ -38,7 +44,8 @@ class LeaderServices:
     async def stand_down(self, reason: str) -> bool:
         """Stop the services gracefully and commit that, before leadership is given up.
 
-        No service starts for the rest of the term. Returns False at once if there are no services.
+        It first waits for the workers' jobs. Then no service starts for the rest of the term.
+        Returns False at once if there are no services.
         """
         return False
 
@@ -48,6 +55,11 @@ class LeaderServices:
     @property
     def is_serving(self) -> bool:
         """True if any service may be running now."""
+        return False
+
+    @property
+    def are_jobs_finishing(self) -> bool:
+        """True if a worker has been told to finish its jobs, and no planned stop has begun."""
         return False
 
     @property
@@ -107,6 +119,16 @@ async def require_commit(replica: Replica, clock: NodeClock) -> None:
         return
     cause = replica.why_stuck() or "no majority stores new entries"
     raise NoQuorum(f"{cause}, so the services keep running", hint="see nefia cluster status")
+
+
+async def await_jobs(replica: Replica, services: LeaderServices) -> None:
+    """Wait until the `job_wait` that the caller has begun is over. Raises like `require_leader`."""
+    await services.job_wait.until_over()
+    try:
+        replica.require_leader()
+    except NefiaError as error:
+        error.changed = True  # A client must not repeat its request to the next leader.
+        raise
 
 
 @asynccontextmanager

@@ -17,7 +17,8 @@ from nefia.api.watch import ServiceEvent
 from nefia.config.schema.service_base import AUTO, RETRY, YIELD
 from nefia.node.node import Node
 from nefia.services.interface import ServiceState
-from nefia.services.supervisor import Supervised, Supervisor
+from nefia.services.supervised import Supervised
+from nefia.services.supervisor import Supervisor
 from nefia.state.cluster.placement import ATTEMPTS_LEVEL, AUTO_FAILURES
 
 MAX_PENDING_EVENTS = 64

@@ -3,19 +3,20 @@
 A service that is not ready holds up the later ones, since they may need it. So one that is not
 vital comes last, wherever it is listed. The list of services may change at any time: the services
 that leave it are stopped before the new ones start.
-Queue workers stop before all others, which go on serving while the running jobs finish.
 A service that the guard keeps through a lapse stays running, and the next `run` goes on with it.
+
+A queue worker's planned stop lasts as long as its jobs. So it takes place in the worker's own task,
+while `run` goes on looking after all other services.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
-from typing import TypeAlias
 
 import structlog
 import trio
-from attrs import define, evolve, field
+from attrs import evolve
 
 from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock, sleep
@@ -23,7 +24,7 @@ from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.services.interface import HealthSource, Interruptible, Service, ServiceState, Tenure
-from nefia.services.kinds import kind_of
+from nefia.services.supervised import Supervised
 
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
@@ -41,70 +42,7 @@ REFRESH_SECONDS = 10.0
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 
-AwaitOutage: TypeAlias = Callable[[Sequence[Service]], Awaitable[str]]
-"""Waits until one of these running services cannot serve, and returns the reason."""
-
 _log = structlog.get_logger("nefia.services")
-
-
-@define(eq=False)
-class Supervised:
-    """A service with its state on this node."""
-
-    service: Service
-    state: ServiceState = ServiceState.STOPPED
-    since: float = 0.0
-    """The time of the last change of state, on the node's clock."""
-    term: int = 0
-    """The term in which it was last started or scheduled."""
-    error: str = ""
-    """The last error, which stays when the service runs again."""
-    failures: int = 0
-    """The failures that count towards the back-off."""
-    check_error: str = ""
-    """The last error of its check during the current start."""
-    is_wanted: bool = True
-    """False if an operator has stopped it (`state.cluster.placement`)."""
-    restart: trio.Event = field(factory=trio.Event)
-    """Set when an operator restarts, stops or starts it. It also ends a back-off."""
-    unblocks_next: trio.Event = field(factory=trio.Event)
-    """Set once the later services need not wait for it any more in this tenure."""
-    scope: trio.CancelScope | None = None
-    """The scope of the task that keeps it running, once it has one in this tenure."""
-    task_lock: trio.Lock = field(factory=trio.Lock)
-    """Held by that task."""
-    has_run: bool = False
-    """It has been ready at least once in this tenure."""
-    is_stale: bool = False
-    """The configuration was reloaded after its current start had begun."""
-    is_kept: bool = False
-    """It runs on although its tenure has lapsed, and no new one has begun."""
-    is_in_planned_stop: bool = False
-    """It is stopping, and not because it has failed."""
-
-    @property
-    def name(self) -> str:
-        return self.service.config.name
-
-    @property
-    def is_external(self) -> bool:
-        return self.service.config.is_external
-
-    @property
-    def is_vital(self) -> bool:
-        return self.service.config.is_vital
-
-    @property
-    def is_worker(self) -> bool:
-        return isinstance(self.service, Interruptible)
-
-    @property
-    def carries_clients(self) -> bool:
-        return kind_of(self.service.config).carries_clients
-
-    @property
-    def is_as_wanted(self) -> bool:
-        return self.state is (ServiceState.RUNNING if self.is_wanted else ServiceState.STOPPED)
 
 
 class Supervisor:
@@ -139,6 +77,8 @@ class Supervisor:
         self._term = 0
         """The term of the tenure while `run` runs, and 0 otherwise."""
         self._until_replaced = trio.CancelScope()
+        self._pause_reason: str | None = None
+        """Set while the workers may take no new task, because a planned stop is to follow."""
         self._all_have_run = False
         self._on_failure = on_failure
         self._health = health
@@ -159,7 +99,7 @@ class Supervisor:
                 wanted=each.is_wanted,
                 since_ms=round((now - each.since) * 1000),
                 term=each.term or None,
-                error=each.error or self._why_not_launched(each) or None,
+                error=each.error or self.why_not_launched(each) or None,
                 failures=each.failures,
                 stop_timeout_ms=round(planned_stop_seconds(each.service.config) * 1000),
                 awaits_jobs=self._awaits_jobs(each),
@@ -168,19 +108,7 @@ class Supervisor:
             for each in (*self.all, *removed.values())
         ]
 
-    def _awaits_jobs(self, each: Supervised) -> bool:
-        """Return whether this is a worker that is down only until some worker's jobs have ended."""
-        if not each.is_worker or each.state is ServiceState.RUNNING:
-            return False
-        if each.is_in_planned_stop:
-            return True
-        if each.state is ServiceState.STOPPED:  # A switchover has stopped it first.
-            others = self.all if each.is_wanted else []
-        else:  # A reload starts it once the removed services have stopped.
-            others = self._removed if each.scope is None else []
-        return any(other.is_worker and other.is_in_planned_stop for other in others)
-
-    def _why_not_launched(self, each: Supervised) -> str:
+    def why_not_launched(self, each: Supervised) -> str:
         """Name the failing service, if any, behind which this one waits."""
         if each.state is not ServiceState.WAITING or each.scope is not None:
             return ""
@@ -212,9 +140,17 @@ class Supervisor:
         return all(each.is_as_wanted for each in self.vital)
 
     @property
+    def all_serve(self) -> bool:
+        """Like `all_run`, but a worker also counts while jobs finish, which is no downtime."""
+        return all(map(self._serves, self.vital))
+
+    @property
     def has_no_failure(self) -> bool:
-        """Like `all_run`, but a service that was added or restarted counts until it fails."""
-        return all(e.is_as_wanted or (self._all_have_run and not e.failures) for e in self.vital)
+        """Like `all_serve`, but a service that was added or restarted counts until it fails."""
+        return all(self._serves(e) or (self._all_have_run and not e.failures) for e in self.vital)
+
+    def _serves(self, each: Supervised) -> bool:
+        return each.is_as_wanted or self._awaits_jobs(each)
 
     def is_started(self, name: str) -> bool:
         states = (ServiceState.STARTING, ServiceState.RUNNING)
@@ -245,6 +181,11 @@ class Supervisor:
             raise ServiceFailed(
                 f"an operator has stopped {name}", hint=f"run nefia service start {name}"
             )
+        if self.is_paused(each):
+            raise ServiceFailed(
+                f"{name} takes no new tasks here, because the services are about to move or stop",
+                hint="it starts again with the next leader; see nefia service list",
+            )
         if each.state is ServiceState.STOPPED:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         each.restart.set()
@@ -255,6 +196,47 @@ class Supervisor:
         if each.state is not ServiceState.RUNNING:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         return await each.service.reload()
+
+    # Waiting for jobs.
+
+    def pause_workers(self, reason: str) -> None:
+        """Have all workers finish their jobs and stop, and start none until `resume_workers`."""
+        self._pause_reason = reason
+        for each in self.all:
+            if each.is_worker:
+                each.restart.set()
+
+    def resume_workers(self) -> None:
+        """Let the workers start again. A worker that still has jobs finishes them first."""
+        self._pause_reason = None
+
+    def is_paused(self, each: Supervised) -> bool:
+        return self._pause_reason is not None and each.is_worker
+
+    @property
+    def may_have_jobs(self) -> bool:
+        return any(each.may_have_jobs for each in (*self._removed, *self.all))
+
+    def _awaits_jobs(self, each: Supervised) -> bool:
+        """Return whether the service is down only until some worker's jobs have ended."""
+        if each.state is ServiceState.RUNNING or each.has_failed:
+            return False
+        if each.is_in_planned_stop:
+            return each.is_worker
+        if not (self._term and each.is_wanted):
+            return False
+        return self.is_paused(each) or self._follows_removed_worker(each)
+
+    def _follows_removed_worker(self, each: Supervised) -> bool:
+        """A new worker may be a removed one under another name, and so waits for its jobs."""
+        if each.is_worker and not each.has_run:
+            return any(other.may_have_jobs for other in self._removed)
+        return self._is_name_taken(each)
+
+    def _is_name_taken(self, each: Supervised) -> bool:
+        """Return whether a removed worker still runs under this name, by which the guard goes."""
+        namesakes = (it for it in self._removed if it.name == each.name and it is not each)
+        return any(other.may_have_jobs for other in namesakes)
 
     # Changing the list.
 
@@ -284,7 +266,7 @@ class Supervisor:
         for each in reversed(removed.values()):
             if each.scope is not None:
                 each.scope.cancel()
-            if each.state is not ServiceState.STOPPED:
+            if each.state is not ServiceState.STOPPED and not self._is_name_taken(each):
                 self._removed.append(each)
         if started or removed:
             _log.info("services_changed", new=[e.name for e in started], old=[*removed])
@@ -338,7 +320,7 @@ class Supervisor:
                     if each in self.all:
                         self._give_task(nursery, each, partial(self._keep_running, each, tenure))
                 while True:
-                    await self._stop_removed()
+                    await self._stop_removed(nursery)
                     with trio.CancelScope() as self._until_replaced:
                         await self._launch(nursery, tenure)
                         await trio.sleep_forever()
@@ -367,16 +349,27 @@ class Supervisor:
     def _schedule(self, services: Sequence[Supervised]) -> None:
         for each in services:
             each.failures, each.error = 0, ""
+            each.has_failed = False
             each.scope, each.unblocks_next, each.has_run = None, trio.Event(), False
             if each.is_wanted:
                 self._enter(each, ServiceState.WAITING, self._term)
 
-    async def _stop_removed(self) -> None:
-        while self._removed:
-            self._removed.sort(key=lambda each: not each.is_worker)
-            async with (each := self._removed[0]).task_lock:
-                await self._stop_as_planned(each, "the configuration has changed")
-            del self._removed[0]
+    async def _stop_removed(self, nursery: trio.Nursery) -> None:
+        """Stop the removed services in turn. Workers only begin to, since their jobs may last."""
+        while True:
+            for each in self._removed:
+                has_task = each.scope is not None and not each.scope.cancel_called
+                if each.is_worker and not has_task:
+                    self._give_task(nursery, each, partial(self._remove, each))
+            others = [each for each in self._removed if not each.is_worker]
+            if not others:
+                return
+            async with others[0].task_lock:
+                await self._remove(others[0])
+
+    async def _remove(self, each: Supervised) -> None:
+        await self._stop_as_planned(each, "the configuration has changed")
+        self._removed.remove(each)
 
     async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
         """Give each service that has no task one, when the earlier services are ready."""
@@ -394,24 +387,32 @@ class Supervisor:
             self._enter(each, ServiceState.STARTING, tenure.term)
             error = await self._attempt(each, evolve(tenure, memory=self._memories(each.name)))
             if error is None:
+                each.has_failed = False
                 return self._enter(each, ServiceState.RUNNING, tenure.term)
             if each.is_wanted:
                 self._failed(each, error)
                 await self._back_off(each, tenure)
 
     async def _await_startable(self, each: Supervised, tenure: Tenure) -> None:
-        """Wait until the service is wanted and has no obstacle."""
+        """Wait until the service is wanted, has no obstacle, and waits for no jobs."""
         while True:
             each.restart, each.is_stale = trio.Event(), False
             if each.is_wanted and (hold := self._hold()):
                 await self._await_hold(each, tenure, hold)
                 continue
-            obstacle = self._health.obstacle(each.service.config)
-            if each.is_wanted and not obstacle:
+            if not each.is_wanted:
+                each.error = ""
+                state = ServiceState.STOPPED
+            elif self.is_paused(each):
+                state = ServiceState.STOPPED
+            elif self._follows_removed_worker(each):
+                state = ServiceState.WAITING
+            elif obstacle := self._health.obstacle(each.service.config):
+                each.error = obstacle
+                state = ServiceState.WAITING
+            else:
                 return
             each.unblocks_next.set()
-            each.error = obstacle if each.is_wanted else ""
-            state = ServiceState.WAITING if each.is_wanted else ServiceState.STOPPED
             self._enter(each, state, tenure.term)
             with self._clock.deadline_scope(self._clock.now() + OBSTACLE_SECONDS):
                 await each.restart.wait()
@@ -488,14 +489,18 @@ class Supervisor:
             await self._refresh(each)
         failure = await self._failure_or_restart(each, tenure)
         if failure is None or not each.is_wanted:  # An operator may stop it just as it fails.
-            verb = "restarts" if each.is_wanted else "stops"
-            await self._stop_as_planned(each, f"an operator {verb} it")
+            await self._stop_as_planned(each, self._why_stopped(each))
             return False
         if self._clock.now() - each.since > STABLE_SECONDS:
             each.failures = 0
         self._failed(each, failure.message)
         await self._stop(each, "it has failed")
         return True
+
+    def _why_stopped(self, each: Supervised) -> str:
+        if self.is_paused(each):
+            return self._pause_reason or "planned"
+        return "an operator restarts it" if each.is_wanted else "an operator stops it"
 
     async def _failure_or_restart(self, each: Supervised, tenure: Tenure) -> ServiceFailed | None:
         failures: list[ServiceFailed] = []
@@ -520,42 +525,27 @@ class Supervisor:
     def _failed(self, each: Supervised, error: str) -> None:
         each.error = error
         each.failures += 1
+        each.has_failed = True
         _log.warning("service_failed", service=each.name, error=error, failures=each.failures)
         self._on_failure(each)
 
     # Stopping.
 
-    async def stop(self, reason: str, await_outage: AwaitOutage) -> None:
+    async def stop(self, reason: str) -> None:
         """Stop the services gracefully, one by one in reverse order, but the workers first.
 
-        Workers may finish their jobs only as long as the virtual IPs and tunnels can serve.
+        Nothing is supervised any more, so the jobs that still run now are interrupted.
         """
         services = (*self._removed, *reversed(self.all))
-        if workers := [each for each in services if each.is_worker]:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._interrupt_at_outage, workers, await_outage)
-                await self._stop_each(workers, reason)
-                nursery.cancel_scope.cancel()
-        await self._stop_each([each for each in services if not each.is_worker], reason)
-        self._removed.clear()
-
-    async def _interrupt_at_outage(
-        self, workers: Sequence[Supervised], await_outage: AwaitOutage
-    ) -> None:
-        needed = [each for each in self.all if each.carries_clients and each.is_wanted]
-        if down := [each.name for each in needed if each.state is not ServiceState.RUNNING]:
-            reason = f"{down[0]} does not run"
-        else:
-            reason = await await_outage([each.service for each in needed])
-        _log.warning("workers_interrupted", reason=reason)
-        for each in workers:
-            assert isinstance(each.service, Interruptible)
-            each.service.interrupt(reason)
-
-    async def _stop_each(self, services: Sequence[Supervised], reason: str) -> None:
         for each in services:
+            is_gone = each.state in (ServiceState.STOPPED, ServiceState.WAITING)
+            if isinstance(each.service, Interruptible) and not is_gone:
+                _log.warning("workers_interrupted", service=each.name, reason=reason)
+                each.service.interrupt(reason)
+        for each in sorted(services, key=lambda each: not each.is_worker):
             if each.state is not ServiceState.STOPPED:
                 await self._stop_as_planned(each, reason)
+        self._removed.clear()
 
     async def _stop_as_planned(self, each: Supervised, reason: str) -> None:
         each.is_in_planned_stop = True
@@ -617,9 +607,12 @@ class Supervisor:
             if each.state is ServiceState.STOPPING:
                 self._enter(each, ServiceState.STOPPED, each.term)
 
+    def _has_remains(self, each: Supervised) -> bool:
+        return self._remains(each.name) and not self._is_name_taken(each)
+
     def _enter(self, each: Supervised, state: ServiceState, term: int) -> None:
         each.is_kept = False
-        if state is ServiceState.STOPPED and self._remains(each.name):
+        if state is ServiceState.STOPPED and self._has_remains(each):
             self.lingering.setdefault(each, self._clock.now())
             state = ServiceState.STOPPING
         if (each.state, each.term) != (state, term):

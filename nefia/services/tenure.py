@@ -13,7 +13,8 @@ A tenure begins after these steps:
 
 A tenure ends with a planned stop, which commits `released`, or with the lease. The guard's view of
 the lease counts, since only that is certain to be enforced. `_End` lists the ends, and what the
-leader does after each.
+leader does after each. Before a planned stop, the running tenure waits for its workers' jobs
+(`node.job_wait`).
 
 A tenure that ends with the lease has **lapsed**, and the guard **keeps** its virtual IPs and
 tunnels for a moment. If the node resumes its term in time, they go on. Everything else needs a new
@@ -33,7 +34,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from enum import Enum
-from functools import partial
 
 import structlog
 import trio
@@ -41,11 +41,12 @@ import trio
 from nefia.api.remarks import causes
 from nefia.api.services import FencingFailed, ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import GuardLost, NefiaError
+from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import extension_of
+from nefia.node.job_wait import JobWait, State
 from nefia.node.leader_services import LeaderServices
 from nefia.node.node import Node
 from nefia.services import fencing_status
@@ -60,12 +61,13 @@ from nefia.services.interface import (
     TenureTask,
 )
 from nefia.services.kinds import kind_of
-from nefia.services.outage import await_outage
 from nefia.services.reports import Reports
-from nefia.services.supervisor import Supervised, Supervisor
+from nefia.services.supervised import Supervised
+from nefia.services.supervisor import Supervisor
 from nefia.services.tenure_deadlines import TenureDeadlines
 from nefia.services.tenure_state import TenureState
 from nefia.services.turn import NO_GUARD, Turn
+from nefia.services.workers import SupervisedWorkers
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
 
@@ -149,6 +151,8 @@ class TenureManager(LeaderServices):
             self._keeps,
         )
         self.supervisor.want(node.member_health.placement.stopped)
+        self._workers = SupervisedWorkers(self.supervisor, node.member_health)
+        self.job_wait = JobWait(self._workers)
         self._lease_end = -math.inf
         """The end of the lease that Raft has earned. The guard may not have heard of it yet."""
         self._were_up: list[str] = []
@@ -402,8 +406,14 @@ class TenureManager(LeaderServices):
     # A planned stop.
 
     async def stand_down(self, reason: str) -> bool:
+        term = self._replica.raft.term
+        with self.job_wait.begun(reason):
+            await self.job_wait.until_over()
+            return await self._stop_as_planned(term, reason)
+
+    async def _stop_as_planned(self, term: int, reason: str) -> bool:
         was_serving = self.is_serving
-        stop = self._state.plan_stop(self._replica.raft.term, reason)
+        stop = self._state.plan_stop(term, reason)
         self._replica.raft.forbid_resumption()
         if self._state.lapsed_term and self._keeps_any:
             self._end_lapse(reason)  # There is no tenure that would stop the kept services.
@@ -431,8 +441,7 @@ class TenureManager(LeaderServices):
         """Stop the services gracefully, and commit that once the guard finds nothing left."""
         assert self._state.planned_stop is not None
         reason = self._state.planned_stop.reason or "planned"
-        outage = partial(await_outage, tenure, self._health, self._node.member_health)
-        await self.supervisor.stop(reason, outage)
+        await self.supervisor.stop(reason)
         self._replica.hold_proposals(HOLD_SECONDS)
         if guard := self._tenure_guard:
             guard.end(reason)
@@ -585,9 +594,17 @@ class TenureManager(LeaderServices):
         timeout = each.service.config.start_timeout + planned_stop_seconds(each.service.config)
         with self._clock.deadline_scope(self._clock.now() + timeout):
             while self.is_serving and not each.is_as_wanted:
+                if each.is_wanted and self.supervisor.is_paused(each):
+                    return  # It starts on the next leader.
                 await sleep(self._clock, POLL_SECONDS)
 
     def restart(self, name: str) -> None:
+        if self._state.is_running and self._state.planned_stop is not None:
+            raise ServiceFailed(
+                f"{self.supervisor.find(name).name} is not restarted, because this node is "
+                "stopping its services",
+                hint="it starts again with the next leader; see nefia service list",
+            )
         self.supervisor.restart(name)
 
     async def reload(self, name: str) -> str | None:
@@ -598,6 +615,11 @@ class TenureManager(LeaderServices):
     @property
     def is_serving(self) -> bool:
         return not self._state.is_stopped or bool(self.supervisor.kept)
+
+    @property
+    def are_jobs_finishing(self) -> bool:
+        is_awaited = any(each.awaits_jobs for each in self.supervisor.status())
+        return is_awaited and self._state.planned_stop is None
 
     @property
     def has_tenure(self) -> bool:
@@ -652,6 +674,8 @@ class TenureManager(LeaderServices):
     def _on_state_change(self, each: Supervised) -> None:
         self._reports.state_changed(each)
         self._report_uptime()
+        if self.job_wait.state is State.AWAITING_JOBS:
+            self._workers.notify()
 
     def _note_interruption(self) -> None:
         """Count a lapse that has stopped a vital service, if no other node has led since.
@@ -676,7 +700,7 @@ class TenureManager(LeaderServices):
         wanted = [each for each in self.supervisor.vital if each.is_wanted]
         are_kept = bool(wanted) and all(self._keeps(each.name) for each in wanted)
         may_run = self._state.is_running or are_kept
-        if may_run and self._state.planned_stop is None and self.supervisor.all_run:
+        if may_run and self._state.planned_stop is None and self.supervisor.all_serve:
             self._node.failovers.services_up()
             return
         at_latest = self._lease_end  # This process may have been frozen since.

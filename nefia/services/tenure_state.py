@@ -15,7 +15,8 @@ its term, so the guard may keep its virtual IPs and tunnels. Once that is ruled 
 LAPSING becomes ENDING, LAPSED becomes IDLE, and REACQUIRING becomes ACQUIRING.
 
 A planned stop is no phase, because it can be requested in any phase and outlasts the tenure. It
-holds for the rest of its term, in which nothing starts again.
+holds for the rest of its term, in which nothing starts again. Before it comes the wait for the
+workers' jobs, which can still be called off. `node.job_wait` has the states of that wait.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Phase(Enum):
     ACQUIRING = auto()
     """The leader waits for the guard to accept the tenure, and then for `acquired` to commit."""
     RUNNING = auto()
-    """The services may run. A planned stop takes place in this phase, while the lease holds."""
+    """The services may run. The wait for jobs and a planned stop take place in this phase."""
     ENDING = auto()
     """The tenure has ended, and what is left of its services has the stop budget to go."""
     LAPSING = auto()

@@ -1,5 +1,6 @@
-"""A switchover waits for a worker's job only while the leader still serves its clients."""
+"""While jobs finish, all other services are looked after, and a failure ends the wait."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -8,8 +9,10 @@ from attrs import evolve
 
 from nefia.api.faults import services_down
 from nefia.api.remarks.faults import WorkerAwaitsJobs
+from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
-from tests.node.service_stubs import ServiceCluster, StubGuard, StubService
+from tests.node.job_stubs import GuardWithWorkers, StubWorker
+from tests.node.service_stubs import ServiceCluster
 
 pytestmark = pytest.mark.slow
 
@@ -17,48 +20,45 @@ JOB_SECONDS = 6
 DATABASE_SECONDS = 3
 CHECK = {"can_run": ("true",), "check_interval": 0.25, "can_run_failures": 1}
 IP = AddressConfig(name="ip", address="192.0.2.10/24", interface="eth0", **CHECK)
-TUNNEL = WireguardConfig(name="wg0", config=Path("wg0.conf"), can_run_weight=-10, **CHECK)
+TUNNEL = WireguardConfig(name="wg0", config=Path("wg0.conf"))
+TUNNELS_CHECK = HookConfig(name="wg0", can_run_weight=-10, **CHECK)
+"""It stands in for the tunnel, whose missing file would make all nodes ineligible."""
 DATABASE = HookConfig(name="db", **CHECK)
+APP = CommandConfig(name="app", run=("app",))
 WORKER = CommandConfig(name="job", run=("nefia", "queue", "work"), stop_timeout=600)
 
 
-class StubWorker(StubService):
-    """Its job ends `JOB_SECONDS` after the stop has begun, unless it is interrupted."""
-
-    def __init__(self, config, guard):
-        super().__init__(config, guard)
-        self.interrupted = trio.Event()
-
-    async def stop(self, reason):
-        with trio.move_on_after(JOB_SECONDS):
-            await self.interrupted.wait()
-        self.fence()
-
-    def interrupt(self, reason):
-        self.interrupted.set()
-
-
 class Site:
-    """Three nodes with these services. n1 leads."""
+    """Three nodes with these services. n1 leads, and each of its workers has a job."""
 
     def __init__(self, nodes, nursery, *configs):
-        def new_guard(*arguments):
-            guard = StubGuard(*arguments)
-            for config in configs:
-                kind = StubWorker if isinstance(config, CommandConfig) else StubService
-                guard.services.append(kind(config, guard))
-            return guard
-
+        new_guard = partial(GuardWithWorkers, configs)
         self.nodes = nodes
         self.services = ServiceCluster(nodes, nursery, names=(), new_guard=new_guard)
-        self.services.needs = [IP, TUNNEL, DATABASE]
+        self.services.needs = [IP, TUNNELS_CHECK, DATABASE]
 
     async def form(self):
         await self.nodes.form("n1", "n2", "n3")
         self.on_n1 = {each.config.name: each for each in self.services.guards["n1"].services}
         await self.nodes.until(lambda: all(each.runs for each in self.on_n1.values()))
+        for each in self.on_n1.values():
+            if isinstance(each, StubWorker):
+                each.job_seconds = JOB_SECONDS
         await trio.sleep(1)
         return self
+
+    def running_on(self):
+        return {life.service: life.node for life in self.services.lives.running()}
+
+    def faults(self):
+        return services_down(self.nodes.up["n1"].node.status())
+
+    def last_failover(self):
+        return self.nodes.up[self.nodes.leader].node.failovers.last()
+
+    def break_for_good(self, name):
+        self.on_n1[name].broken = "it is broken"
+        self.on_n1[name].fail()
 
     def fail_check(self, name):
         self.services.failing["n1"].add(name)
@@ -78,13 +78,16 @@ OUTAGES = {
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("outage", ["pulled cable", "can_run of the virtual IP"])
-async def test_a_move_for_an_outage_interrupts_all_workers(nodes, nursery, outage):
+@pytest.mark.parametrize("outage", ["cable", "ip"])
+async def test_a_move_for_a_failed_check_interrupts_all_workers(nodes, nursery, outage):
     other = evolve(WORKER, name="other")
     site = await Site(nodes, nursery, IP, TUNNEL, DATABASE, WORKER, other).form()
     site.on_n1["db"].stop_seconds = DATABASE_SECONDS
     began = trio.current_time()
-    OUTAGES[outage](site)
+    if outage == "cable":
+        site.services.links_down["n1"].set(True)
+    else:
+        site.fail_check(outage)
     await trio.sleep(DATABASE_SECONDS + 2)
     assert max(site.ended("job"), site.ended("other")) < began + 1
     assert site.ended("db") >= began + DATABASE_SECONDS, "it keeps its orderly stop"
@@ -104,11 +107,10 @@ async def test_an_outage_ends_a_wait_that_has_begun(nodes, nursery, outage):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("check", ["wg0", "db"], ids=["weighted", "another kind of service"])
-async def test_a_move_for_another_check_waits_while_the_others_serve(nodes, nursery, check):
+async def test_a_move_for_a_weighted_check_waits_while_the_others_serve(nodes, nursery):
     site = await Site(nodes, nursery, WORKER, IP, TUNNEL, DATABASE).form()
     began = trio.current_time()
-    site.fail_check(check)
+    site.fail_check("wg0")
     await trio.sleep(JOB_SECONDS + 3)
     assert began + JOB_SECONDS <= site.ended("job") < min(map(site.ended, ("ip", "wg0", "db")))
     assert not site.on_n1["ip"].runs
@@ -118,30 +120,36 @@ async def test_a_virtual_ip_that_an_operator_has_stopped_is_no_outage(nodes, nur
     site = await Site(nodes, nursery, IP, WORKER).form()
     await nodes.ask("n1", "service_stop", name="ip")
     await site.switch_over()
-    assert not site.on_n1["job"].interrupted.is_set()
+    assert not site.on_n1["job"].interruptions
 
 
-async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nursery):
+async def test_a_reload_replaces_the_virtual_ip_while_a_removed_workers_job_goes_on(nodes, nursery):
     site = await Site(nodes, nursery, WORKER, IP).form()
     await site.services.reload("n1", evolve(IP, address="192.0.2.11/24"))
-    await trio.sleep(JOB_SECONDS + 1)
-    assert site.ended("job") < site.ended("ip") < trio.current_time()
+    await trio.sleep(0.1)
+    assert not site.on_n1["ip"].runs
+    assert site.running_on() == {"job": "n1", "ip": "n1"}
+    await trio.sleep(JOB_SECONDS)
+    assert site.running_on() == {"ip": "n1"}
+    assert not site.on_n1["job"].interruptions
 
 
 async def test_a_worker_whose_job_finishes_is_not_reported_as_down(nodes, nursery):
     site = await Site(nodes, nursery, IP, WORKER, evolve(WORKER, name="other")).form()
     site.on_n1["job"].fail()  # An earlier failure is not why it stops.
-    await trio.sleep(JOB_SECONDS + 2)
+    await trio.sleep(1)
+    site.on_n1["job"].job_seconds = 1
     nursery.start_soon(site.switch_over)
-    await trio.sleep(JOB_SECONDS + 2)  # One worker has stopped, and the other still waits.
+    await trio.sleep(2)  # One worker has stopped, and the other still waits.
     faults = services_down(nodes.up["n1"].node.status())
     assert faults == [WorkerAwaitsJobs("job", "n1"), WorkerAwaitsJobs("other", "n1")]
+    assert nodes.up["n1"].node.services.has_no_failure
 
 
 async def test_the_wait_for_one_workers_job_excuses_no_failure_of_another(nodes, nursery):
     site = await Site(nodes, nursery, WORKER, evolve(WORKER, name="other")).form()
     nodes.up["n1"].node.services.restart("job")
-    site.on_n1["other"].fail()
+    site.break_for_good("other")
     await trio.sleep(1)
     faults = services_down(nodes.up["n1"].node.status())
     assert [(each.code(), each.service) for each in faults] == [
@@ -157,3 +165,99 @@ async def test_a_worker_that_a_reload_replaces_awaits_its_predecessors_job(nodes
     node.services.reconfigure([changed], lambda config: StubWorker(config, guard))
     await trio.sleep(1)
     assert services_down(node.status()) == [WorkerAwaitsJobs("job", "n1")]
+
+
+@pytest.mark.release
+async def test_a_switchover_waits_for_the_job_of_a_worker_that_reloads_replace(nodes, nursery):
+    site = await Site(nodes, nursery, WORKER).form()
+    for seconds in (601, 602):
+        await site.services.reload("n1", evolve(WORKER, stop_timeout=seconds))
+    call = nodes.begin("n1", "transfer_leader")
+    await trio.sleep(2)
+    assert site.faults() == [WorkerAwaitsJobs("job", "n1")]
+    assert not nodes.up["n1"].node.services.unfenced()
+    await nodes.until(lambda: call.result)
+    assert not site.on_n1["job"].interruptions
+
+
+PLANNED_MOVES = {
+    "switchover": lambda nodes: nodes.begin("n1", "transfer_leader", to="n2"),
+    "drain": lambda nodes: nodes.begin("n1", "drain", id="n1"),
+    "removal": lambda nodes: nodes.begin("n1", "remove_peer", id="n1"),
+    "exit": lambda nodes: nodes.nursery.start_soon(nodes.leave, "n1"),
+}
+
+
+async def waiting(nodes, nursery, move="switchover"):
+    """Return a site whose leader waits for a job, and the operator's call."""
+    site = await Site(nodes, nursery, IP, APP, WORKER).form()
+    call = PLANNED_MOVES[move](nodes)
+    await trio.sleep(0.5)
+    assert not site.on_n1["job"].takes_tasks
+    return site, call
+
+
+async def test_a_service_that_dies_during_the_wait_is_reported_and_restarted(nodes, nursery):
+    site, _ = await waiting(nodes, nursery)
+    site.on_n1["app"].fail()
+    await trio.sleep(0.1)
+    assert [each.code() for each in site.faults()] == ["service_down", "worker_awaits_jobs"]
+    await trio.sleep(0.5)
+    assert site.running_on() == {"ip": "n1", "app": "n1", "job": "n1"}
+
+
+async def test_an_operator_restarts_any_service_but_the_worker_during_the_wait(nodes, nursery):
+    site, _ = await waiting(nodes, nursery)
+    await nodes.ask("n1", "service_restart", name="ip")
+    with pytest.raises(ServiceFailed, match="about to move or stop"):
+        await nodes.ask("n1", "service_restart", name="job")
+    await trio.sleep(0.5)
+    assert len(site.on_n1["ip"].tenures) == 2
+    assert site.running_on() == {"ip": "n1", "app": "n1", "job": "n1"}
+
+
+@pytest.mark.release
+async def test_no_restart_is_promised_once_the_stop_has_begun(nodes, nursery):
+    site = await Site(nodes, nursery, APP, DATABASE).form()
+    site.on_n1["db"].stop_seconds = DATABASE_SECONDS
+    nodes.begin("n1", "transfer_leader")
+    await trio.sleep(1)
+    with pytest.raises(ServiceFailed, match="stopping its services"):
+        await nodes.ask("n1", "service_restart", name="app")
+
+
+async def test_the_wait_is_no_downtime(nodes, nursery):
+    site, call = await waiting(nodes, nursery)
+    await trio.sleep(JOB_SECONDS + 1)
+    assert site.last_failover().downtime_ms < 200
+    assert call.result["phases"]["jobs_ms"] == pytest.approx(1000 * JOB_SECONDS, abs=100)
+
+
+@pytest.mark.parametrize("move", ["switchover", "removal"])
+async def test_the_services_stay_if_the_successor_is_gone_after_the_wait(nodes, nursery, move):
+    site, call = await waiting(nodes, nursery, move)
+    nodes.crash("n2")
+    await nodes.until(lambda: call.over)
+    assert not call.error.changed
+    await nodes.until(lambda: site.on_n1["job"].takes_tasks)
+    assert len(site.on_n1["ip"].tenures) == 1
+
+
+@pytest.mark.release
+async def test_a_switchover_goes_on_when_its_client_has_gone(nodes, nursery):
+    site = await Site(nodes, nursery, IP, WORKER).form()
+    with trio.move_on_after(1):
+        await nodes.ask("n1", "transfer_leader", to="n3")
+    await trio.sleep(JOB_SECONDS)
+    assert site.running_on() == {"ip": "n3", "job": "n3"}
+    assert not site.on_n1["job"].interruptions
+
+
+@pytest.mark.release
+async def test_a_failover_during_the_wait_is_not_recorded_as_planned(nodes, nursery):
+    site, call = await waiting(nodes, nursery)
+    nodes.isolate("n1")
+    await trio.sleep(4)
+    assert call.error.changed
+    assert "switchover" not in site.last_failover().detail
+    assert not site.services.lives.overlaps()

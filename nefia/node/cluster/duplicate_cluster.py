@@ -157,7 +157,7 @@ class DuplicateClusterResolver:
             verdicts = {UNVERIFIED: ""} | verdicts
         ahead = [each for each in others if verdicts[_name(each)] == AHEAD]
         begins = bool(ahead) and AHEAD not in known.values()
-        stopped = begins and await self._services().stand_down(str(YieldsToDuplicate()))
+        stopped = begins and await self._stop_services()
         for cluster_id, verdict in verdicts.items():
             if verdict != known.get(cluster_id, ""):
                 await self._remember(cluster_id, verdict)
@@ -168,6 +168,14 @@ class DuplicateClusterResolver:
         if stopped:
             # A planned stop lasts for the term. In the next one, the services wait in `serve`.
             self._replica.resign(YieldsToDuplicate())
+
+    async def _stop_services(self) -> bool:
+        """The other cluster runs the same services, so no job may prolong that split brain."""
+        services = self._services()
+        reason = str(YieldsToDuplicate())
+        with services.job_wait.begun(reason):
+            services.job_wait.cut_short(reason)
+            return await services.stand_down(reason)
 
     def _verdict(self, other: ClusteredPeer) -> str:
         """Return the verdict to store for another cluster: AHEAD, SETTLED or ""."""

@@ -30,7 +30,7 @@ from nefia.base.text import parse_address, parse_node_id
 from nefia.net.dialer import PeerRefused
 from nefia.net.handshake import Welcome
 from nefia.node.cluster import followers, revocation
-from nefia.node.leader_services import LeaderServices, require_commit, services_stopped
+from nefia.node.leader_services import LeaderServices, await_jobs, require_commit, services_stopped
 from nefia.node.replication.proposals import entry_replaced
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import (
@@ -245,25 +245,40 @@ class Membership:
             new = revocation.revoke_keys(raft, new, keys)
             return revocation.revoke_certificates(raft, new, node_id, self.utc_ms() // 1000)
 
-        if dry_run or node_id == raft.node_id:  # Check before any service is stopped.
-            require_quorum_without(raft, node_id, self.clock.now(), force=force)
-        if self.services().is_serving and not force:
-            followers.require_other_eligible(raft, self.clock.now(), node_id)
+        self._require_removable(node_id, force=force, dry_run=dry_run)
         if dry_run:
             before, after = self._preview(self._configuration.without(node_id))
             return PeerRemoved(False, before=before, after=after)
-        change = self._remove_self if node_id == raft.node_id else self._change
-        if not await change(without_member):
+        if node_id == raft.node_id:
+            is_removed = await self._remove_self(without_member, force=force)
+        else:
+            is_removed = await self._change(without_member)
+        if not is_removed:
             return self._not_removed(node_id, if_needed=if_needed, revoke=revoke)
         locked, shared = (len(keys), len(member.keys) - len(keys)) if revoke else (UNSET, UNSET)
         return PeerRemoved(True, locked_keys=locked, shared_keys=shared)
 
-    async def _remove_self(self, make: Callable[[float], Configuration | None]) -> bool:
+    def _require_removable(self, node_id: str, *, force: bool, dry_run: bool = False) -> None:
+        raft = self.replica.raft
+        if dry_run or node_id == raft.node_id:  # Check before any service is stopped.
+            require_quorum_without(raft, node_id, self.clock.now(), force=force)
+        if self.services().is_serving and not force:
+            followers.require_other_eligible(raft, self.clock.now(), node_id)
+
+    async def _remove_self(
+        self, make: Callable[[float], Configuration | None], *, force: bool
+    ) -> bool:
         """Like `_change`, with the services stopped first."""
-        if self.services().is_serving:
-            await require_commit(self.replica, self.clock)
-        async with services_stopped(self.replica, self.services(), "this node is removed"):
-            return await self._change(make)
+        services = self.services()
+        reason = "this node is removed"
+        with services.job_wait.begun(reason):
+            if services.job_wait.holds_up_stop():
+                await await_jobs(self.replica, services)
+                self._require_removable(self.replica.raft.node_id, force=force)
+            if services.is_serving:
+                await require_commit(self.replica, self.clock)
+            async with services_stopped(self.replica, services, reason):
+                return await self._change(make)
 
     def _has_certificates_left(self, node_id: str, *, force: bool) -> bool:
         history = self.replica.applier.machine.history_after(0)

@@ -84,6 +84,10 @@ class Detours:
         self._next_search_at = self._clock.now() + SEARCH_SECONDS
         return found
 
+    def postpone(self) -> None:
+        """Let the next search begin at once, because the detour that was found has to wait."""
+        self._next_search_at = -math.inf
+
     def back_off(self) -> None:
         """Count a detour as a fault, in case the lead returns. Each one stops the services."""
         self._taken = self._taken.with_another(round(self._clock.now() * 1000), is_suspect=True)

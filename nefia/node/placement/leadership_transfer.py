@@ -1,4 +1,4 @@
-"""Performs a switchover: it stops the services, then transfers the leadership (3.10).
+"""Performs a switchover: it waits for jobs, stops the services and transfers the lead (3.10).
 
 `leader_placement` decides when to do so, and a leader that shuts down does it too.
 """
@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from attrs import frozen
 
@@ -22,7 +23,7 @@ from nefia.base.errors import (
 )
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
-from nefia.node.leader_services import LeaderServices, services_stopped
+from nefia.node.leader_services import LeaderServices, await_jobs, services_stopped
 from nefia.node.placement.findings import Findings
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
@@ -65,6 +66,8 @@ class LeadershipTransfer:
     ) -> Transferred:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
+        Running jobs finish first. If the successor is gone by then, the services stay here.
+
         `leaves` means that this node is shutting down, so an ineligible successor is accepted too.
         So it is with `is_detour` (`detours`). A slow successor gets `patience` more seconds to
         catch up, before any service is stopped.
@@ -74,30 +77,36 @@ class LeadershipTransfer:
         """
         raft = self.replica.raft
         able = not (leaves or is_detour)
+        check = partial(self.require_successor, to, able=able, patience=patience)
         check_began = self.clock.now()
-        target, enough = await self.require_successor(to, able=able, patience=patience)
-        asked = self.clock.now()
-        with self.clock.deadline_scope(asked + RECORD_SECONDS):
-            await self.history.record(Switchover(raft.node_id, cause), to or "")
-        # A disk that has stalled while it was idle shows only with a new entry, such as that event.
-        # Checking again costs two syncs, which is worth it only if services could stop in vain.
-        if self.services().is_serving and not leaves:
-            check_began = asked
-            target, enough = await self.require_successor(to, able=able, patience=patience)
-        self.replica.require_leader()
-        recorded = self.clock.now()
-        self.note_reason(cause)
-        async with services_stopped(self.replica, self.services(), str(cause)):
-            stopped = self.clock.now()
-            to = to or self._successor(enough) or target
-            seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
-            # The time for the last check stands for the target's sync, which is not known here.
-            phases = await self._run_transfer(to, seconds, allowance(recorded - check_began))
-        before = {
-            "record_ms": _milliseconds(recorded - asked),
-            "stop_ms": _milliseconds(stopped - recorded),
-        }
-        return Transferred(raft.leader_id, raft.term, before | phases)
+        target, enough = await check()
+        with self.services().job_wait.begun(str(cause)):
+            phases = {}
+            if self.services().job_wait.holds_up_stop():
+                wait_began = self.clock.now()
+                await await_jobs(self.replica, self.services())
+                check_began = self.clock.now()
+                phases["jobs_ms"] = _milliseconds(check_began - wait_began)
+                target, enough = await check()
+            asked = self.clock.now()
+            with self.clock.deadline_scope(asked + RECORD_SECONDS):
+                await self.history.record(Switchover(raft.node_id, cause), to or "")
+            # A disk that has stalled while it was idle shows only with a new entry, such as that
+            # event. Checking again costs two syncs, so it is only for services that may yet stay.
+            if self.services().is_serving and not leaves:
+                check_began = asked
+                target, enough = await check()
+            self.replica.require_leader()
+            recorded = self.clock.now()
+            phases["record_ms"] = _milliseconds(recorded - asked)
+            self.note_reason(cause)
+            async with services_stopped(self.replica, self.services(), str(cause)):
+                phases["stop_ms"] = _milliseconds(self.clock.now() - recorded)
+                to = to or self._successor(enough) or target
+                seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
+                # The time for the last check stands for the target's sync, which is not known here.
+                phases |= await self._run_transfer(to, seconds, allowance(recorded - check_began))
+        return Transferred(raft.leader_id, raft.term, phases)
 
     async def require_successor(
         self, to: str | None, *, able: bool, patience: float = 0.0

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 
+import structlog
 import trio
 
 from nefia.api.cluster import ServiceChanged
@@ -21,6 +23,8 @@ from nefia.state.commands import Remember
 
 MOVE_SECONDS = 30.0
 """How long `drain` waits for the leader to step down. Services may take a while to stop."""
+
+_log = structlog.get_logger("nefia.node")
 
 
 class PlacementRequests:
@@ -52,9 +56,21 @@ class PlacementRequests:
         except NefiaError:
             await self._records.write(Remember(PASSED_OVER, node_id, ""))
             raise
+        except trio.Cancelled:
+            if self._transfers.services().are_jobs_finishing:
+                self._placement.carry_on(partial(self._transfer_unattended, to, reason))
+            raise
         finally:
             self._placement.switchovers -= 1
             self._health.notify()
+
+    async def _transfer_unattended(self, to: str | None, reason: str) -> None:
+        """Go on with a switchover whose client has gone, as when a job outlasts its timeout."""
+        try:
+            with self._transfers.services().job_wait.begun(str(causes.Requested(reason))):
+                await self.transfer(to, reason)
+        except NefiaError as error:
+            _log.warning("hand_over_failed", to=to, reason=error.message)
 
     async def _forgive(self, target: str) -> None:
         """Clear the target's record, or it would transfer the leadership back at once."""

@@ -1,0 +1,48 @@
+"""The supervisor's queue workers, as the wait for their jobs sees them (`node.job_wait`)."""
+
+from __future__ import annotations
+
+from nefia.node.job_wait import Workers
+from nefia.node.placement.member_health import MemberHealth
+from nefia.services.supervisor import Supervisor
+
+
+class SupervisedWorkers(Workers):
+    """Call `notify` whenever a service changes its state during the wait."""
+
+    def __init__(self, supervisor: Supervisor, members: MemberHealth) -> None:
+        self._supervisor = supervisor
+        self._members = members
+
+    def pause(self, reason: str) -> None:
+        self._supervisor.pause_workers(reason)
+
+    def resume(self) -> None:
+        self._supervisor.resume_workers()
+
+    @property
+    def may_have_jobs(self) -> bool:
+        return self._supervisor.may_have_jobs
+
+    def outage(self) -> str:
+        """Nobody is served while a virtual IP or a tunnel is down, whatever its `on_failure` says.
+
+        The leader's placement judges the failures of the other services, as it does without a job.
+        """
+        own = self._members.own
+        # Weighted checks and the clock are not among the `failing` checks.
+        with_failed_check = {check.service for check in own.failing}
+        for each in self._supervisor.all:
+            if not (each.carries_clients and each.is_wanted):
+                continue
+            if each.name in with_failed_check:
+                return own.reason
+            if each.has_failed or self._supervisor.why_not_launched(each):
+                return f"{each.name} does not run"
+        return ""
+
+    async def await_change(self) -> None:
+        await self._members.changed.wait()
+
+    def notify(self) -> None:
+        self._members.notify()
