@@ -178,6 +178,7 @@ class Flows(Struct):
 class WeakFencing(StatusWarning, tag="weak_fencing"):
     """Nothing would end the services of a kind in time if the guard froze."""
 
+    headline = "a service of kind {kind} is only weakly fenced"
     remedy = (
         "`nefia cluster status` on that node says why each mechanism is unavailable. Make one of "
         "them work, for example by running nefia with its shipped systemd unit."
@@ -230,6 +231,7 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
 class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
     """A unit's work is done by other units, which are not in `services:`."""
 
+    headline = "parts of {unit} can fail unnoticed"
     remedy = (
         "Add each of the other units to `services:` with `kind: systemd`, before that unit or in "
         "its place."
@@ -249,6 +251,7 @@ class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
 class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
     """A timer triggers a unit that stays active, so the job does not run on its schedule."""
 
+    headline = "{unit} does not run on its timer's schedule"
     remedy = (
         "Stop and disable the timer. If the job needs its schedule, take the unit out of "
         "`services:`, and run it as a scheduled job."
@@ -269,6 +272,7 @@ class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
 class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
     """A unit runs on this node without the lease, and systemd does not stop it."""
 
+    headline = "{unit} may run on two nodes"
     remedy = "End the unit on that node with `systemctl kill UNIT`: it may run on two nodes."
     subject_fields = ("unit",)
     unit: Public[str]
@@ -390,6 +394,7 @@ class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
 class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_renewed"):
     """A renewal by ACME has failed or is overdue. The portal serves its old certificate."""
 
+    headline = "{service}: its certificate was not renewed"
     remedy = (
         "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
         "which shows the CA's answer."
@@ -436,6 +441,7 @@ class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
 class AddressConflict(StatusWarning, tag="address_conflict"):
     """Another machine has claimed a virtual IP."""
 
+    headline = "another machine claims the virtual IP {address}"
     remedy = (
         "Find the machine with that MAC address, and remove the virtual IP there. Keep the virtual "
         "IP out of every DHCP range."
@@ -454,6 +460,7 @@ class AddressConflict(StatusWarning, tag="address_conflict"):
 class StrayAddress(StatusWarning, tag="stray_address"):
     """This node had virtual IPs without running their service, and nefia has removed them."""
 
+    headline = "something else adds the virtual IP {address}"
     remedy = (
         "Find out what adds the virtual IP on that node, such as keepalived or the network "
         "configuration, and switch that off."
@@ -475,11 +482,12 @@ class StrayAddress(StatusWarning, tag="stray_address"):
 class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
     """nefia cannot look for stray virtual IPs on this node, or cannot remove one."""
 
+    headline = "a stray virtual IP cannot be ruled out or removed"
     remedy = (
         "Look for the virtual IP with `ip address` on that node, and remove it by hand unless the "
         "node leads."
     )
-    error: str
+    error: Public[str]
 
     def __str__(self) -> str:
         return self.error
@@ -488,6 +496,7 @@ class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
 class AddressRestored(StatusWarning, tag="address_restored"):
     """Something else has removed a virtual IP, and nefia has put it back."""
 
+    headline = "something has removed the virtual IP {address}"
     remedy = (
         "Find out what removes the address, such as NetworkManager or a DHCP client. Restart each "
         "hook that adds routes through it."
@@ -556,6 +565,7 @@ class PeersNotSet(_TunnelWarning, tag="tunnel_peers_not_set"):
 class PeersLeftOut(_TunnelList, tag="tunnel_peers_left_out"):
     """The hub cannot serve some peers, or not at all of their addresses."""
 
+    headline = "{service}: some peers are left out"
     remedy = (
         "`nefia cluster status` on the leader names the conflict of each peer. Correct or remove "
         "those peers."
@@ -585,6 +595,7 @@ class PeopleUngrouped(_TunnelWarning, tag="access_people_ungrouped"):
     """The portal maps claims to groups, but some people's own devices have none from before, and
     reach what the tunnel's default opens."""
 
+    headline = "{service}: devices without a group get the default access"
     remedy = (
         "Give the devices a group with `nefia tunnel set`, or set `openid.fallback_group` for the "
         "next sign-in."
@@ -616,6 +627,7 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
     """Some devices had their group from a former person or from the claims, and reach nothing
     until they get another."""
 
+    headline = "{service}: devices have lost their group, and reach nothing"
     remedy = (
         "Give each device a group with `nefia tunnel set` or `nefia person set`, or disable the "
         "device."
@@ -631,6 +643,7 @@ class GroupPinned(_DeviceList, tag="access_group_pinned"):
     """Version 0.4.0 or older has deleted the group of some devices of staff. They ignore the
     claims, and get the tunnel's default."""
 
+    headline = "{service}: devices ignore their person's claims"
     remedy = "Run `nefia tunnel set NAME --unset group` for each device, or give it a group."
     scope = "cluster"
     problem = (
@@ -643,6 +656,7 @@ class GroupCopied(_DeviceList, tag="access_group_copied"):
     """Some devices store a group that version 0.4.0 has copied from a former person or from the
     claims. No administrator gave it to them."""
 
+    headline = "{service}: confirm the groups that an older version has copied"
     remedy = "Confirm or change each device's group with `nefia tunnel set NAME --group GROUP`."
     scope = "cluster"
     problem = (
@@ -655,6 +669,7 @@ class GroupMissing(_DeviceList, tag="access_group_missing"):
     """Some devices get the tunnel's default, although another device of their person has a
     group."""
 
+    headline = "{service}: devices lack their person's group"
     remedy = (
         "Give each device a group with `nefia tunnel set`, or give its person one with `nefia "
         "person set`."
@@ -669,6 +684,7 @@ class GroupMissing(_DeviceList, tag="access_group_missing"):
 class GroupsWithoutRules(_TunnelList, tag="access_groups_without_rules"):
     """Some peers are in a group that no access rule mentions, perhaps because of a typo."""
 
+    headline = "{service}: a group has no access rules, and reaches nothing"
     remedy = (
         "Compare the group's name with `nefia tunnel access show`. Correct the peers' group, or "
         "add a rule for it."
@@ -701,11 +717,14 @@ class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
 class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):
     """The host names of some peers cannot be resolved."""
 
+    headline = "{service}: the endpoint of a peer cannot be resolved"
     remedy = (
         "Correct the host name in each of those peers' endpoints, or repair the leader's name "
         "servers."
     )
     scope = "cluster"
+    first: str
+    """The first of the endpoints. Its name may lead to somebody's home, so alerts hide it."""
 
     def __str__(self) -> str:
         return self._says("the endpoint {} cannot be resolved")
@@ -714,6 +733,7 @@ class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):
 class RoutesMissing(_TunnelList, tag="tunnel_routes_missing"):
     """Some networks of peers cannot be routed into the tunnel."""
 
+    headline = "{service}: a network cannot be routed into the tunnel"
     remedy = (
         "Look for another route to that network with `ip route` on the leader. Remove that route, "
         "or change the peer's networks."
@@ -737,6 +757,7 @@ class NatMissing(_TunnelWarning, tag="tunnel_lacks_nat"):
 class SourceMissing(_TunnelWarning, tag="tunnel_source_missing"):
     """Clients use an IP version for which `source` has no address, and may miss a failover."""
 
+    headline = "{service}: idle IPv{ip_version} clients may not follow a failover"
     remedy = "Make the tunnel's `source` a list with a virtual IP of each IP version."
     scope = "cluster"
     ip_version: int
@@ -763,6 +784,7 @@ class TunnelNeedsRestart(_TunnelWarning, tag="tunnel_needs_restart"):
 class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
     """The hub is a gateway, by its setting or its hooks, but the kernel does not forward."""
 
+    headline = "{service}: forwarding is off"
     remedy = (
         "Set the sysctls that `nefia cluster status` names to 1 on each server, and keep them in "
         "/etc/sysctl.d."
@@ -795,6 +817,7 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
 class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
     """A firewall drops what a gateway forwards, and nefia cannot or may not change it."""
 
+    headline = "{service}: a firewall blocks its peers"
     remedy = (
         "`nefia cluster status` on the leader prints the firewall command. Run it on each node, "
         "and save it with your rules."
@@ -819,6 +842,7 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
 class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     """Since the ruleset last changed, a firewall has dropped each new connection of the peers."""
 
+    headline = "{service}: a firewall drops all connections of its peers"
     remedy = (
         "Unless you deny that traffic on purpose, admit it in the leader's firewall. `nefia "
         "cluster status` there prints the commands."
@@ -842,6 +866,7 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
 class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
     """The NAT rules that a tunnel's hooks have added are gone, as after a firewall's reload."""
 
+    headline = "{service}: its NAT is gone"
     remedy = (
         "Run `nefia tunnel gateway SERVICE`, so that nefia keeps the NAT in force. `nefia service "
         "restart SERVICE` helps until the next reload of the firewall."
@@ -888,12 +913,13 @@ class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
 class EndpointsNotKept(_TunnelWarning, tag="tunnel_endpoints_not_kept"):
     """The next hub will not know where some peers are."""
 
+    headline = "{service}: idle devices may have to reconnect after a failover"
     remedy = (
         "Read the cause in `nefia cluster status` on the leader. Until it is repaired, idle "
         "devices may have to reconnect by themselves after a failover."
     )
     scope = "cluster"
-    problem: str
+    problem: Public[str]
 
     def __str__(self) -> str:
         return self._says(f"idle devices may have to reconnect, since {self.problem}")
