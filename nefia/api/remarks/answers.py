@@ -14,13 +14,15 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
 
     scope = "cluster"
     is_outage = True
+    is_certain = False
     lasts_seconds = 0.0
     headline = "{service}: no device is heard any more"
     remedy = (
         "If it began with a move, run `nefia cluster transfer-leader` to move the hub away, and "
         "check whether that node's switch port or hypervisor drops the virtual IP. Otherwise check "
         "the internet connection, and whether the router still forwards the tunnel's port. The "
-        "warning ends as soon as one device connects."
+        "devices may also just have been switched off together. The warning ends as soon as one "
+        "device connects."
     )
     service: Public[str]
     leader: Public[str]
@@ -41,6 +43,39 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
             f"{self.service}: {self.devices} devices fell silent together, and no device is heard "
             "any more; check the internet connection, the router and the switch port of "
             f"{self.leader}"
+        )
+
+
+class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
+    """Nearly all devices outside the site fell silent together, while another device was still
+    heard. A device is outside unless its endpoint is private, or in one of the leader's networks.
+    """
+
+    headline = "{service}: {devices} devices outside the site have gone silent"
+    remedy = (
+        "Connect from outside, as with a phone on its mobile network. If that works, this notice "
+        "ends. If not, check the internet connection, the public name, and whether the router "
+        "still forwards the tunnel's UDP port to the virtual IP."
+    )
+    alerts = True
+    scope = "cluster"
+    is_outage = True
+    is_partial = True
+    is_certain = False
+    service: Public[str]
+    devices: int
+    """How many devices outside the site have gone silent."""
+    still_heard: int
+    """How many devices outside the site were still heard then."""
+    after_move: bool
+    """True if the silent devices have not followed a move of the hub."""
+
+    def __str__(self) -> str:
+        what = "have not followed the hub's move" if self.after_move else "fell silent together"
+        count = f"{self.devices} of {self.devices + self.still_heard}"
+        return (
+            f"{self.service}: {count} devices outside the site {what}; either the way from the "
+            "internet to the hub is broken, or they were switched off at the same time"
         )
 
 

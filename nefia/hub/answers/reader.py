@@ -100,6 +100,11 @@ class Reader:
         self._probes: frozenset[bytes] = frozenset()
         """The addresses that the table leaves out. Only a look finds that a test has ended."""
 
+    @property
+    def own_addresses(self) -> Sequence[Interface]:
+        """This machine's addresses at the last `update`, even if the table was refused."""
+        return self._inputs.own if self._inputs else ()
+
     def has_news(self) -> bool:
         """Tell with three short queries whether anything has happened since the last reading."""
         return (

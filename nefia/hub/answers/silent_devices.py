@@ -15,7 +15,7 @@ minutes, so it may well have been cut off with the others.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from attrs import define, frozen
 
@@ -45,7 +45,7 @@ class Outage:
 
 
 @define
-class _Connection:
+class Connection:
     """A time in which a device was heard again and again."""
 
     heard_at: float
@@ -70,6 +70,26 @@ class _Connection:
             self.longest_pause = USUAL_PAUSE_SECONDS
 
 
+def newly_heard(
+    before: Mapping[str, PeerStatus], peers: Mapping[str, PeerStatus], unix_time: float
+) -> list[str]:
+    """Return the keys of the devices that were heard between two readings."""
+    return [
+        key
+        for key, peer in peers.items()
+        if has_session(peer, unix_time)
+        and (key not in before or peer.received_bytes != before[key].received_bytes)
+    ]
+
+
+def stopped_together(silent: Iterable[Connection], last_at: float) -> int:
+    """Return how many have stopped with the very last, or 0 if they are too few for a fault."""
+    since = last_at - RECENT_SECONDS
+    recent = [each for each in silent if each.heard_at >= max(since, each.counts_from)]
+    together = sum(each.heard_at + each.longest_pause >= last_at for each in recent)
+    return together if together >= DEVICES_TOGETHER and 2 * together > len(recent) else 0
+
+
 class SilentDevices:
     """The devices of one run of a tunnel, by public key.
 
@@ -85,7 +105,7 @@ class SilentDevices:
         self._started_at = started_at
         self._peers: Mapping[str, PeerStatus] = {}
         """The link's peers at the last reading."""
-        self._connections: dict[str, _Connection] = {}
+        self._connections: dict[str, Connection] = {}
         self._heard_at: float | None = None
         """When any device was last heard, or None if this hub has not heard one yet."""
         self.outage: Outage | None = None
@@ -97,13 +117,7 @@ class SilentDevices:
         if peers is before:
             return  # While wg fails, there is no new reading, and that is no silence.
         self._peers = peers
-        heard = [
-            key
-            for key, peer in peers.items()
-            if has_session(peer, unix_time)
-            and (key not in before or peer.received_bytes != before[key].received_bytes)
-        ]
-        if heard:
+        if heard := newly_heard(before, peers, unix_time):
             self._note_heard(heard, now)
         elif self._heard_at is None:
             self.outage = self._after_move(now)
@@ -119,7 +133,7 @@ class SilentDevices:
             if key in self._connections:
                 self._connections[key].heard(now)
             else:
-                self._connections[key] = _Connection(heard_at=now, counts_from=now)
+                self._connections[key] = Connection(heard_at=now, counts_from=now)
         if len(self._connections) > len(self._peers):
             self._connections = {k: it for k, it in self._connections.items() if k in self._peers}
 
@@ -138,13 +152,6 @@ class SilentDevices:
         """The hub has had devices, and most of the recent ones stopped with the very last."""
         if now < last_at + SILENT_SECONDS:
             return None
-        since = last_at - RECENT_SECONDS
-        recent = [
-            each
-            for key, each in self._connections.items()
-            if each.heard_at >= max(since, each.counts_from) and key in self._peers
-        ]
-        together = sum(each.heard_at + each.longest_pause >= last_at for each in recent)
-        if together >= DEVICES_TOGETHER and 2 * together > len(recent):
-            return Outage(together, is_after_move=False)
-        return None
+        connections = (each for key, each in self._connections.items() if key in self._peers)
+        together = stopped_together(connections, last_at)
+        return Outage(together, is_after_move=False) if together else None

@@ -18,7 +18,6 @@ from nefia.hub.answers.destinations import Kind
 from nefia.hub.answers.outer_packets import LostData, LostHandshakes
 from nefia.hub.answers.reader import Reader, Reading
 from nefia.hub.answers.silence import Verdict
-from nefia.hub.answers.silent_devices import SilentDevices
 from nefia.hub.answers.silent_networks import Outage, SilentNetworks
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.peers.admission import Admission, PeerRegistry
@@ -119,13 +118,3 @@ class Watch:
         if kind is Kind.NAME_SERVER:
             return shown.NameServerSilent(hub.config.name, unpacked(host), why)
         return shown.NetworkSilent(hub.config.name, str(outage.destination.network), why)
-
-
-def all_remarks(
-    service: str, node_id: str, of_look: list[Remark], devices: SilentDevices
-) -> list[Remark]:
-    """Add the warning about silent devices, unless their packets are seen to arrive in vain."""
-    outage = devices.outage
-    if outage is None or any(isinstance(each, shown.HandshakesUnanswered) for each in of_look):
-        return of_look
-    return [shown.DevicesSilent(service, node_id, outage.devices, outage.is_after_move), *of_look]

@@ -14,12 +14,11 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks import answers as shown
 from nefia.base.clock import NodeClock, tick
 from nefia.hub.access.member_ports import MemberPorts
+from nefia.hub.answers.device_watch import DeviceWatch
 from nefia.hub.answers.reader import Reader
-from nefia.hub.answers.silent_devices import Outage, SilentDevices
 from nefia.hub.answers.table import AnswerTable
-from nefia.hub.answers.watch import Hub, Watch, all_remarks
+from nefia.hub.answers.watch import Hub, Watch
 from nefia.hub.link.device import link_exists
-from nefia.hub.link.endpoints import recently_connected
 from nefia.hub.service import Tunnel
 from nefia.state.cluster.conditions import OpenCondition
 
@@ -33,9 +32,9 @@ class _Run:
     """One run of a tunnel, from its start to its stop."""
 
     started_at: float
+    reader: Reader
     watch: Watch
-    devices: SilentDevices
-    """It needs no table, so it also works on a kernel that refuses the table."""
+    devices: DeviceWatch
     remarks: list[Remark] = field(factory=list)
     """The result of the last look."""
 
@@ -69,7 +68,7 @@ class Watches:
     def remarks(self) -> Iterator[Remark]:
         for tunnel in self._running().values():
             if run := self._run_of(tunnel):
-                yield from all_remarks(tunnel.config.name, self._node_id, run.remarks, run.devices)
+                yield from run.devices.remarks(self._node_id, run.remarks)
 
     async def run(self) -> None:
         try:
@@ -103,20 +102,16 @@ class Watches:
     def _begin(self, tunnel: Tunnel) -> _Run:
         interface = tunnel.config.interface
         table = self._tables.setdefault(interface, AnswerTable(interface))
-        watch = Watch(Reader(table, interface))
-        expected = recently_connected(tunnel.store.sightings(), time.time())
-        devices = SilentDevices(expected, tunnel.started_at, self._open_outage(tunnel.config.name))
-        run = _Run(tunnel.started_at, watch, devices)
+        reader = Reader(table, interface)
+        watch = Watch(reader)
+        still_open = (each.condition for each in self._find_open())
+        devices = DeviceWatch(
+            tunnel.config.name, tunnel.store.sightings(), still_open, tunnel.started_at, time.time()
+        )
+        run = _Run(tunnel.started_at, reader, watch, devices)
         self._runs[interface] = run
         tunnel.probes.announce = partial(self._leave_out_probes, tunnel, watch)
         return run
-
-    def _open_outage(self, service: str) -> Outage | None:
-        for each in self._find_open():
-            warning = each.condition.read(shown.DevicesSilent)
-            if warning and warning.service == service:
-                return Outage(warning.devices, warning.after_move)
-        return None
 
     async def _remove(self, interface: str) -> None:
         table = self._tables[interface]
@@ -140,7 +135,7 @@ class Watches:
         config = tunnel.config
         peers = tunnel.peer_status
         file, admission = tunnel.in_force
-        run.devices.note(peers, self._clock.now(), time.time())
+        run.devices.note(peers, run.reader.own_addresses, self._clock.now(), time.time())
         try:
             if not run.remarks and run.watch.is_idle(admission):
                 run.watch.skip_look(peers)

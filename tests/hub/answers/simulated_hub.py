@@ -17,13 +17,12 @@ from nefia.api.remarks import Remark
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
 from nefia.hub.answers.destinations import Destination, Kind
+from nefia.hub.answers.device_watch import DeviceWatch
 from nefia.hub.answers.reader import Inputs, Reading
-from nefia.hub.answers.silent_devices import Outage, SilentDevices
 from nefia.hub.answers.table import KEPT_SECONDS, HostPort, OuterPacket, Question, Watched
-from nefia.hub.answers.watch import Hub, Watch, all_remarks
+from nefia.hub.answers.watch import Hub, Watch
 from nefia.hub.answers.watches import POLL_SECONDS
 from nefia.hub.link.device import PeerStatus
-from nefia.hub.link.endpoints import recently_connected
 from nefia.hub.peers.admission import Admission, PeerRegistry
 from nefia.state.records import ClientSettings, PeerSighting, TunnelDefaults
 
@@ -103,7 +102,7 @@ class SimulatedReader:
 class Run:
     """One run of the tunnel on one node."""
 
-    def __init__(self, reader: SimulatedReader, devices: SilentDevices) -> None:
+    def __init__(self, reader: SimulatedReader, devices: DeviceWatch) -> None:
         self.reader = reader
         self.watch = Watch(self.reader)
         self.devices = devices
@@ -131,7 +130,7 @@ class SimulatedHub:
         self._sightings: dict[str, PeerSighting] = {}
         self._called: set[str] = set()
         """The devices to which this run sends keepalives, since it knew where they were."""
-        self._open_outage: Outage | None = None
+        self._open: list[Remark] = []
         """What the cluster's history would say."""
         self.run: Run | None = None
         self.start()
@@ -153,8 +152,9 @@ class SimulatedHub:
     def start(self) -> None:
         hub = self._hub
         watched = Inputs("wg0", hub.file, hub.registry, [TUNNEL, OFFICE], False).watched()
-        expected = recently_connected(self._sightings, MONDAY + self._clock())
-        devices = SilentDevices(expected, self._clock(), self._open_outage)
+        now = self._clock()
+        still_open = [each.coded() for each in self._open]
+        devices = DeviceWatch("wg0", self._sightings, still_open, now, MONDAY + now)
         self.run = Run(SimulatedReader(watched, self._clock), devices)
         self._peers = {name: _unheard(name, it.endpoint) for name, it in self._peers.items()}
         self._called = set(self._sightings)
@@ -200,13 +200,13 @@ class SimulatedHub:
             return []
         peers = dict(self._peers)
         unix_time = MONDAY + self._clock()
-        run.devices.note(peers, self._clock(), unix_time)
-        self._open_outage = run.devices.outage
+        run.devices.note(peers, [TUNNEL, OFFICE], self._clock(), unix_time)
         if not run.remarks and run.watch.is_idle(self._hub.admission):
             run.watch.skip_look(peers)
         else:
             run.remarks = run.watch.look(evolve(self._hub, peers=peers), self._clock, unix_time)
-        return all_remarks("wg0", "node-1", run.remarks, run.devices)
+        self._open = [*run.devices.remarks("node-1", run.remarks)]
+        return self._open
 
 
 def _unheard(name: str, endpoint: str) -> PeerStatus:

@@ -27,6 +27,7 @@ keepalive of 25 s. With `keepalive=0`, as in many imported files, they send only
     connect()        It is switched on or wakes up, and its VPN connects.
     sleep()          Its lid is closed, or it loses its network. It says no goodbye.
     roam()           It gets another public address, as from Wi-Fi to a mobile network.
+    enter_office()   It gets an address in the office's network, until it roams again.
     look_up()        It asks the name server for a name. With `forwarder_is_silent=True`, the name
                      server never answers this name. A resolver asks three times, 5 s apart.
     visit(host, port=443, connections=1, gives_up_after=127)
@@ -54,6 +55,7 @@ simulated. Access rules are not simulated either: each device may try each host.
 **Real faults** show that the office could have been alerted. Set these to True, and back:
 
     office.is_cut_off                Nothing passes between the devices and the hub.
+    office.lacks_port_forwarding     The same, except for the devices in the office.
     office.blocks_new_connections    A firewall drops each new TCP connection. Old ones go on.
 
 Use `office.at(when, setattr, office, "is_cut_off", True)` for that.
@@ -71,7 +73,7 @@ from ipaddress import IPv4Address
 from itertools import count
 from typing import NamedTuple
 
-from tests.hub.answers.simulated_hub import NAME_SERVER, SimulatedHub
+from tests.hub.answers.simulated_hub import NAME_SERVER, OFFICE, SimulatedHub
 
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 MINUTE, HOUR, DAY = 60, 3600, 86_400
@@ -159,6 +161,14 @@ class Device:
     def roam(self) -> None:
         self._endpoint = self._office.new_endpoint()
 
+    def enter_office(self) -> None:
+        self._endpoint = self._office.hub.new_host(on_internet=False), 51820
+
+    @property
+    def _reaches_hub(self) -> bool:
+        is_inside = self._endpoint[0] in OFFICE.network
+        return self._office.is_reachable and (is_inside or not self._office.lacks_port_forwarding)
+
     def look_up(self, *, forwarder_is_silent: bool = False) -> None:
         server = self._office.name_server
 
@@ -204,9 +214,9 @@ class Device:
             self._handshake()
         self._packet_at = office.now
         has_session = office.now < self._handshake_at + REJECT_AFTER and self._hub is office.hub.run
-        if office.is_reachable and expects_reply:
+        if self._reaches_hub and expects_reply:
             office.hub.outer_packet("data", self._endpoint)
-        if office.is_reachable and has_session:
+        if self._reaches_hub and has_session:
             office.hub.heard(self.name, self._endpoint)
             return True
         if expects_reply and self._calls_at is None:
@@ -216,7 +226,7 @@ class Device:
 
     def _handshake(self) -> None:
         office = self._office
-        if office.is_reachable:
+        if self._reaches_hub:
             office.hub.outer_packet("calls", self._endpoint)
             self._begin_session()
 
@@ -236,7 +246,7 @@ class Device:
             self._handshake()
         if office.now < self._works_until:
             self._send(expects_reply=True)
-        elif office.is_reachable and office.hub.calls(self.name, self._endpoint):
+        elif self._reaches_hub and office.hub.calls(self.name, self._endpoint):
             self._get_keepalives()
         elif self._keepalive and office.now >= self._packet_at + self._keepalive:
             self._send(expects_reply=False)
@@ -256,6 +266,7 @@ class Office:
     def __init__(self, *, full_tunnel: bool = False) -> None:
         self.now = 0.0
         self.is_cut_off = False
+        self.lacks_port_forwarding = False
         self.blocks_new_connections = False
         self.hub = SimulatedHub(lambda: self.now, full_tunnel=full_tunnel)
         self.name_server = Host("the name server", NAME_SERVER)

@@ -34,6 +34,8 @@ class Company(NamedTuple):
     full_tunnel: bool
     has_monitoring: bool
     """Without it, there are nights in which no device is awake."""
+    always_on: str = ""
+    """Where one more device is connected all week: "office", "home", or nowhere."""
 
 
 SMALL = Company(people=5, seed=1, full_tunnel=False, has_monitoring=False)
@@ -61,6 +63,11 @@ class Week:
             person.plan_week()
         if company.has_monitoring:
             self._plan_monitoring()
+        if company.always_on:
+            device = office.device("always on")
+            if company.always_on == "office":
+                device.enter_office()
+            office.at(0, device.connect)
         office.at(time("Tue 14:20"), office.restart_nodes_in_turn)
         office.at(time("Fri 02:30"), office.restart_nodes_in_turn)
 
@@ -296,8 +303,20 @@ class Person:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("company", [SMALL, LARGER], ids=["small", "larger"])
-def test_an_ordinary_week_sends_no_alert(company: Company) -> None:
-    assert Week(company).office.run(until=WEEK) == []
+@pytest.mark.parametrize("always_on", ["", "office", "home"])
+def test_an_ordinary_week_sends_no_alert(company: Company, always_on: str) -> None:
+    assert Week(company._replace(always_on=always_on)).office.run(until=WEEK) == []
+
+
+@pytest.mark.parametrize("company", [SMALL, LARGER], ids=["small", "larger"])
+def test_a_device_in_the_office_hides_no_outage_in_that_week(company: Company) -> None:
+    office = Week(company._replace(always_on="office")).office
+    assert office.run(until=time("Mon 10:15")) == []
+
+    office.lacks_port_forwarding = True
+    [alert] = office.run(until=time("Mon 10:45"))
+    assert alert.code == "tunnel_remote_devices_silent"
+    assert alert.at <= time("Mon 10:20")
 
 
 @pytest.mark.parametrize(
