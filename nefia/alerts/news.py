@@ -11,7 +11,13 @@ from nefia.state.cluster.conditions import change_of
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
-_PLANNED = (causes.Requested, causes.DaemonStopping, causes.IsDrained, causes.HigherPriority)
+_PLANNED = (
+    causes.Requested,
+    causes.DaemonStopping,
+    causes.IsDrained,
+    causes.HigherPriority,
+    causes.LacksRole,
+)
 """The causes of the switchovers that an operator has asked for, or has configured."""
 
 

@@ -62,8 +62,9 @@ class MemberFaults:
     def is_fit(self, node_id: str) -> bool:
         """Return whether the member has shown that it is eligible."""
         health = self._health
-        is_eligible = self._raft.eligibility.get(node_id, UNKNOWN).ability.is_eligible
-        return is_eligible and health.is_examined(node_id) and node_id not in health.stalled
+        eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
+        is_sound = eligibility.ability.is_eligible or eligibility.lacks_only_role
+        return is_sound and health.is_examined(node_id) and node_id not in health.stalled
 
     def _unreachable(self, node_id: str) -> Finding:
         limit = SILENT_TIMEOUTS * self._raft.options.heartbeat_timeout
@@ -90,17 +91,19 @@ class MemberFaults:
     def _unfit(self, node_id: str) -> Finding | None:
         report = self._health.report_of(node_id)
         eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
-        cause = eligibility.cause if eligibility.ability is Ability.UNFIT else None
+        is_fault = eligibility.ability is Ability.UNFIT and not eligibility.lacks_only_role
+        cause = eligibility.cause if is_fault else None
         if report is None or not (cause or node_id in self._health.stalled):
             self._unfit_since.pop(node_id, None)
             return None
         now = self._clock.now()
         since = self._unfit_since.setdefault(node_id, now)
+        has_failed = cause is not None and self._health.has_failed(node_id)
         return Finding(
             condition=NodeUnfit(node_id, (cause or DiskStalled()).coded()).coded(),
             node_id=node_id,
             subject=(node_id,),
             event=events.Unfit(cause or DiskStalled()),
-            is_lasting=bool(cause and report.reason) or now >= since + LACKING_SECONDS,
+            is_lasting=has_failed or now >= since + LACKING_SECONDS,
             alerts=True,
         )
