@@ -8,20 +8,32 @@ from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Annotated, Self, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
+from nefia.api.access_answers import Effect, Reachers
+from nefia.api.access_policy import Policy
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.values import Name
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, PageLimit
 from nefia.base.errors import InvalidArgument
-from nefia.base.text import PEER_NAME, quoted
+from nefia.base.text import PEER_NAME, PEER_NAME_LETTERS, quoted
 
 # The state enforces these too, so they may change only with a new feature level.
 MAX_RULES = 1_000
 MAX_GROUP_RULES = 200
+MAX_EXCLUDED_NETWORKS = 2_000
+MAX_NAMED_NETWORKS = 1_000
+MAX_INCLUSIONS = 200
+MAX_EXPECTATIONS = 200
 ANY, NONE, HUB, PEERS, INTERNET = "any", "none", "hub", "peers", "internet"
 NAMED_TARGETS = (ANY, HUB, PEERS, INTERNET)
 OF_GROUP = "group:"
+UNRESTRICTED = "unrestricted"
+"""The default of a policy whose rules are off."""
+NO_GROUP = "(no group)"
+"""How people read and write the peers without a group. It is no valid name of a group."""
 
+_NAME = rf"(?![0-9])[{PEER_NAME_LETTERS}][{PEER_NAME_LETTERS}_-]{{0,39}}"
+"""Without dots, colons and a first digit, nobody takes a name for a host name or an address."""
 _PORTS = re.compile(r"(?:([1-9][0-9]{0,4})(?:-([1-9][0-9]{0,4}))?/)?(tcp|udp)|(icmp)")
 ALL_PORTS = 0, 65_535
 
@@ -36,6 +48,31 @@ Default: TypeAlias = Annotated[
         "the same as that group."
     ),
 ]
+DryRun: TypeAlias = Annotated[bool, Meta(description="Return the effect, but change nothing.")]
+
+
+def is_name(text: str) -> bool:
+    """Tell whether this can be a name for addresses and networks."""
+    return text not in (*NAMED_TARGETS, NONE) and re.fullmatch(_NAME, text) is not None
+
+
+def check_name(text: str) -> None:
+    if not is_name(text):
+        raise InvalidArgument(
+            f"{quoted(text)} cannot be a name",
+            hint="use up to 40 letters, digits, _ and -, beginning with a letter; any, none, hub, "
+            "peers and internet are taken",
+        )
+
+
+def is_network(target: str) -> bool:
+    """Tell whether a target, as it is stored, is a network or an address."""
+    return "/" in target
+
+
+def in_short(target: str) -> str:
+    """Return a target for people to read, in which a single address has no prefix length."""
+    return target.removesuffix("/128" if ":" in target else "/32")
 
 
 def named_group(text: str) -> str:
@@ -54,7 +91,7 @@ def parse_ports(text: str) -> tuple[str, int, int]:
     )
 
 
-def _ports(text: str) -> str:
+def checked_ports(text: str) -> str:
     """Return ports as they are stored. Raises InvalidArgument, which names the value."""
     with suppress(InvalidArgument):
         parse_ports(text.lower())
@@ -78,14 +115,29 @@ def check_default(text: str) -> None:
         raise InvalidArgument('The default is "any", "none" or "group:NAME".')
 
 
-def _target(text: str) -> str:
-    if text in NAMED_TARGETS or named_group(text):
+def checked_target(text: str) -> str:
+    """Return a target with its network as it is stored. Raises InvalidArgument."""
+    if text in NAMED_TARGETS or named_group(text) or is_name(text):
         return text
+    hint = "give an address, a network, a name, hub, peers, group:NAME, internet or any"
+    return _network(text, "target", hint)
+
+
+def checked_exception(text: str) -> str:
+    if is_name(text):
+        return text
+    return _network(text, "exception", "give an address, a network or a name")
+
+
+def checked_network(text: str) -> str:
+    return _network(text, "address", "give an IP address, or a network such as 10.1.0.0/24")
+
+
+def _network(text: str, kind: str, hint: str) -> str:
     try:
         given = ip_interface(text.replace("%", " "))  # This refuses a scope.
     except ValueError:
-        hint = "give an address, a network, hub, peers, group:NAME, internet or any"
-        raise InvalidArgument(f"{quoted(text)} is not a valid target", hint=hint) from None
+        raise InvalidArgument(f"{quoted(text)} is not a valid {kind}", hint=hint) from None
     if given.ip != given.network.network_address:
         hint = f"give {given.network} for the network, or {given.ip} for that host"
         raise InvalidArgument(f"{quoted(text)} has host bits", hint=hint)
@@ -99,13 +151,16 @@ class Rule(Struct, frozen=True):
     """A network, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
     ports: str | None = None
     """Such as `443/tcp`, `8000-8100/udp`, `tcp` or `icmp`. Null means all protocols."""
+    excluded: tuple[str, ...] | UnsetType = UNSET
+    """The networks that this rule does not open. Present if there are some."""
 
 
 def described(rules: Iterable[Rule]) -> str:
     """Return what these rules open, such as `10.1.0.0/16 (22/tcp, icmp), hub`."""
     ports: dict[str, list[str | None]] = {}
     for rule in rules:
-        ports.setdefault(rule.to, []).append(rule.ports)
+        but = f" except {' and '.join(rule.excluded)}" if rule.excluded else ""
+        ports.setdefault(rule.to + but, []).append(rule.ports)
     parts = (
         to if None in some else f"{to} ({', '.join(filter(None, some))})"
         for to, some in ports.items()
@@ -121,7 +176,8 @@ class GroupAccess(Struct):
     peers: int
     """The number of its peers that are not removed."""
     rules: tuple[Rule, ...]
-    """What they may reach. Without any, they reach nothing."""
+    """What they may reach, with names and included groups resolved. Without any, they reach
+    nothing."""
 
 
 class AccessRules(ReadResult):
@@ -136,17 +192,23 @@ class AccessRules(ReadResult):
     """The number of peers without a group that are not removed, with those of the tunnel's file."""
     groups: list[GroupAccess]
     """The groups, sorted by name."""
+    policy: Policy | None = None
+    """The same as it was written. Null from a leader before 0.7.0."""
+    warnings: tuple[str, ...] = ()
+    """Likely mistakes in the policy. After a change, `effect` has them instead."""
 
 
 class AccessResult(Struct):
     """A tunnel's access rules after a change."""
 
     access: AccessRules
-    """The rules as they are now."""
+    """The rules as they are now, or would be after a dry run."""
     changed: bool
-    """False if they were so already."""
+    """False if they were so already, and after a dry run."""
     in_effect: bool
     """If false, the change is committed, but the hub is down or has not applied it yet."""
+    effect: Effect | None = None
+    """Who gains and loses what. Null for a retry, and from a leader before 0.7.0."""
 
 
 class AccessShow(Read[AccessRules]):
@@ -157,18 +219,37 @@ class AccessShow(Read[AccessRules]):
     service: Tunnel = ""
 
 
+class AccessWho(Read[Reachers]):
+    """List the groups and devices that the access rules let reach a target, or a part of it."""
+
+    action = "tunnel_access_who"
+
+    to: Name
+    """An address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
+    ports: Targets = ()
+    """Such as `443/tcp`. Reaching one of them counts. By default any port does."""
+    service: Tunnel = ""
+    limit: PageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+    def check(self) -> Self:
+        self.to = checked_target(self.to)
+        self.ports = tuple(map(checked_ports, self.ports))
+        return self
+
+
 class _OnRules(Change[AccessResult]):
     group: Name
     """The group of peers that the rules are for."""
     to: Targets = ()
-    """Addresses and networks, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
+    """Addresses, networks, names, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
     ports: Targets = ()
     """Such as `443/tcp`, `8000-8100/udp`, `tcp` or `icmp`."""
     service: Tunnel = ""
 
     def check(self) -> Self:
-        self.to = tuple(map(_target, self.to))
-        self.ports = tuple(map(_ports, self.ports))
+        self.to = tuple(map(checked_target, self.to))
+        self.ports = tuple(map(checked_ports, self.ports))
         return self
 
 
@@ -179,19 +260,27 @@ class AccessAllow(_OnRules):
     action = "tunnel_access_allow"
 
     to: Annotated[tuple[str, ...], Meta(min_length=1, max_length=MAX_GROUP_RULES)]
-    """Addresses and networks, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
+    """Addresses, networks, names, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
     default: Default = ""
+    excluded: Targets = ()
+    """Addresses, networks and names that these rules do not open. A rule that exists gets them
+    besides its other exceptions. Without any, it loses its exceptions."""
+    dry_run: DryRun = False
 
     def check(self) -> Self:
+        self.excluded = tuple(map(checked_exception, self.excluded))
         check_default(self.default or NONE)
         return super().check()
 
 
 class AccessRevoke(_OnRules):
-    """Remove a group's rules: those with these targets and ports, or else all. This also cuts open
-    connections. It is refused if a target or port has no such rule."""
+    """Remove a group's rules: those with these targets and ports, or else all, with the groups that
+    it includes. This also cuts open connections. It is refused if a target or port has no such
+    rule."""
 
     action = "tunnel_access_revoke"
+
+    dry_run: DryRun = False
 
 
 class AccessSetDefault(Change[AccessResult]):
@@ -201,6 +290,7 @@ class AccessSetDefault(Change[AccessResult]):
 
     default: Default
     service: Tunnel = ""
+    dry_run: DryRun = False
 
     def check(self) -> Self:
         check_default(self.default)
@@ -208,8 +298,84 @@ class AccessSetDefault(Change[AccessResult]):
 
 
 class AccessOff(Change[AccessResult]):
-    """Delete a tunnel's rules and its default, so that all its peers reach everything again."""
+    """Delete a tunnel's whole policy, so that all its peers reach everything again."""
 
     action = "tunnel_access_off"
 
     service: Tunnel = ""
+    dry_run: DryRun = False
+
+
+class AccessName(Change[AccessResult]):
+    """Give a name to addresses and networks, or change what it stands for in all rules."""
+
+    action = "tunnel_access_name"
+
+    name: Name
+    """Up to 40 letters, digits, `_` and `-`, beginning with a letter."""
+    networks: Annotated[tuple[str, ...], Meta(min_length=1, max_length=MAX_GROUP_RULES)]
+    """All addresses and networks for which it stands."""
+    service: Tunnel = ""
+    dry_run: DryRun = False
+
+    def check(self) -> Self:
+        check_name(self.name)
+        self.networks = tuple(map(checked_network, self.networks))
+        return self
+
+
+class AccessUnname(Change[AccessResult]):
+    """Delete a name that no rule and no expectation uses."""
+
+    action = "tunnel_access_unname"
+
+    name: Name
+    """The name."""
+    service: Tunnel = ""
+    dry_run: DryRun = False
+
+
+class _OnInclusions(Change[AccessResult]):
+    group: Name
+    """The group that has the rules of the others."""
+    included: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=MAX_INCLUSIONS)]
+    """The other groups."""
+    service: Tunnel = ""
+    dry_run: DryRun = False
+
+
+class AccessInclude(_OnInclusions):
+    """Let a group reach all that other groups reach, now and later. A cycle is refused."""
+
+    action = "tunnel_access_include"
+
+
+class AccessUninclude(_OnInclusions):
+    """Undo `tunnel_access_include`."""
+
+    action = "tunnel_access_uninclude"
+
+
+class AccessApply(Change[AccessResult]):
+    """Replace a tunnel's whole policy in one commit, with its expectations. If one part of it is
+    refused, the error has that part in words as `entry`."""
+
+    action = "tunnel_access_apply"
+
+    policy: Policy
+    """The new policy."""
+    service: Tunnel = ""
+    dry_run: DryRun = False
+
+
+PolicyChange: TypeAlias = (
+    AccessAllow
+    | AccessRevoke
+    | AccessSetDefault
+    | AccessOff
+    | AccessName
+    | AccessUnname
+    | AccessInclude
+    | AccessUninclude
+    | AccessApply
+)

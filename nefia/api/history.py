@@ -584,6 +584,15 @@ class AccessDefaultSet(Happening, tag="access_default_set"):
     """What peers without a group may reach: `any`, `none` or `group:NAME`."""
 
 
+class AccessChanged(Happening, tag="access_changed"):
+    """A name, an included group or an expectation has changed, or many rules at once."""
+
+    group, says = "tunnel", "the access policy of {service} has changed ({change})"
+    service: Public[str]
+    change: str
+    """The change in words."""
+
+
 class AccessEnded(Happening, tag="access_ended"):
     group, says = "tunnel", "the access rules of {service} are deleted"
     service: Public[str]

@@ -105,6 +105,8 @@ class AccessCheck(Read[RuleVerdict]):
 class DroppedNameServers(ReadResult):
     warnings: list[str]
     """For each group and name server, whose files name it, and the rule that would open it."""
+    routes: tuple[str, ...] = ()
+    """A sentence for each route in those files that leads to nothing that a rule opens."""
 
 
 class NameServerCheck(Read[DroppedNameServers]):

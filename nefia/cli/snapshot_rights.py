@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from nefia.api.access import described
 from nefia.base.text import format_duration
+from nefia.hub.access.edits import changed_definitions
 from nefia.state.records import (
     PeerProfile,
     PeerState,
@@ -101,6 +102,8 @@ def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
         for verb, these, others in (("lost", old, new), ("gained", new, old)):
             if rules := [rule for rule in these if rule not in others]:
                 yield f"the group {group} has since {verb} {described(rules)}"
+    for change in changed_definitions(then.policy, now.policy):
+        yield f"since the snapshot, {change}"
 
 
 def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:

@@ -10,6 +10,7 @@ from attrs import asdict, define, field, frozen
 from nefia.base.errors import InvalidConfiguration
 
 MAX_MISTAKES_SHOWN = 100
+MAIN_FILE = "nefia.yaml"
 
 
 @frozen
@@ -27,6 +28,8 @@ class Report:
     path: Path
     mistakes: list[Mistake] = field(factory=list)
     lines: dict[str, int] = field(factory=dict)
+    subject: str = MAIN_FILE
+    """What the file should be."""
 
     def add(self, key: str, message: str, line: int | None = None) -> None:
         """Record an error. Raises InvalidConfiguration when there are too many to continue."""

@@ -205,6 +205,7 @@ class Machine:
             commands.AllowAccess: self.tunnels.access.change,
             commands.RevokeAccess: self.tunnels.access.change,
             commands.EndAccess: self.tunnels.access.change,
+            commands.SetAccess: self.tunnels.access.set,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.StoreSecret: lambda command, _: store_secret(tunnels, command),
             commands.Reseal: lambda command, _: reseal(tunnels, command),

@@ -12,6 +12,7 @@ SESSION = (
     "tests/guard/test_link_owner.py",
     "tests/guard/test_tunnel_source.py",
     "tests/hub/access/test_access_tables.py",
+    "tests/hub/access/test_random_policies.py::test_the_kernel_passes_what_the_model_does",
     "tests/hub/answers/test_answer_table.py",
     "tests/hub/connections/test_conntrack.py",
     "tests/hub/connections/test_inherited_entries.py",

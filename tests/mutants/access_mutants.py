@@ -7,6 +7,7 @@ from tests.mutants.mistakes import Mutant
 SERVICE = "nefia/hub/service.py"
 ENFORCER = "nefia/hub/access/enforcer.py"
 LAYOUT = "nefia/hub/access/layout.py"
+CHAINS = "nefia/hub/access/group_chains.py"
 RIGHTS = "nefia/state/tunnels/rights.py"
 READERS = "nefia/config/files/readers.py"
 
@@ -16,10 +17,10 @@ def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
     return Mutant(29, f"access: {name}", file, old, new, tests, simulated=False)
 
 
-def _unnamed(name: str, old: str, new: str) -> Mutant:
+def _unnamed(name: str, old: str, new: str, file: str = LAYOUT) -> Mutant:
     test = "members_ports_and_link_local_addresses_need_a_rule_that_names_them"
     tests = (f"tests/hub/access/test_access_tables.py::test_{test}",)
-    return Mutant(29, f"access: {name}", LAYOUT, old, new, tests, simulated=False)
+    return Mutant(29, f"access: {name}", file, old, new, tests, simulated=False)
 
 
 def _restore(
@@ -62,9 +63,9 @@ ACCESS_MUTANTS = (
         "if True:",
         "a_pass_that_is_under_way_at_the_end_leaves_no_table",
     ),
-    _unnamed("the members' ports are open", "[*members, *link_local,", "[*link_local,"),
-    _unnamed("the link-local range is open", "[*members, *link_local,", "[*members,"),
-    _unnamed("any rule names them", "ports + _accept_unless_unnamed(rule)", "ports + nft.accept()"),
+    _unnamed("the members' ports are open", "*members, *link_local,", "*link_local,"),
+    _unnamed("the link-local range is open", "*members, *link_local,", "*members,"),
+    _unnamed("any rule names them", "match + accept", "match + nft.accept()", CHAINS),
     _restore("brings back old rules", RIGHTS, "in (rules, people)", "in (people,)"),
     _restore("brings back old groups", RIGHTS, '("group", "identity",', '("identity",'),
     _restore("extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.api.access import MAX_GROUP_RULES, MAX_RULES
+from nefia.api.access import MAX_GROUP_RULES, MAX_RULES, Rule
 from nefia.base.errors import DataDamaged
 from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess
 from nefia.state.machine import Machine
@@ -32,8 +32,8 @@ def test_rules_are_added_once_and_revoked_by_target_or_port() -> None:
     assert len(stored(driver).rules) == 5
     driver.do(RevokeAccess("wg0", "guests", ports=("icmp",)))
     driver.do(RevokeAccess("wg0", "guests", ("hub",)))
-    assert stored(driver).rules_of("") == [AccessRule("guests", "10.1.0.0/16", "443/tcp")]
-    assert stored(driver).rules_of("gusets") == []
+    assert stored(driver).shown_for("") == (Rule("10.1.0.0/16", "443/tcp"),)
+    assert stored(driver).rules_of("gusets") == ()
 
 
 def test_a_revocation_with_a_typo_changes_nothing() -> None:

@@ -39,7 +39,7 @@ from nefia.state.records import (
 )
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
-from tests.state.wire_records import GRANT, LIFETIME, PASSKEY, RECORDS
+from tests.state.wire_records import GRANT, LIFETIME, PASSKEY, POLICY, RECORDS
 from tests.state.words import Words
 
 
@@ -328,6 +328,7 @@ STRANGE: list[Command] = [
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes(NO_TEXT, (NO_TEXT,), HUGE),
     commands.ShortenLifetimes(NO_TEXT, (NO_TEXT,), HUGE),
+    commands.SetAccess(NO_TEXT, POLICY, NO_TEXT),
     commands.RecordLifetime(LIFETIME),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),

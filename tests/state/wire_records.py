@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nefia.state.records import (
+    AccessPolicy,
     AccessRule,
     ApplicationOutcome,
     ApplicationPart,
@@ -15,13 +16,16 @@ from nefia.state.records import (
     DeviceLifetime,
     DisabledKey,
     Event,
+    Expectation,
     Grant,
     GrantKind,
     Identity,
+    Inclusion,
     IssuedFile,
     LoggedConnection,
     LogRetention,
     Memory,
+    NamedNetworks,
     Outcome,
     Passkey,
     PeerProfile,
@@ -46,6 +50,7 @@ from nefia.state.records import (
     TunnelOutcome,
     TunnelPeer,
     UncheckedPerson,
+    UnusedNames,
 )
 
 SESSION = Session(
@@ -94,6 +99,13 @@ PROFILE = PeerProfile("wg0", PEER.public_key, "Anna", "staff", CLIENT, 9, IDENTI
 GRANT = Grant("0" * 64, GrantKind.SIGN_IN, "wg0", "Anna", 7, 8, IDENTITY, ("staff",))
 DEFAULTS = TunnelDefaults("wg0", ClientSettings(dns=()), 7, 8, 9)
 ACCESS = TunnelAccess("wg0", "group:staff", (AccessRule("staff", "10.1.0.0/16", "443/tcp"),))
+POLICY = AccessPolicy(
+    default="none",
+    rules=(*ACCESS.rules, AccessRule("staff", "any", excluded=("payroll",))),
+    names=(NamedNetworks("payroll", ("10.1.0.20/32",)),),
+    inclusions=(Inclusion("finance", "staff"),),
+    expectations=(Expectation("staff", "payroll", reaches=False, ports="22/tcp"),),
+)
 STATEMENT = Statement("config", 3, 1_790_000_000, b"{}", b"\x03" * 64)
 
 OUTCOMES: tuple[Outcome, ...] = (
@@ -142,4 +154,6 @@ RECORDS: tuple[Record, ...] = (
     UncheckedPerson(IDENTITY, 9, True),
     PERIOD,
     LIFETIME,
+    TunnelAccess.of("wg1", POLICY),
+    UnusedNames("wg2", POLICY.names),
 )

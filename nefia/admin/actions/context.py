@@ -28,6 +28,7 @@ from nefia.state.commands import (
     MovePerson,
     RenewDevices,
     RevokeAccess,
+    SetAccess,
     StartLifetimes,
     VouchForPerson,
 )
@@ -41,6 +42,7 @@ _MAY_TAKE_RIGHTS = (
     AddTunnelPeer,
     AllowAccess,
     RevokeAccess,
+    SetAccess,
     ChangePeerByGrant,
     RenewDevices,
     ChangePerson,

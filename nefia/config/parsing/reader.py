@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.base.text import MAX_SHOWN_CHARACTERS, InvalidValue, format_size, is_printable, printable
-from nefia.config.report import Report
+from nefia.config.report import MAIN_FILE, Report
 from nefia.config.schema.keys import (
     AnyKind,
     Items,
@@ -75,10 +75,18 @@ def parse_text(text: str, report: Report) -> Values:
     return ({} if document is None else _section(Config, document, "", report)) | {"text": text}
 
 
-def _read_text(path: Path, report: Report) -> str:
+def read_other(of: type, report: Report, max_bytes: int) -> Values:
+    """Like `read_file`, for another file, whose keys `of` declares. It must not be empty."""
+    document = _compose(_read_text(report.path, report, max_bytes), report)
+    if document is None or _is_null(document):
+        report.fail(f"is empty; is this {report.subject}?")
+    return _section(of, document, "", report)
+
+
+def _read_text(path: Path, report: Report, max_bytes: int = MAX_CONFIG_BYTES) -> str:
     try:
         with path.open("rb") as file:
-            content = file.read(MAX_CONFIG_BYTES + 1)
+            content = file.read(max_bytes + 1)
     except PermissionError as error:
         raise Permission(
             f"{path}: this user may not read it",
@@ -86,8 +94,8 @@ def _read_text(path: Path, report: Report) -> str:
         ) from error
     except OSError as error:
         raise InvalidConfiguration(f"{path}: cannot be read: {error.strerror}") from error
-    if len(content) > MAX_CONFIG_BYTES:
-        report.fail(f"is larger than {format_size(MAX_CONFIG_BYTES)}; is this nefia.yaml?")
+    if len(content) > max_bytes:
+        report.fail(f"is larger than {format_size(max_bytes)}; is this {report.subject}?")
     try:
         return yaml_text(content)
     except NotText as error:
@@ -134,7 +142,7 @@ def _compose(text: str, report: Report) -> Node | None:
         # ruamel.yaml raises this for an escape that is out of range for `chr`.
         report.fail("has an escape beyond \\U0010FFFF; remove it")
     except RecursionError:
-        report.fail("is nested too deeply; is this nefia.yaml?")
+        report.fail(f"is nested too deeply; is this {report.subject}?")
     return root
 
 
@@ -155,7 +163,8 @@ def _bound_depth(composer: Any) -> None:
 
 
 def _section(of: type, node: Node, key: str, report: Report) -> Values:
-    settings = settings_of(of)
+    # A key that is a keyword of Python is declared with a final underscore.
+    settings = {name.removesuffix("_"): each for name, each in settings_of(of).items()}
     values: Values = {}
     for name, value in _pairs(node, key, settings, report):
         inner = _joined(key, name)
@@ -192,7 +201,7 @@ def _pairs(
             if name in settings and report.lines.setdefault(inner, line) == line:
                 yield name, value
         elif name not in settings:
-            report.add(inner, f"unknown key; {_suggest_key(name, settings)}", line)
+            report.add(inner, f"unknown key; {_suggest_key(name, settings, report)}", line)
         elif inner in report.lines:
             first = report.lines[inner]
             report.add(inner, f"appears twice; it is already on line {first}", line)
@@ -254,8 +263,7 @@ def _value(kind: AnyKind, node: Node, key: str, report: Report) -> object:
             return tuple(_named_values(kind, node, key, report))
         case Kind() if kind.most > 1 and isinstance(node, SequenceNode):
             # A list of one is that value, so that nodes which write it either way agree.
-            some = [_convert(item, kind) for _, item in _items(node, kind.most, key, report)]
-            given = tuple(filter(None, some))
+            given = tuple(filter(None, _several(kind, node, key, report)))
             return given if len(given) > 1 else next(iter(given), None)
         case Kind():
             value = _convert(node, kind)
@@ -263,6 +271,15 @@ def _value(kind: AnyKind, node: Node, key: str, report: Report) -> object:
             return report.path.absolute().parent / value if isinstance(value, Path) else value
         case _:
             assert_never(kind)
+
+
+def _several(kind: Kind, node: Node, key: str, report: Report) -> Iterator[object]:
+    for inner, item in _items(node, kind.most, key, report):
+        try:
+            yield _convert(item, kind)
+        except ValueError:
+            report.lines[key] = report.lines[inner]  # The error gets the line of its item.
+            raise
 
 
 def _named_values(
@@ -294,7 +311,7 @@ def _named_values(
         else:
             report.lines[inner] = line
             try:
-                yield name, _convert(value, kind.of)
+                yield name, _value(kind.of, value, inner, report)
             except ValueError as error:
                 report.add(inner, str(error))
 
@@ -433,10 +450,12 @@ def _joined(key: str, name: str) -> str:
     return f"{key}.{name}" if key else name
 
 
-def _suggest_key(name: str, settings: dict[str, Setting]) -> str:
+def _suggest_key(name: str, settings: dict[str, Setting], report: Report) -> str:
     """Suggest a key: the same name elsewhere, a similar one here, or a similar one elsewhere."""
     from difflib import get_close_matches
 
+    if report.subject != MAIN_FILE:
+        return f"the keys here are {', '.join(settings)}"
     if name in settings_of(Config):
         return f'did you mean "{name}" at the top level?'
     if "start_timeout" in settings:  # The section is a service.

@@ -1,10 +1,18 @@
 """Access rules: what the peers of a tunnel may reach, enforced at the hub by nftables.
 
-restriction  says which group's rules apply to each source address
-member_ports finds the ports that only a rule which names them opens
-layout       translates both into chains and sets
-verdict      says what the rules do to a connection, without asking the kernel
-tables       puts a layout into the kernel, twice, and commits only what has changed
-enforcer     keeps the tables in force from before a tunnel's link exists until it is gone
-rule_admin   performs the admin API's requests about the rules
+All of it starts from the flat rules of `state.records.access_policy`, and from `targets`.
+
+restriction   says which group's rules apply to each source address
+member_ports  finds the ports that only a rule which names them opens
+layout        translates both into chains and sets, with `group_chains` and `pieces`
+tables        puts a layout into the kernel, twice, and commits only what has changed
+enforcer      keeps the tables in force from before a tunnel's link exists until it is gone
+
+verdict       says what the rules do to one connection, without asking the kernel
+terrain       says all that a rule opens, as `blocks` of addresses and ports
+questions     finds the rules that lead to a target, and what a change gains and loses
+wording       puts those blocks into words
+edits         changes a policy as it is written, and `events` tells the history
+safeguards    refuses a change that breaks an expectation, or that the portal may not make
+advice        warns of likely mistakes
 """

@@ -11,13 +11,14 @@ from __future__ import annotations
 import errno
 import socket
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
 from nefia.guard.linux.nftables import nest, number
-from nefia.hub.access.layout import HOOKS, AddressSet, Layout, named
+from nefia.hub.access.layout import HOOKS, Layout
+from nefia.hub.access.pieces import AddressSet, IntervalSet, named
 from nefia.hub.link.kept_table import KeptTable, in_table_name
 
 PREFIX = "nefia_access"
@@ -28,8 +29,9 @@ _COPY = f"{PREFIX}_copy/"
 _NEW_TABLE, _NEW_CHAIN, _DELETE_RULE, _NEW_SET, _DELETE_SET = 0, 3, 8, 9, 11
 _NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
 _OWNER, _MAP, _VERDICTS = 0x2, 0x8, -0x100
+_INTERVALS, _INTERVAL_END = 0x4, 0x1
 _ELEMENTS = 200
-"""The most elements in one message. One takes up to 100 bytes, and an attribute up to 64 KiB."""
+"""The most elements in one message. One takes up to 150 bytes, and an attribute up to 64 KiB."""
 _SO_SNDBUFFORCE, _SOL_NETLINK, _NETLINK_CAP_ACK = 32, 270, 10
 _MAX_BATCH_BYTES = 64 << 20
 _EMPTY = Layout({}, {})
@@ -95,17 +97,21 @@ class _Table(KeptTable):
             if rules != new.chains.get(chain):
                 yield self._message(_DELETE_RULE, 0, named(2, chain))
         yield from (self._add_set(each) for each in new.sets if each not in old.sets)
+        for intervals in new.interval_sets - old.interval_sets:
+            yield from self._add_interval_set(intervals)
         for each in old.sets | new.sets:
             before, after = old.sets.get(each, {}), new.sets.get(each, {})
             gone = {key: b"" for key, verdict in before.items() if after.get(key) != verdict}
             added = {key: verdict for key, verdict in after.items() if before.get(key) != verdict}
-            yield from self._elements(_DELETE_ELEMENT, 0, each, gone)
-            yield from self._elements(_NEW_ELEMENT, CREATE, each, added)
+            yield from self._elements(_DELETE_ELEMENT, 0, each.name, gone.items())
+            yield from self._elements(_NEW_ELEMENT, CREATE, each.name, added.items())
         for chain, rules in new.chains.items():
             if rules != old.chains.get(chain):
                 yield from (self.add_rule(chain, rule) for rule in rules)
         for each in old.sets.keys() - new.sets.keys():
             yield self._message(_DELETE_SET, 0, named(2, each.name))
+        for intervals in old.interval_sets - new.interval_sets:
+            yield from self._delete_interval_set(intervals)
         yield from map(self.delete_chain, old.chains.keys() - new.chains.keys())
 
     def _add_set(self, new: AddressSet) -> bytes:
@@ -113,13 +119,37 @@ class _Table(KeptTable):
         data = number(3, _MAP) + number(6, _VERDICTS) if new.is_map else b""
         return self._message(_NEW_SET, CREATE, named(2, new.name), key, data, number(10, 1))
 
+    def _add_interval_set(self, new: IntervalSet) -> Iterator[bytes]:
+        key = number(4, new.key_type) + number(5, new.key_bytes)
+        data = number(3, _INTERVALS)
+        if new.is_map:
+            data = number(3, _INTERVALS | _MAP) + number(6, _VERDICTS)
+        yield self._message(_NEW_SET, CREATE, named(2, new.name), key, data, number(10, 1))
+        yield from self._elements(_NEW_ELEMENT, CREATE, new.name, _bounds(new))
+
+    def _delete_interval_set(self, old: IntervalSet) -> Iterator[bytes]:
+        if old.is_map:  # Its elements must let go of the chains that the same batch deletes.
+            yield self._message(_DELETE_ELEMENT, 0, named(2, old.name))
+        yield self._message(_DELETE_SET, 0, named(2, old.name))
+
     def _elements(
-        self, kind: int, flags: int, of: AddressSet, elements: Mapping[bytes, bytes]
+        self, kind: int, flags: int, name: str, elements: Iterable[tuple[bytes, bytes]]
     ) -> Iterator[bytes]:
-        encoded = [nest(1, nest(1, attribute(1, key)), data) for key, data in elements.items()]
+        encoded = [nest(1, nest(1, attribute(1, key)), data) for key, data in elements]
         for at in range(0, len(encoded), _ELEMENTS):
             some = nest(3, *encoded[at : at + _ELEMENTS])
-            yield self._message(kind, flags, named(2, of.name), some)
+            yield self._message(kind, flags, named(2, name), some)
+
+
+def _bounds(of: IntervalSet) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the elements as nft does: an interval's first key, and the key after its last."""
+    end = number(3, _INTERVAL_END)
+    if of.intervals[0].first > 0:
+        yield bytes(of.key_bytes), end
+    for first, last, verdict in of.intervals:
+        yield first.to_bytes(of.key_bytes), verdict
+        if last + 1 < 256**of.key_bytes:
+            yield (last + 1).to_bytes(of.key_bytes), end
 
 
 class AccessTables:

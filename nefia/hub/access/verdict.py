@@ -12,11 +12,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from attrs import frozen
 
 from nefia.api import access as api
-from nefia.hub.access.layout import IPV6_INTERNET, NOT_INTERNET
-from nefia.state.records import TunnelAccess
-
-_NOT_INTERNET = [*map(ip_network, NOT_INTERNET)]
-_IPV6_INTERNET = ip_network(IPV6_INTERNET)
+from nefia.hub.access.spans import Spans
+from nefia.hub.access.targets import PUBLIC_ADDRESSES
+from nefia.state.records import FlatRule, TunnelAccess
 
 
 @frozen(kw_only=True)
@@ -35,14 +33,14 @@ class Host:
 def allows(access: TunnelAccess, group: str, host: Host, ports: str) -> bool:
     """`ports` are written as in a rule, and one rule has to allow all of them."""
     rules = access.rules_of(group)
-    return any(_has_ports(each.ports, ports) and _covers(each.to, host) for each in rules)
+    return any(_has_ports(each.ports, ports) and _has_host(each, host) for each in rules)
 
 
 def names_port(access: TunnelAccess, group: str, host: Host, port: str) -> bool:
     """Tell whether a rule allows just this port, which is what opens a port of the members."""
     rules = (each for each in access.rules_of(group) if each.ports)
     wanted = api.parse_ports(port)
-    return any(api.parse_ports(each.ports) == wanted and _covers(each.to, host) for each in rules)
+    return any(api.parse_ports(each.ports) == wanted and _has_host(each, host) for each in rules)
 
 
 def _has_ports(of_rule: str, wanted: str) -> bool:
@@ -51,6 +49,10 @@ def _has_ports(of_rule: str, wanted: str) -> bool:
     protocol, first, last = api.parse_ports(of_rule)
     wanted_protocol, wanted_first, wanted_last = api.parse_ports(wanted)
     return protocol == wanted_protocol and first <= wanted_first and wanted_last <= last
+
+
+def _has_host(rule: FlatRule, host: Host) -> bool:
+    return _covers(rule.to, host) and not any(_covers(each, host) for each in rule.excluded)
 
 
 def _covers(target: str, host: Host) -> bool:
@@ -68,6 +70,4 @@ def _covers(target: str, host: Host) -> bool:
 
 
 def _is_public(ip: IPv4Address | IPv6Address) -> bool:
-    if ip.version == 6:
-        return ip in _IPV6_INTERNET
-    return not any(ip in each for each in _NOT_INTERNET)
+    return PUBLIC_ADDRESSES.overlaps(Spans.of_networks([str(ip_network(ip.packed))]))

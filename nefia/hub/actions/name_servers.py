@@ -11,6 +11,7 @@ from nefia.base.errors import NefiaError
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers.reach import Reach
+from nefia.hub.peers.survey import Survey
 from nefia.state.records import Grant
 
 
@@ -18,6 +19,12 @@ async def reach_of(hubs: Hubs, service: str) -> Reach:
     tunnel, directory = await hubs.find(service)
     level = hubs.node.replica.feature_level
     return Reach(directory, await hubs.in_thread(lambda: hub_of(tunnel, directory, level)))
+
+
+async def survey_of(hubs: Hubs, service: str) -> Survey:
+    reach = await reach_of(hubs, service)
+    tunnel = hubs.tunnel(reach.hub.service)
+    return Survey(reach.directory, reach.hub, tunnel.member_ports(), tunnel.is_left_out)
 
 
 async def of_device(hubs: Hubs, service: str, device: str) -> tuple[str, ...]:

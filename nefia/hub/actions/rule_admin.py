@@ -1,116 +1,219 @@
-"""Shows and changes a tunnel's access rules, for the admin API."""
+"""Shows and changes a tunnel's access policy, for the admin API.
+
+Each change takes the same way. The leader works out the new policy, judges it, and finds its
+effect. It then commits the whole policy, on condition that the old one is still in force.
+"""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections.abc import Callable
+from hashlib import sha256
+from typing import TypeAlias
 
 import trio
+from attrs import frozen
+from msgspec import json
+from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import access as api
-from nefia.api.history import (
-    AccessAllowed,
-    AccessDefaultSet,
-    AccessEnded,
-    AccessRevoked,
-    Happening,
-)
+from nefia.api.access_answers import Effect, Reachers
+from nefia.api.history import AccessEnded
+from nefia.api.portal import refusal
 from nefia.api.tunnels import needs_upgrade
-from nefia.base.errors import Conflict, NotFound, ServiceFailed
+from nefia.base.errors import Conflict, NewerFormat, ServiceFailed
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.access import tables
+from nefia.hub.access import edits, safeguards, tables
+from nefia.hub.access.events import events_of
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.restriction import Restriction
+from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.hubs import Hubs
-from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.service import Tunnel
-from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess
-from nefia.state.records import PeerState, TunnelAccess
+from nefia.hub.peers.survey import Survey
+from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess, SetAccess
+from nefia.state.records import AccessPolicy, Denial, TunnelAccess
 
 PROBE_SECONDS = 3.0
-MAX_TOLD_RULES = 10
-"""The most rules that an event of the history lists."""
+
+Edit: TypeAlias = Callable[[AccessPolicy], AccessPolicy]
+
+
+@frozen
+class Plan:
+    """A change that has passed its checks."""
+
+    service: str
+    before: AccessPolicy
+    after: AccessPolicy
+    effect: Effect
 
 
 class RuleAdmin:
-    """One change runs at a time."""
-
     def __init__(self, hubs: Hubs) -> None:
-        self._node, self._hubs, self._commit = hubs.node, hubs, hubs.context.commit
-        self._changing = trio.Lock()
+        self._hubs = hubs
+        self._node = hubs.node
+        self.changing = trio.Lock()
+        """One change runs at a time, from its plan to its commit."""
+        self._reading = trio.Lock()
+        """Each request goes through all peers, so hundreds at once would delay heartbeats."""
 
     @performs(api.AccessShow)
     async def show(self, request: api.AccessShow) -> api.AccessRules:
         await self._hubs.context.machine(request)
-        _, directory = await self._hubs.find(request.service)
-        return await self._shown(directory)
+        async with self._reading:
+            survey = await survey_of(self._hubs, request.service)
+            policy = self._stored(survey.hub.service)
+            return await self._hubs.in_thread(
+                lambda: replace(survey.rules(policy), warnings=tuple(survey.warnings(policy)))
+            )
+
+    @performs(api.AccessWho)
+    async def who(self, request: api.AccessWho) -> Reachers:
+        await self._hubs.context.machine(request)
+        async with self._reading:
+            survey = await survey_of(self._hubs, request.service)
+            policy = self._stored(survey.hub.service)
+            return await self._hubs.in_thread(lambda: survey.who(policy, request))
 
     @performs(api.AccessAllow)
     async def allow(self, request: api.AccessAllow) -> api.AccessResult:
-        async with self._changing:
-            tunnel, directory = await self._find(request.service)
-            group, to = as_stored(request.group), tuple(map(_spelled, request.to))
-            default = _spelled(request.default)
-            command = AllowAccess(directory.service, group, to, request.ports, default)
-            await self._require_ready(tunnel, directory, command)
-            return await self._change(tunnel, directory, command, request.request_id)
+        def edit(policy: AccessPolicy) -> AccessPolicy:
+            rules = edits.stored_rules(request.group, request.to, request.ports, request.excluded)
+            default = policy.default if policy.is_restricted else api.NONE
+            default = edits.spelled(request.default) or default
+            return replace(edits.allow(policy, rules), default=default)
 
-    @performs(api.AccessSetDefault)
-    async def set_default(self, request: api.AccessSetDefault) -> api.AccessResult:
-        async with self._changing:
-            tunnel, directory = await self._find(request.service)
-            command = AllowAccess(directory.service, default=_spelled(request.default))
-            await self._require_ready(tunnel, directory, command)
-            return await self._change(tunnel, directory, command, request.request_id)
+        return await self._change(request, edit)
 
     @performs(api.AccessRevoke)
     async def revoke(self, request: api.AccessRevoke) -> api.AccessResult:
-        async with self._changing:
-            tunnel, directory = await self._find(request.service)
-            group, to = as_stored(request.group), tuple(map(_spelled, request.to))
-            command = RevokeAccess(directory.service, group, to, request.ports)
-            try:
-                return await self._change(tunnel, directory, command, request.request_id)
-            except NotFound as error:  # The state's hint is about tasks.
-                hint = "write targets and ports as nefia tunnel access show does"
-                raise NotFound(error.message, hint=hint) from None
+        group = as_stored(request.group)
+        targets = [*map(edits.spelled, request.to)]
+        return await self._change(
+            request, lambda it: edits.revoke(it, group, targets, request.ports)
+        )
+
+    @performs(api.AccessSetDefault)
+    async def set_default(self, request: api.AccessSetDefault) -> api.AccessResult:
+        default = edits.spelled(request.default)
+        return await self._change(request, lambda policy: replace(policy, default=default))
+
+    @performs(api.AccessName)
+    async def name(self, request: api.AccessName) -> api.AccessResult:
+        new = edits.stored_name(request.name, request.networks)
+        return await self._change(request, lambda policy: edits.set_name(policy, new))
+
+    @performs(api.AccessUnname)
+    async def unname(self, request: api.AccessUnname) -> api.AccessResult:
+        name = edits.spelled(request.name)
+        return await self._change(request, lambda policy: edits.unname(policy, name))
+
+    @performs(api.AccessInclude)
+    async def include(self, request: api.AccessInclude) -> api.AccessResult:
+        group = as_stored(request.group)
+        others = [*map(as_stored, request.included)]
+        return await self._change(request, lambda policy: edits.include(policy, group, others))
+
+    @performs(api.AccessUninclude)
+    async def uninclude(self, request: api.AccessUninclude) -> api.AccessResult:
+        group = as_stored(request.group)
+        others = [*map(as_stored, request.included)]
+        return await self._change(request, lambda policy: edits.uninclude(policy, group, others))
+
+    @performs(api.AccessApply)
+    async def apply(self, request: api.AccessApply) -> api.AccessResult:
+        return await self._change(request, lambda _: edits.stored(request.policy))
 
     @performs(api.AccessOff)
     async def end(self, request: api.AccessOff) -> api.AccessResult:
-        async with self._changing:
-            await self._node.replica.read()
-            if self._stored(name := request.service) and name not in self._hubs.tunnels():
-                # These are the rules of a tunnel that has been renamed or deleted.
-                await self._commit(EndAccess(name), request.request_id)
-                await self._hubs.record(AccessEnded(name))
-                return api.AccessResult(api.AccessRules(name, None, 0, []), True, in_effect=True)
-            tunnel, directory = await self._find(name)
-            command = EndAccess(directory.service)
-            return await self._change(tunnel, directory, command, request.request_id)
-
-    def _stored(self, service: str) -> TunnelAccess | None:
-        return self._node.machine.tunnels.access.table.records.get(service)
-
-    async def _find(self, service: str) -> tuple[Tunnel, PeerDirectory]:
         await self._node.replica.read()
-        if self._node.replica.feature_level < AllowAccess.level:
-            raise needs_upgrade()
-        return await self._hubs.find(service)
+        name = request.service
+        if name in self._hubs.tunnels() or not self._stored(name).is_restricted:
+            return await self._change(request, lambda _: AccessPolicy())
+        # These are the rules of a tunnel that has been renamed or deleted. They bind nobody.
+        if not request.dry_run:
+            await self._hubs.context.commit(EndAccess(name), request.request_id)
+            await self._hubs.record(AccessEnded(name))
+        rules = api.AccessRules(name, None, 0, [])
+        return api.AccessResult(rules, changed=not request.dry_run, in_effect=True)
 
-    async def _require_ready(
-        self, tunnel: Tunnel, directory: PeerDirectory, command: AllowAccess
-    ) -> None:
-        """Refuse a first change that would cut peers off by surprise, or end the tunnel."""
-        service, clock = directory.service, self._node.history.clock
-        if self._stored(service):
-            return
-        if not command.default and (count := (await self._group_sizes(directory))[""]):
+    def _stored(self, service: str) -> AccessPolicy:
+        return self._node.machine.tunnels.access.policy_of(service)
+
+    async def _change(self, request: api.PolicyChange, edit: Edit) -> api.AccessResult:
+        async with self.changing:
+            machine = await self._node.replica.read()
+            if self._node.replica.feature_level < AllowAccess.level:
+                raise needs_upgrade()
+            survey = await survey_of(self._hubs, request.service)
+            if machine.remembers(request.request_id) and not request.dry_run:
+                return await self._repeat(request, survey)
+            lacks_default = isinstance(request, api.AccessAllow) and not request.default
+            plan = await self.plan(survey, edit, lacks_default=lacks_default)
+            command = self._command(request, plan.service, plan.before, plan.after)
+            rules = await self._hubs.in_thread(lambda: survey.rules(plan.after))
+            if request.dry_run:
+                return api.AccessResult(rules, changed=False, in_effect=True, effect=plan.effect)
+            in_effect = await self.commit(plan, command, request.request_id)
+            return api.AccessResult(rules, plan.after != plan.before, in_effect, plan.effect)
+
+    async def _repeat(self, request: api.PolicyChange, survey: Survey) -> api.AccessResult:
+        """The state repeats its first answer, or refuses the id if that was another request's."""
+        service = survey.hub.service
+        policy = self._stored(service)
+        command = self._command(request, service, policy, policy)
+        await self._hubs.context.commit(command, request.request_id)
+        in_effect = await self._hubs.tunnel(service).sync_peers()
+        rules = await self._hubs.in_thread(lambda: survey.rules(policy))
+        return api.AccessResult(rules, changed=False, in_effect=in_effect)
+
+    async def plan(
+        self,
+        survey: Survey,
+        edit: Edit,
+        *,
+        lacks_default: bool = False,
+        is_from_portal: bool = False,
+    ) -> Plan:
+        """Raises InvalidArgument, NotFound, TooLarge, Conflict, Permission and ServiceFailed."""
+        before = self._stored(survey.hub.service)
+
+        def work() -> Plan:
+            after = edit(before)
+            after.check()
+            if is_from_portal:
+                safeguards.require_allowed_in_portal(survey.terrain, before, after)
+            safeguards.require_expectations(survey.terrain, before, after)
+            return Plan(survey.hub.service, before, after, survey.effect(before, after))
+
+        plan = await self._hubs.in_thread(work)
+        if plan.after.is_restricted and not before.is_restricted:
+            await self._require_ready(survey, lacks_default)
+        return plan
+
+    async def commit(self, plan: Plan, command: Command, request_id: str = "") -> bool:
+        """Return whether the change is in effect."""
+        tunnel = self._hubs.tunnel(plan.service)
+        outcome = await self._hubs.context.commit(command, request_id)
+        if isinstance(outcome, Denial):
+            raise refusal(outcome.reason)
+        in_effect = await tunnel.sync_peers()
+        for event in events_of(plan.service, plan.before, plan.after):
+            await self._hubs.record(event)
+        return in_effect
+
+    async def _require_ready(self, survey: Survey, lacks_default: bool) -> None:
+        """Refuse a first restriction that would cut peers off by surprise, or end the tunnel."""
+        service = survey.hub.service
+        if lacks_default and (count := survey.group_sizes[""]):
             raise Conflict(
                 f"the first rule restricts all peers of {service}, and {count} of them "
                 f"{'has' if count == 1 else 'have'} no group",
                 hint="say what those may reach: add --default any, none or group:NAME",
             )
-        layout = layout_of(tunnel.config.interface, Restriction.of(TunnelAccess(service), {}, {}))
+        interface = self._hubs.tunnel(service).config.interface
+        clock = self._node.history.clock
+        layout = layout_of(interface, Restriction.of(TunnelAccess(service), {}, {}))
         with clock.deadline_scope(clock.now() + PROBE_SECONDS):  # A held lock is no refusal.
             try:
                 await trio.to_thread.run_sync(tables.probe, layout, abandon_on_cancel=True)
@@ -118,51 +221,41 @@ class RuleAdmin:
                 cause = f"on {self._node.node_id}, {tables.explained(error)}"
                 raise ServiceFailed(cause, changed=False) from None
 
-    async def _change(
-        self, tunnel: Tunnel, directory: PeerDirectory, command: Command, request_id: str
-    ) -> api.AccessResult:
-        before = self._stored(directory.service)
-        await self._commit(command, request_id)
-        after = self._stored(directory.service)
-        in_effect = await tunnel.sync_peers()
-        for event in _events(directory.service, before, after):
-            await self._hubs.record(event)
-        return api.AccessResult(await self._shown(directory), after != before, in_effect)
-
-    async def _group_sizes(self, directory: PeerDirectory) -> Counter[str]:
-        return await self._hubs.in_thread(
-            lambda: Counter(p.group for p in directory.peers if p.state is not PeerState.REMOVED)
-        )
-
-    async def _shown(self, directory: PeerDirectory) -> api.AccessRules:
-        sizes, stored = await self._group_sizes(directory), self._stored(directory.service)
-        access = stored or TunnelAccess(directory.service)
-        groups = [
-            api.GroupAccess(group, sizes[group], access.shown_for(group))
-            for group in sorted({*sizes, *access.groups} - {""})
-        ]
-        default = stored.default if stored else None
-        return api.AccessRules(directory.service, default, sizes[""], groups)
+    def _command(
+        self, request: api.PolicyChange, service: str, before: AccessPolicy, after: AccessPolicy
+    ) -> Command:
+        if self._node.replica.feature_level < SetAccess.level:
+            return _for_older_members(request, service)
+        return SetAccess(service, after, replaces=before.digest, asked=_digest_of(request))
 
 
-def _spelled(target: str) -> str:
-    """Write a group's name as a peer's profile has it."""
-    return api.OF_GROUP + as_stored(group) if (group := api.named_group(target)) else target
+def _for_older_members(request: api.PolicyChange, service: str) -> Command:
+    """Raises NewerFormat for a request that members below feature level 8 cannot apply whole."""
+    match request:
+        case api.AccessAllow(excluded=()):
+            targets = tuple(map(edits.spelled, request.to))
+            default = edits.spelled(request.default)
+            return AllowAccess(service, as_stored(request.group), targets, request.ports, default)
+        case api.AccessRevoke():
+            targets = tuple(map(edits.spelled, request.to))
+            return RevokeAccess(service, as_stored(request.group), targets, request.ports)
+        case api.AccessSetDefault():
+            return AllowAccess(service, default=edits.spelled(request.default))
+        case api.AccessOff():
+            return EndAccess(service)
+    raise needs_policies()
 
 
-def _events(
-    service: str, before: TunnelAccess | None, after: TunnelAccess | None
-) -> list[Happening]:
-    """Describe a change, which concerns at most one group. A retry makes no event."""
-    if after is None:
-        return [AccessEnded(service)] if before else []
-    events: list[Happening] = []
-    if before is None or before.default != after.default:
-        events.append(AccessDefaultSet(service, after.default))
-    old, new = before.rules if before else (), after.rules
-    for kind, these, others in ((AccessAllowed, new, {*old}), (AccessRevoked, old, {*new})):
-        if rules := [rule for rule in these if rule not in others]:
-            said = api.described([rule.shown() for rule in rules[:MAX_TOLD_RULES]])
-            more = f" and {len(rules) - MAX_TOLD_RULES} more" * (len(rules) > MAX_TOLD_RULES)
-            events.append(kind(service, rules[0].group, said + more))
-    return events
+def needs_policies() -> NewerFormat:
+    return NewerFormat(
+        "a member runs nefia 0.6 or older, which knows no names, exceptions, included groups or "
+        "whole policies",
+        changed=False,
+        hint="upgrade all members first",
+    )
+
+
+def _digest_of(request: api.PolicyChange) -> str:
+    ignored = {"seq", "service", *request.options.__struct_fields__}
+    given = {name: value for name, value in asdict(request).items() if name not in ignored}
+    return sha256(json.encode([request.action, given], order="sorted")).hexdigest()

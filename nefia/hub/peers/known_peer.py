@@ -15,7 +15,7 @@ from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
-from nefia.state.tunnels.rule import Terms
+from nefia.state.tunnels.rule import PersonRecords, Terms
 
 FILE, CLUSTER = "file", "cluster"
 PEER_BYTES, NETWORK_BYTES, CHARACTER_BYTES = 896, 48, 12
@@ -42,6 +42,7 @@ class KnownPeer:
     group: str = ""
     client: ClientSettings = field(factory=ClientSettings)
     identity: Identity | None = None
+    person_name: str = ""
 
     @classmethod
     def of_file(cls, peer: WireguardPeer) -> KnownPeer:
@@ -55,7 +56,9 @@ class KnownPeer:
         )
 
     @classmethod
-    def of_record(cls, peer: TunnelPeer, profile: PeerProfile | None, in_force: Terms) -> KnownPeer:
+    def of_record(
+        cls, peer: TunnelPeer, profile: PeerProfile | None, in_force: Terms, people: PersonRecords
+    ) -> KnownPeer:
         who = peer.name, peer.public_key, peer.allowed_ips
         link = peer.endpoint, str(peer.keepalive_seconds or "")
         terms = in_force.state, bool(peer.sealed_key), in_force.expires_ms
@@ -69,6 +72,7 @@ class KnownPeer:
             *link,
             client=profile.client,
             identity=profile.identity,
+            person_name=person_name(profile, people),
             **settings,
         )
 
@@ -152,6 +156,17 @@ class KnownPeer:
         client_bytes = sum([len(text) + len('"", ') for text in self.client.texts])
         networks_bytes = NETWORK_BYTES * len(self.allowed_ips)
         return PEER_BYTES + networks_bytes + CHARACTER_BYTES * characters + client_bytes
+
+
+def person_name(profile: PeerProfile, people: PersonRecords) -> str:
+    """Return the name of a device's person, who need not have a record, or "" for nobody."""
+    who = profile.identity
+    if who is None:
+        return ""
+    person = people.get((who.issuer, who.subject))
+    if person and person.name:
+        return person.name
+    return who.subject if who.is_local else profile.owner or who.subject
 
 
 def _joined(networks: tuple[str, ...]) -> str:

@@ -197,7 +197,9 @@ class PeerDirectory:
     def of_record(self, record: TunnelPeer) -> KnownPeer:
         """Describe a replicated peer, with the settings that hooks have changed."""
         profile = self.registry.profiles.get((record.service, record.public_key))
-        peer = KnownPeer.of_record(record, profile, self.registry.terms(record))
+        peer = KnownPeer.of_record(
+            record, profile, self.registry.terms(record), self.registry.people
+        )
         by_hook = self.file.hooks.settings.get(peer.public_key, {})
         if "preshared_key" in by_hook:
             peer = evolve(peer, has_preshared_key=bool(by_hook["preshared_key"]))

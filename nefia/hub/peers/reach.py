@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cached_property
 from ipaddress import ip_address, ip_network
 
-from attrs import frozen
+from attrs import field, frozen
 
 from nefia.api import access as api
 from nefia.api.people import LOST
@@ -22,11 +22,12 @@ from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.client_routes import is_within
 from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.access import verdict
-from nefia.hub.access.layout import DNS_PORT
 from nefia.hub.access.member_ports import MemberPorts, is_member_port
+from nefia.hub.access.targets import DNS_PORT
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import ClientSettings, PeerState, TunnelAccess
+from nefia.state.tunnels.validation import Span, is_host, span_of
 
 DNS_PORTS = f"{DNS_PORT}/udp", f"{DNS_PORT}/tcp"
 MAX_WARNINGS = 20
@@ -38,9 +39,11 @@ class Reach:
 
     directory: PeerDirectory
     hub: Hub
+    _access: TunnelAccess | None = field()
+    """By default the rules that are in force."""
 
-    @property
-    def _access(self) -> TunnelAccess | None:
+    @_access.default
+    def _stored(self) -> TunnelAccess | None:
         return self.directory.registry.access.get(self.directory.service)
 
     def is_nothing(self, group: str) -> bool:
@@ -65,9 +68,9 @@ class Reach:
         ip = ip_address(address)
         return verdict.Host(
             ip=ip,
-            is_hub=str(ip) in self._hub_addresses,
+            is_hub=str(ip) in self.hub_addresses,
             is_in_tunnel=is_within(address, self.hub.networks),
-            peer_group=self._group_by_address.get(str(ip)),
+            peer_group=self._group_by_address.get(span_of(str(ip_network(ip.packed)))),
         )
 
     def remedy(self, group: str, address: str, *ports: str) -> str:
@@ -119,18 +122,17 @@ class Reach:
         )
 
     @cached_property
-    def _hub_addresses(self) -> set[str]:
+    def hub_addresses(self) -> set[str]:
         found = {*self.hub.sources, *(str(each.ip) for each in self.directory.hub.addresses)}
         with suppress(OSError):
             found |= {str(address.ip) for _, _, address in named_addresses()}
         return found
 
     @cached_property
-    def _group_by_address(self) -> dict[str, str]:
+    def _group_by_address(self) -> dict[Span, str]:
         """The single addresses of the active peers. No rule takes a peer's network for the peer."""
         active = (each for each in self.directory.peers if each.state is PeerState.ACTIVE)
-        networks = ((ip_network(ip), peer.group) for peer in active for ip in peer.allowed_ips)
-        return {str(network[0]): group for network, group in networks if network.num_addresses == 1}
+        return {span_of(ip): it.group for it in active for ip in it.allowed_ips if is_host(ip)}
 
 
 def _files_of(names: list[str]) -> str:

@@ -14,6 +14,7 @@ from nefia.state.commands.command import Command
 from nefia.state.levels import Since, later_fields, trimmed
 from nefia.state.records import (
     KINDS,
+    AccessPolicy,
     ClientSettings,
     DisabledKey,
     IssuedFile,
@@ -389,3 +390,30 @@ class EndAccess(Command, frozen=True, tag=82):
 
     def check(self) -> None:
         not_empty("service", self.service)
+
+
+class SetAccess(Command, frozen=True, tag=83):
+    """Replace a tunnel's policy. From feature level 8 on, it makes each change of the rules."""
+
+    action = "tunnel_access_set"
+    level = 8
+    may_differ = frozenset({"policy", "replaces"})
+
+    service: str
+    policy: AccessPolicy
+    replaces: str
+    """The digest of the policy against which the leader has judged the change."""
+    asked: str = ""
+    """A digest of the request, which tells a retry from another request with the same id."""
+    by: str = ""
+    """The hash of the sign-in, if an administrator asks in the portal."""
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        for digest in filter(None, (self.replaces, self.asked, self.by)):
+            not_empty("a digest", digest)
+        self.policy.check()
+
+    @property
+    def weight(self) -> int:
+        return limits.MAX_PAGE_RECORDS

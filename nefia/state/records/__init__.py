@@ -9,6 +9,7 @@ and `consistency`, which checks every record that comes from outside, derive fro
 docs/design/contributing.md says how to add a record or a field.
 """
 
+from nefia.state.records.access_policy import *  # noqa: F403
 from nefia.state.records.approvals import *  # noqa: F403
 from nefia.state.records.cluster import *  # noqa: F403
 from nefia.state.records.connection_log import *  # noqa: F403

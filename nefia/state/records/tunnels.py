@@ -8,11 +8,22 @@ from enum import StrEnum
 from hashlib import sha256
 from typing import Annotated
 
+from msgspec.structs import asdict
+
 from nefia.api import access
 from nefia.api.plain_settings import has_plain_settings
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits, validation
 from nefia.state.levels import Since
+from nefia.state.records.access_policy import (
+    AccessPolicy,
+    AccessRule,
+    Expectation,
+    FlatRule,
+    Inclusion,
+    NamedNetworks,
+    flatten,
+)
 from nefia.state.records.record import (
     Record,
     Restore,
@@ -217,17 +228,6 @@ class TunnelDefaults(TunnelRecord, frozen=True):
         between("reuse_since_ms", self.reuse_since_ms, 0, limits.MAX_TIME_MS)
 
 
-class AccessRule(Value, frozen=True):
-    """Lets the peers of `group` open connections. `api.access.Rule` describes the other fields."""
-
-    group: str
-    to: str
-    ports: str = ""
-
-    def shown(self) -> access.Rule:
-        return access.Rule(self.to, self.ports or None)
-
-
 class TunnelAccess(TunnelRecord, frozen=True):
     """The peers of the tunnel `service` may reach nothing but what this record allows."""
 
@@ -239,29 +239,59 @@ class TunnelAccess(TunnelRecord, frozen=True):
     default: str = access.NONE
     """What peers without a group may reach: `any`, `none` or `group:NAME`."""
     rules: tuple[AccessRule, ...] = ()
+    """The rules as they were written. `rules_of` says what applies to a peer."""
+    names: Annotated[tuple[NamedNetworks, ...], Since(8)] = ()
+    inclusions: Annotated[tuple[Inclusion, ...], Since(8)] = ()
+    expectations: Annotated[tuple[Expectation, ...], Since(8)] = ()
+
+    @classmethod
+    def of(cls, service: str, policy: AccessPolicy) -> TunnelAccess | None:
+        """Return None for a policy whose rules are off."""
+        return cls(service, **asdict(policy)) if policy.is_restricted else None
+
+    @property
+    def policy(self) -> AccessPolicy:
+        return AccessPolicy(
+            self.default, self.rules, self.names, self.inclusions, self.expectations
+        )
 
     def check(self) -> None:
         validation.not_empty("service", self.service)
         access.check_default(self.default)
+        # Entries of older feature levels store these two refusals, so their words must stay.
         if len(self.rules) > access.MAX_RULES:
             raise TooLarge(f"A tunnel may have {access.MAX_RULES} access rules.")
-        for rule in self.rules:
-            ports = (rule.ports,) if rule.ports else ()
-            tunnel_validation.check_rules(rule.group, (rule.to,), ports)
         for count in Counter([rule.group for rule in self.rules]).values():
             tunnel_validation.check_group_size(count)
+        self.policy.check()
 
     @property
     def groups(self) -> set[str]:
-        """The groups that have rules."""
-        return {rule.group for rule in self.rules}
+        """The groups that have rules, of their own or of a group that they include."""
+        return flatten(self.policy).by_group.keys() - {""}
 
-    def rules_of(self, group: str) -> list[AccessRule]:
+    def rules_of(self, group: str) -> tuple[FlatRule, ...]:
         """Return the rules for a peer of this group, or for one without a group."""
-        if not group and self.default == access.ANY:
-            return [AccessRule("", access.ANY)]
-        group = group or access.named_group(self.default)
-        return [rule for rule in self.rules if rule.group == group]
+        return flatten(self.policy).rules_of(group)
 
     def shown_for(self, group: str) -> tuple[access.Rule, ...]:
-        return tuple([rule.shown() for rule in self.rules_of(group)])
+        return flatten(self.policy).shown_for(group)
+
+
+class UnusedNames(TunnelRecord, frozen=True):
+    """The names of a tunnel that has no `TunnelAccess`. Naming an address restricts nobody."""
+
+    stored = Stored(
+        "unused_names", type_byte=17, level=8, key=TUNNEL, restore=Restore.PREFER_PRESENT
+    )
+
+    service: str
+    names: tuple[NamedNetworks, ...]
+
+    @property
+    def policy(self) -> AccessPolicy:
+        return AccessPolicy(names=self.names)
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        self.policy.check()

@@ -1,29 +1,75 @@
 """The access rules of tunnels. They need feature level 4.
 
-A tunnel is restricted for as long as it has a record, even one without rules. Only `EndAccess`
-deletes the record, so neither revoking the last rule nor a restore opens a tunnel.
+A tunnel is restricted for as long as it has a record, even one without rules. Only switching the
+rules off deletes the record, so neither revoking the last rule nor a restore opens a tunnel.
 """
 
 from __future__ import annotations
 
 from itertools import product
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
-from nefia.base.errors import InvalidArgument, NotFound, TooLarge
-from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess
-from nefia.state.records import AccessRule, Outcome, Refusal, TimeOutcome, TunnelAccess
+from nefia.base.errors import Conflict, InvalidArgument, NotFound, TooLarge
+from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess, SetAccess
+from nefia.state.records import (
+    AccessPolicy,
+    AccessRule,
+    Denial,
+    GrantKind,
+    Outcome,
+    Refusal,
+    TimeOutcome,
+    TunnelAccess,
+    UnusedNames,
+)
 from nefia.state.tables import KeyedTable
+from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.validation import MAX_RESTRICTED_TUNNELS
 
 
 class Access:
     """The rules of all tunnels. They are too few to count against the state limit."""
 
-    def __init__(self) -> None:
+    def __init__(self, grants: Grants) -> None:
+        self._grants = grants
         self.table = KeyedTable(TunnelAccess)
+        self.unused_names = KeyedTable(UnusedNames)
+
+    def policy_of(self, service: str) -> AccessPolicy:
+        record = self.table.records.get(service) or self.unused_names.records.get(service)
+        return record.policy if record else AccessPolicy()
+
+    def set(self, command: SetAccess, now: int) -> Outcome:
+        if command.by and not self._grants.get(command.by, now, GrantKind.SIGN_IN):
+            return Denial("signed_out")
+        try:
+            command.check()
+            if command.replaces != self.policy_of(command.service).digest:
+                raise Conflict("The access rules were changed meanwhile. Try again.")
+            self._store(command.service, command.policy)
+        except (Conflict, InvalidArgument, TooLarge) as error:
+            return Refusal(error.code, error.message)
+        return TimeOutcome()
+
+    def _store(self, service: str, policy: AccessPolicy) -> None:
+        """Raises TooLarge."""
+        known = {*self.table.records, *self.unused_names.records}
+        is_new = service not in known and policy != AccessPolicy()
+        if is_new and len(known) >= MAX_RESTRICTED_TUNNELS:
+            raise TooLarge(f"{MAX_RESTRICTED_TUNNELS} tunnels have access rules.")
+        if service in self.unused_names.records:
+            self.unused_names.remove(service)
+        if record := TunnelAccess.of(service, policy):
+            self.table.store(record)
+            return
+        if service in self.table.records:
+            self.table.remove(service)
+        if policy.names:
+            self.unused_names.store(UnusedNames(service, policy.names))
 
     def change(self, command: AllowAccess | RevokeAccess | EndAccess, _: int) -> Outcome:
+        """Apply a command of feature levels 4 to 7."""
         service, stored = command.service, self.table.records
         old = stored.get(service) or TunnelAccess(service)
         try:
@@ -47,7 +93,7 @@ def _with_rules(old: TunnelAccess, command: AllowAccess) -> TunnelAccess:
     pairs = product(command.targets, command.ports or ("",))
     rules = {*old.rules, *(AccessRule(command.group, *pair) for pair in pairs)}
     default = command.default or old.default
-    new = TunnelAccess(old.service, default, tuple(sorted(rules, key=astuple)))
+    new = replace(old, default=default, rules=tuple(sorted(rules)))
     new.check()
     return new
 
@@ -55,7 +101,7 @@ def _with_rules(old: TunnelAccess, command: AllowAccess) -> TunnelAccess:
 def _without_rules(old: TunnelAccess, command: RevokeAccess) -> TunnelAccess:
     """Raises NotFound for a target or port without a rule, which may be a typo."""
     revoked: set[AccessRule] = set()
-    own = old.rules_of(command.group)
+    own = [rule for rule in old.rules if rule.group == command.group]
     for to, ports in product(command.targets or ("",), command.ports or ("",)):
         found = {rule for rule in own if to in ("", rule.to) and ports in ("", rule.ports)}
         if not found:

@@ -128,7 +128,7 @@ class Tunnels:
         """Where and when each peer was last heard, by service and public key."""
         self.profiles = Profiles()
         self.grants = Grants()
-        self.access = Access()
+        self.access = Access(self.grants)
         self.connection_log = connection_log or ConnectionLog()
         self._expiries: SortedList[int] = SortedList()
         """Those of peers and of people."""
@@ -141,7 +141,7 @@ class Tunnels:
             self.grants.table,
         ]
         named += self.profiles.table, self.profiles.defaults, self.access.table
-        named += self.connection_log.retentions, self.connection_log.table
+        named += self.connection_log.retentions, self.connection_log.table, self.access.unused_names
         self._tables = {each.kind: each for each in named}
         """A table for each class of `TunnelRecord`, in the order of a snapshot."""
         for kind in KINDS.values():

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Callable, Mapping
+import struct
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from ipaddress import ip_address
 from typing import Any
 
 from nefia.hub.access.layout import layout_of
@@ -25,6 +27,13 @@ WITNESS = """table inet witness {
     chain input { type filter hook input priority 0; iifname wg0 counter name passed; }
     chain forward { type filter hook forward priority 0; iifname wg0 counter name passed; }
 }"""
+_TALLY = """table inet tally {
+    set seen { typeof meta length; flags dynamic; }
+    chain input { type filter hook input priority 1; iifname wg0 add @seen { meta length } drop; }
+    chain out { type filter hook forward priority 1; iifname wg0 add @seen { meta length } drop; }
+}"""
+_LENGTHS = range(100, 1500)
+_EXPERIMENTAL_PROTOCOL = 253
 _ECHO = {socket.AF_INET: b"\x08\0\xf7\xff\0\0\0\0", socket.AF_INET6: b"\x80\0\0\0\0\0\0\0"}
 _IP_TRANSPARENT = 19
 
@@ -34,6 +43,20 @@ def restriction(groups: Mapping[str, str | None], *rules: str, default="none") -
     access = TunnelAccess("wg0", default, tuple(AccessRule(*each.split()) for each in rules))
     access.check()
     return Restriction(access, groups, frozenset())
+
+
+def _packet(source: str, target: str, ports: str, length: int) -> bytes:
+    """Build an IP packet. The rules look at no checksum, and the kernel fills in that of IPv4."""
+    port, _, name = ports.rpartition("/")
+    icmp = socket.IPPROTO_ICMPV6 if ":" in source else socket.IPPROTO_ICMP
+    numbers = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "icmp": icmp}
+    protocol = numbers.get(name, _EXPERIMENTAL_PROTOCOL)
+    if ":" in source:
+        header = struct.pack("!IHBB", 6 << 28, length - 40, protocol, 64)
+    else:
+        header = struct.pack("!BxH4xBB2x", 0x45, length, 64, protocol)
+    addresses = ip_address(source).packed + ip_address(target).packed
+    return (header + addresses + struct.pack("!HH", 40_000, int(port or 0))).ljust(length, b"\0")
 
 
 class AccessNetwork(Opened):
@@ -98,3 +121,23 @@ class AccessNetwork(Opened):
             if protocol != "tcp":
                 probe.send(_ECHO[family])
         return self.passed() > before
+
+    def passing(self, packets: Sequence[tuple[str, str, str]]) -> set[tuple[str, str, str]]:
+        """Like `passes` for many packets, which their lengths tell apart. They end at the hub."""
+        passed = set()
+        raw = socket.SOCK_RAW, socket.IPPROTO_RAW
+        self.hub.run("nft", _TALLY)
+        with (
+            self.socket(self.peers, socket.AF_INET, *raw) as four,
+            self.socket(self.peers, socket.AF_INET6, *raw) as six,
+        ):
+            for first in range(0, len(packets), len(_LENGTHS)):
+                by_length = dict(zip(_LENGTHS, packets[first:], strict=False))
+                for length, (source, target, ports) in by_length.items():
+                    sender = six if ":" in source else four
+                    sender.sendto(_packet(source, target, ports, length), (target, 0))
+                listing = self.hub.run("nft", "list set inet tally seen").partition("elements")[2]
+                passed |= {by_length[int(each)] for each in re.findall("[0-9]+", listing)}
+                self.hub.run("nft", "flush set inet tally seen")
+        self.hub.run("nft", "delete table inet tally")
+        return passed

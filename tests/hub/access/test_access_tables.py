@@ -242,13 +242,14 @@ def listing(network: AccessNetwork, table: str, link: str = "wg0") -> list[str]:
 
 def test_changes_give_what_a_new_table_would_have(network: AccessNetwork) -> None:
     random, groups = Random(1), ("", "a", "b", "Büro", None)
-    rules = [f"{g} {to}" for g in "ab" for to in ("hub", "peers", "group:Büro udp", "::/0 1-2/tcp")]
+    targets = ("hub", "peers", "group:Büro udp", "::/0 1-2/tcp", "internet 3/tcp", "hub 9/tcp")
+    rules = [f"{group} {to}" for group in "ab" for to in targets]
     network.put(NOTHING)
     table = nft.Table("nefia_access/wg0")
     handle = network.on(network.hub, table.describe)
     for _ in range(10):
         members = {ip: random.choice(groups) for ip in random.sample(sorted(GROUPS), 4)}
-        wanted = restriction(members, *sorted(random.sample(rules, 2)), default="group:a")
+        wanted = restriction(members, *sorted(random.sample(rules, 6)), default="group:a")
         network.put(wanted)
         fresh = tables.AccessTables("new")
         network.on(network.hub, fresh.put, layout.layout_of("wg0", wanted))
@@ -277,7 +278,8 @@ def test_a_damaged_copy_is_replaced(network: AccessNetwork, damage: str) -> None
 def test_a_saved_ruleset_loads_only_without_the_owned_table(network, tmp_path) -> None:
     """The manual describes both outcomes."""
     rules = ("guests internet 1-9/tcp", "guests hub icmp", "staff group:Büro", "Büro peers")
-    network.put(restriction(GROUPS, *rules, "1.a-b fd01::/64 udp"))
+    rules += ("guests hub 10/tcp", "guests fd01::/64 65535/tcp", "guests fd03::/64 65535/tcp")
+    network.put(restriction(GROUPS, *rules, "1.a-b fd01::/64 udp"), *MEMBERS)
     saved, before = tmp_path / "saved.nft", listing(network, "nefia_access_copy")
     saved.write_text("flush ruleset\n" + network.hub.run("nft", "list ruleset"))
     load = (*network.hub.prefix, "nft", "-f", str(saved))

@@ -3,23 +3,30 @@
 from __future__ import annotations
 
 import os
+import sys
+from pathlib import Path
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
+from nefia.admin.client import Answer
 from nefia.api import access as api
-from nefia.api.action import Change
+from nefia.api.values import MAX_PAGE_RECORDS
+from nefia.base.errors import NefiaError, NewerFormat
 from nefia.base.text import listed
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
-from nefia.cli.output import line, note, show_data, show_table
+from nefia.cli.output import line, note, show_data, write_data
 from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.commands.tunnel import access_output
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import require_in_effect
 
-NO_GROUP = "(no group)"
-
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="Only show who would gain and lose what."
+)
 port_option = list_option(
     "--port", "PORTS", str, "Only these, such as 443/tcp, 8000-8100/udp, tcp or icmp."
 )
@@ -42,14 +49,40 @@ def show(setup: Setup, service: str) -> None:
     """Show the rules of each group, and the default for peers without one."""
     answer = setup.answer(api.AccessShow(service=service))
     if not show_data(answer):
-        _show_rules(answer.result)
-    check_name_servers(setup, service)
+        access_output.show_rules(answer.result)
+    for warning in answer.result.warnings:
+        note(f"warning: {warning}")
+    if answer.result.policy is None:  # An older leader has to be asked for its warnings.
+        check_name_servers(setup, service)
+
+
+@access.command()
+@click.argument("target")
+@port_option
+@service_option
+@reading_state
+@pass_setup
+def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -> None:
+    """List the groups, people and devices that reach TARGET or a part of it, and by which rule.
+
+    TARGET is written as in a rule. Without --port, reaching any port counts.
+    """
+    request = api.AccessWho(target, _ports(port), service, limit=MAX_PAGE_RECORDS)
+    page = setup.answer(request)
+    whole = page.json | {"cursor": None}
+    while page.result.cursor:
+        page = setup.answer(replace(request, cursor=page.result.cursor))
+        whole["devices"] += page.json["devices"]
+    answer = Answer(request.result_of(whole), whole)
+    if not show_data(answer):
+        access_output.show_reachers(answer.result)
 
 
 @access.command()
 @click.argument("group")
 @click.argument("to", nargs=-1, required=True, metavar="TARGET...")
 @port_option
+@list_option("--except", "TARGET", str, "Leave out these addresses, networks or names.")
 @click.option(
     "--default",
     default="",
@@ -58,14 +91,20 @@ def show(setup: Setup, service: str) -> None:
 )
 @service_option
 @yes_option
+@dry_run_option
 @changing
 @pass_setup
 def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any) -> None:
     """Let a group's peers open connections to the targets.
 
-    A TARGET is an address, a network, `hub`, `peers`, `group:NAME`, `internet` or `any`.
+    A TARGET is an address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`.
+    If the group has the rule already, --except adds to its exceptions. Without --except, it loses
+    them.
     """
-    request = api.AccessAllow(ports=_ports(port), **asked)
+    excluded = asked.pop("except")
+    if excluded == ():  # An empty variable in a script must not open the whole target.
+        raise click.UsageError("--except is empty. Leave it out to open the whole target.")
+    request = api.AccessAllow(ports=_ports(port), excluded=excluded or (), **asked)
     if not yes:
         _confirm_first_rule(setup, request, request.group)
     _change(setup, request)
@@ -76,13 +115,14 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
 @click.argument("to", nargs=-1, metavar="[TARGET]...")
 @port_option
 @service_option
+@dry_run_option
 @changing
 @pass_setup
 def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
     """Remove a group's rules for the targets, or all of them, and cut their open connections.
 
-    Write targets and ports as `nefia tunnel access show` does. A group without rules reaches
-    nothing.
+    Write targets and ports as `nefia tunnel access show` does. Without either, the group also
+    loses the groups that it includes, and so reaches nothing.
     """
     _change(setup, api.AccessRevoke(ports=_ports(port), **asked))
 
@@ -91,6 +131,7 @@ def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
 @click.argument("default", metavar="any|none|group:NAME")
 @service_option
 @yes_option
+@dry_run_option
 @changing
 @pass_setup
 def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
@@ -104,21 +145,109 @@ def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
 @access.command()
 @service_option
 @yes_option
+@dry_run_option
 @changing
 @pass_setup
-def off(setup: Setup, service: str, yes: bool) -> None:
-    """Delete all rules and the default, so that every peer reaches everything again."""
-    if not yes:
+def off(setup: Setup, service: str, yes: bool, dry_run: bool) -> None:
+    """Delete the whole policy, so that every peer reaches everything again."""
+    if not yes and not dry_run:
         question = "Delete all access rules, and let every peer reach everything?"
         click.confirm(question, err=True, abort=True)
-    _change(setup, api.AccessOff(service=service))
+    _change(setup, api.AccessOff(service=service, dry_run=dry_run))
+
+
+@access.command()
+@click.argument("name")
+@click.argument("networks", nargs=-1, required=True, metavar="NETWORK...")
+@service_option
+@dry_run_option
+@changing
+@pass_setup
+def name(setup: Setup, /, **asked: Any) -> None:
+    """Let NAME stand for exactly these addresses and networks, in all rules that use it."""
+    _change(setup, api.AccessName(**asked))
+
+
+@access.command()
+@click.argument("name")
+@service_option
+@dry_run_option
+@changing
+@pass_setup
+def unname(setup: Setup, /, **asked: Any) -> None:
+    """Delete a name that no rule and no expectation uses."""
+    _change(setup, api.AccessUnname(**asked))
+
+
+@access.command()
+@click.argument("group")
+@click.argument("included", nargs=-1, required=True, metavar="OTHER...")
+@service_option
+@dry_run_option
+@changing
+@pass_setup
+def include(setup: Setup, /, **asked: Any) -> None:
+    """Let GROUP reach all that the OTHER groups reach, now and later."""
+    _change(setup, api.AccessInclude(**asked))
+
+
+@access.command()
+@click.argument("group")
+@click.argument("included", nargs=-1, required=True, metavar="OTHER...")
+@service_option
+@dry_run_option
+@changing
+@pass_setup
+def uninclude(setup: Setup, /, **asked: Any) -> None:
+    """Take the rules of the OTHER groups away from GROUP."""
+    _change(setup, api.AccessUninclude(**asked))
+
+
+@access.command()
+@service_option
+@reading_state
+@pass_setup
+def export(setup: Setup, service: str) -> None:
+    """Print the whole policy as YAML, for `nefia tunnel access apply`."""
+    from nefia.cli.formats import to_yaml
+    from nefia.hub.commands.tunnel.policy_file import document
+
+    policy = setup.call(api.AccessShow(service=service)).policy
+    if policy is None:
+        raise NewerFormat("the leader runs nefia 0.6 or older", hint="upgrade all members first")
+    if not show_data(document(policy)):
+        write_data(to_yaml(document(policy), sys.stdout.encoding))
+
+
+@access.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@service_option
+@dry_run_option
+@changing
+@pass_setup
+def apply(setup: Setup, file: Path, service: str, dry_run: bool) -> None:
+    """Replace the whole policy with FILE, in one commit.
+
+    What the file lacks is deleted, expectations too. `nefia tunnel access export` shows its form.
+    """
+    from nefia.hub.commands.tunnel.policy_file import PolicyFile
+
+    source = PolicyFile(file)
+    request = api.AccessApply(source.read(), service, dry_run)
+    try:
+        _change(setup, request)
+    except NefiaError as error:
+        if place := source.place_of(error):
+            error.message = f"{place}: {error.message}"
+            error.hint = "correct the rules or the expectation in the file"
+        raise
 
 
 def _confirm_first_rule(
     setup: Setup, request: api.AccessAllow | api.AccessSetDefault, group: str = ""
 ) -> None:
     """On a terminal, ask before the first restriction cuts off the groups other than `group`."""
-    if not os.isatty(0):
+    if request.dry_run or not os.isatty(0):
         return
     rules = setup.answer(api.AccessShow(service=request.service)).result
     is_refused = rules.ungrouped_peers and not request.default
@@ -137,43 +266,22 @@ def _ports(given: tuple[str, ...] | None) -> tuple[str, ...]:
     return given or ()
 
 
-def _change(setup: Setup, request: Change[api.AccessResult]) -> None:
+def _change(setup: Setup, request: api.PolicyChange) -> None:
     answer = setup.answer(request)
+    result = answer.result
     if not show_data(answer):
-        _show_rules(answer.result.access)
-        if not answer.result.changed:
+        if request.dry_run:
+            access_output.note_likely_mistakes(result.access)
+        else:
+            access_output.show_rules(result.access)
+        if result.effect and (result.changed or request.dry_run):
+            if result.changed:
+                line("")
+            access_output.show_effect(result.effect)
+        if not result.changed:
             note("Nothing was changed.")
-    require_in_effect(setup, in_effect=answer.result.in_effect)
-    check_name_servers(setup, answer.result.access.service)
-
-
-def _show_rules(rules: api.AccessRules) -> None:
-    if rules.default is None:
-        line(f"{rules.service} has no access rules, so its peers reach everything.")
-        return
-    rows: list[tuple[object, ...]] = []
-    for each in rules.groups:
-        who = each.group, each.peers
-        rows += [(*who, it.to, it.ports or "all") for it in each.rules] or [(*who, "nothing", None)]
-    like = api.named_group(rules.default)
-    by_default = {api.ANY: (api.ANY, "all"), api.NONE: ("nothing", None)}
-    cells = (f"as {like}", None) if like else by_default[rules.default]
-    rows.append((NO_GROUP, rules.ungrouped_peers, *cells))
-    show_table(("GROUP", "PEERS", "MAY-REACH", "PORTS"), rows)
-    _note_likely_mistakes(rules)
-
-
-def _note_likely_mistakes(rules: api.AccessRules) -> None:
-    like = api.named_group(rules.default or "")
-    has_peers = {each.group for each in rules.groups if each.peers}
-    has_rules = {each.group for each in rules.groups if each.rules}
-    named = {api.named_group(rule.to) for each in rules.groups for rule in each.rules}
-    for group in sorted({*named, *(each.group for each in rules.groups)} - has_peers - {"", like}):
-        note(f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}")
-    # A group that is a target, such as that of printers, may be meant to open no connection.
-    for group in sorted({*has_peers - named, like} - has_rules - {""}):
-        whose = "its peers" if group != like else "its peers and those without a group"
-        note(
-            f"The group {group} has no rules, so {whose} reach nothing. "
-            f"Add one: nefia tunnel access allow {group} TARGET"
-        )
+    for warning in result.effect.warnings if result.effect else ():
+        note(f"warning: {warning}")
+    require_in_effect(setup, in_effect=result.in_effect)
+    if result.effect is None:  # An older leader has to be asked for its warnings.
+        check_name_servers(setup, result.access.service)

@@ -13,9 +13,10 @@ from nefia.hub.commands.probe import note_test
 
 
 def check_name_servers(setup: Setup, service: str, device: str = "") -> None:
-    """Warn if the rules drop a name server of this device, or else of any."""
+    """Warn if the rules drop a name server or a whole route of this device, or else of any."""
     with suppress(NefiaError):  # An older leader does not know the action.
-        for warning in setup.call(NameServerCheck(device, service)).warnings:
+        found = setup.call(NameServerCheck(device, service))
+        for warning in (*found.warnings, *found.routes):
             note(f"warning: {warning}")
 
 

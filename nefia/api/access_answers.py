@@ -1,0 +1,147 @@
+"""The answers to who reaches a target, and to who gains and loses by a change of the rules."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+from nefia.api.access_policy import WrittenRule
+from nefia.api.action import ReadResult
+from nefia.api.values import NextCursor
+
+MAX_DIFFERENCES = 200
+MAX_LISTED_PLACES = 12
+MAX_NAMED_MEMBERS = 5
+
+
+class Destinations(Struct, frozen=True, kw_only=True):
+    """Some ports at some addresses."""
+
+    text: str
+    """All of this in words, with the policy's names."""
+    to: tuple[str, ...]
+    """Networks, or one of `hub`, `peers`, `group:NAME`, `internet` and `any`."""
+    excluded: tuple[str, ...]
+    """The parts of `to` that are not meant."""
+    ports: tuple[str, ...]
+    """Such as `443/tcp` or `icmp`. Empty for all protocols."""
+    excluded_ports: tuple[str, ...]
+    """If `ports` is empty, the ports that are not meant."""
+    is_cut: bool
+    """A list had more than 12 items, and has only the first."""
+
+
+class GroupMembers(Struct, frozen=True):
+    """The active devices of a group, and their people."""
+
+    group: str | None
+    """Its name. Null for the devices without a group."""
+    devices: int
+    """The number of the devices."""
+    people: int
+    """The number of the people to whom they belong."""
+    device_names: tuple[str, ...]
+    """The names of the first 5 devices."""
+    person_names: tuple[str, ...]
+    """The names of the first 5 people."""
+
+    def __str__(self) -> str:
+        devices = _counted(self.devices, "device", "devices", self.device_names)
+        if not self.people:
+            return devices
+        return f"{devices} of {_counted(self.people, 'person', 'people', self.person_names)}"
+
+
+def _counted(count: int, one: str, many: str, names: tuple[str, ...]) -> str:
+    if not count:
+        return f"no {one}"
+    more = f" and {count - len(names)} more" if count > len(names) else ""
+    return f"{count} {one if count == 1 else many} ({', '.join(names)}{more})"
+
+
+class AccessDifference(Struct, frozen=True):
+    """Something that a group reaches only before a change, or only after it."""
+
+    group: str | None
+    """The group. Null for the devices without one."""
+    change: Literal["gains", "loses"]
+    """Which of the two it is."""
+    what: Destinations
+    """What the group gains or loses."""
+    is_protected: bool
+    """These are members' ports or link-local addresses, which only a rule that names them opens. If
+    false, none of those is meant, even where `what` has some."""
+
+    def __str__(self) -> str:
+        remark = ", which is closed unless a rule names it" if self.is_protected else ""
+        return f"{self.change} {self.what.text}{remark}"
+
+
+class Effect(Struct, kw_only=True):
+    """What a change of the access policy does."""
+
+    edits: list[str]
+    """A clause for each of the first 200 changes in the policy as it is written."""
+    differences: list[AccessDifference]
+    """The first 200 gains and losses, beginning with the gains."""
+    more_differences: int
+    """The number of those that are left out."""
+    groups: list[GroupMembers]
+    """Who is in each group that `differences` names."""
+    warnings: list[str]
+    """Likely mistakes in the changed policy, such as an exception that another rule undoes."""
+
+
+class Way(Struct):
+    """A rule by which a group reaches a target."""
+
+    rule: WrittenRule | None
+    """The rule, which may be another group's. Null if the rules are off, or for the default
+    `any`."""
+    text: str
+    """The rule in words."""
+    only: Destinations | None
+    """The part of the target and the ports that the rule opens. Null if it opens all."""
+
+
+class ReachingGroup(Struct):
+    """A group that reaches at least a part of a target."""
+
+    members: GroupMembers
+    """The group, and who is in it."""
+    ways: list[Way]
+    """The rules that let it in."""
+
+
+class ReachingDevice(Struct):
+    """An active device whose group reaches a target."""
+
+    name: str
+    """The peer's name."""
+    group: str | None
+    """Its group."""
+    person: str | None
+    """The id of its person."""
+    person_name: str | None
+    """That person's name."""
+    source: str
+    """`file` or `cluster`."""
+    allowed_ips: tuple[str, ...]
+    """Its addresses, and the networks behind it, whose hosts reach the same."""
+
+
+class Reachers(ReadResult):
+    """Who may open connections to a target. All pages have the same groups."""
+
+    service: str
+    """The name of the tunnel."""
+    target: str
+    """The target and the ports in words."""
+    groups: list[ReachingGroup]
+    """The groups that reach it."""
+    kept_out: list[str | None]
+    """The other groups. Null stands for the devices without a group."""
+    devices: list[ReachingDevice]
+    """The devices that reach it, sorted by name."""
+    cursor: NextCursor

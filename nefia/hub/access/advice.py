@@ -1,0 +1,56 @@
+"""Warns of what is valid in a policy, but probably not what its author wanted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from nefia.api import access as api
+from nefia.hub.access import safeguards
+from nefia.hub.access.blocks import Block, ports_of
+from nefia.hub.access.spans import Spans
+from nefia.hub.access.terrain import Terrain
+from nefia.hub.access.wording import why
+from nefia.state.records import AccessPolicy, AccessRule, flatten
+
+
+def failing_expectations(terrain: Terrain, policy: AccessPolicy) -> Iterator[str]:
+    for expected in policy.expectations:
+        if found := safeguards.violations(terrain, policy, expected):
+            cause = safeguards.explain(terrain, policy, expected, found[0])
+            yield f"The expectation that {expected} no longer holds: {cause}."
+
+
+def futile_exceptions(terrain: Terrain, policy: AccessPolicy, group: str) -> Iterator[str]:
+    """Only a group's own exceptions count. A group that includes it may well get more."""
+    own = [rule for rule in policy.rules if rule.group == group and rule.excluded]
+    for exception in sorted({each for rule in own for each in rule.excluded}):
+        having = [rule for rule in own if exception in rule.excluded]
+        yield from _about_exception(terrain, policy, exception, having)
+
+
+def _about_exception(
+    terrain: Terrain, policy: AccessPolicy, exception: str, having: list[AccessRule]
+) -> Iterator[str]:
+    group = having[0].group
+    place = api.in_short(exception)
+    targets = Spans.union(terrain.addresses_in(policy, rule.to) for rule in having)
+    left_out = Block(
+        addresses=terrain.addresses_in(policy, exception) & targets,
+        ports=Spans.union(ports_of(rule.ports) for rule in having),
+    )
+    if not left_out.addresses:
+        yield f"The exception {place} lies outside the target of its rule: {having[0]}."
+    others = terrain.leading_to(left_out, flatten(policy).rules_of(group))
+    for cause in dict.fromkeys(why(policy, group, each) for each in others):
+        yield f"Despite the exception, {group} still reaches {place} by another rule: {cause}."
+
+
+def unknown_groups(policy: AccessPolicy, with_devices: Iterable[str]) -> Iterator[str]:
+    """A group with a typo in its name reaches nothing, so no expectation would ever notice it."""
+    with_rules = flatten(policy).by_group.keys()
+    for each in policy.inclusions:
+        if each.included not in with_rules:
+            yield f"The group {each}, which has no rules."
+    expected = {each.group for each in policy.expectations}
+    for group in sorted(expected - {"", *with_rules, *with_devices}):
+        yield f"An expectation is about the group {group}, which has neither rules nor devices."

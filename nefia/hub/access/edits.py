@@ -1,0 +1,202 @@
+"""Changes a policy as it is written, and converts it from and to the API's form.
+
+The results are sorted, so that equal policies are equal values. `AccessPolicy.check` judges them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import product
+
+from msgspec.structs import replace
+
+from nefia.api import access as api
+from nefia.api.access_policy import Expected, Policy, WrittenRule
+from nefia.base.errors import Conflict, NotFound
+from nefia.config.tunnel.peer_names import as_stored
+from nefia.state.records import AccessPolicy, AccessRule, Expectation, Inclusion, NamedNetworks
+from nefia.state.tunnels.validation import check_group_size
+
+_AS_SHOWN = "write targets and ports as nefia tunnel access show does"
+
+
+def allow(policy: AccessPolicy, new: Iterable[AccessRule]) -> AccessPolicy:
+    """Add rules, each in place of those with the same group, target and ports.
+
+    A rule with exceptions keeps the earlier ones too, so that adding one never opens anything.
+    """
+    rules = set(policy.rules)
+    for rule in new:
+        same = {
+            it for it in rules if (it.group, it.to, it.ports) == (rule.group, rule.to, rule.ports)
+        }
+        rules -= same
+        if rule.excluded and same:
+            rules |= {replace(it, excluded=_sorted((*it.excluded, *rule.excluded))) for it in same}
+        else:
+            rules.add(rule)
+    return replace(policy, rules=tuple(sorted(rules)))
+
+
+def revoke(
+    policy: AccessPolicy, group: str, targets: Sequence[str], ports: Sequence[str]
+) -> AccessPolicy:
+    """Without targets and ports, the group loses everything, also the groups that it includes.
+
+    Raises NotFound for a target or port without a rule, which may be a typo.
+    """
+    own = [rule for rule in policy.rules if rule.group == group]
+    included = included_by(policy, group)
+    if included and not targets and not ports:
+        return set_included(remove(policy, own), group, ())
+    revoked = []
+    for to, port in product(targets or ("",), ports or ("",)):
+        found = [rule for rule in own if to in ("", rule.to) and port in ("", rule.ports)]
+        if not found:
+            which = " ".join(filter(None, (to, port))) or "anything"
+            raise NotFound(f"{group} has no rule for {which}.", hint=_AS_SHOWN)
+        revoked += found
+    return remove(policy, revoked)
+
+
+def remove(policy: AccessPolicy, rules: Iterable[AccessRule]) -> AccessPolicy:
+    return replace(policy, rules=tuple(sorted({*policy.rules}.difference(rules))))
+
+
+def set_name(policy: AccessPolicy, new: NamedNetworks) -> AccessPolicy:
+    others = [each for each in policy.names if each.name != new.name]
+    return replace(policy, names=tuple(sorted([*others, new])))
+
+
+def unname(policy: AccessPolicy, name: str) -> AccessPolicy:
+    """Raises NotFound and Conflict."""
+    if name not in policy.networks_by_name:
+        raise NotFound(f"there is no name {name}", hint="check its spelling")
+    users: list[object] = [it for it in policy.rules if name == it.to or name in it.excluded]
+    users += [each for each in policy.expectations if each.to == name]
+    if users:
+        raise Conflict(f"the name {name} is in use: {users[0]}", hint="remove that first")
+    return replace(policy, names=tuple([each for each in policy.names if each.name != name]))
+
+
+def included_by(policy: AccessPolicy, group: str) -> tuple[str, ...]:
+    return tuple([each.included for each in policy.inclusions if each.group == group])
+
+
+def set_included(policy: AccessPolicy, group: str, included: Iterable[str]) -> AccessPolicy:
+    inclusions = {each for each in policy.inclusions if each.group != group}
+    inclusions |= {Inclusion(group, each) for each in included}
+    return replace(policy, inclusions=tuple(sorted(inclusions)))
+
+
+def include(policy: AccessPolicy, group: str, others: Iterable[str]) -> AccessPolicy:
+    return set_included(policy, group, (*included_by(policy, group), *others))
+
+
+def uninclude(policy: AccessPolicy, group: str, others: Sequence[str]) -> AccessPolicy:
+    """Raises NotFound."""
+    included = included_by(policy, group)
+    for each in others:
+        if each not in included:
+            raise NotFound(f"{group} does not include {each}", hint="see nefia tunnel access show")
+    return set_included(policy, group, {*included}.difference(others))
+
+
+def changes(before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
+    """Yield a clause for each difference between two policies as they are written."""
+    if before.default != after.default:
+        yield f"the default changes from {before.default} to {after.default}"
+    yield from changed_definitions(before, after)
+    yield from _changed("rule", before.rules, after.rules)
+
+
+def changed_definitions(before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
+    """Like `changes`, without the rules and the default."""
+    yield from _changed("expectation", before.expectations, after.expectations)
+    yield from _changed("name", before.names, after.names)
+    yield from _changed("inclusion", before.inclusions, after.inclusions)
+
+
+def _changed(kind: str, old: Sequence[object], new: Sequence[object]) -> Iterator[str]:
+    kept = {*old} & {*new}
+    yield from (f"{kind} removed: {each}" for each in old if each not in kept)
+    yield from (f"{kind} added: {each}" for each in new if each not in kept)
+
+
+# From the API's form. These raise InvalidArgument.
+
+
+def spelled(target: str) -> str:
+    """Write a name, or that of a group, in the one way in which it is stored."""
+    group = api.named_group(target)
+    return api.OF_GROUP + as_stored(group) if group else as_stored(target)
+
+
+def stored_rule(rule: WrittenRule) -> AccessRule:
+    return AccessRule(
+        group=as_stored(rule.group),
+        to=spelled(api.checked_target(rule.to)),
+        ports=rule.ports and api.checked_ports(rule.ports),
+        excluded=_sorted(spelled(api.checked_exception(each)) for each in rule.excluded),
+    )
+
+
+def stored_rules(
+    group: str, targets: Sequence[str], ports: Sequence[str], excluded: tuple[str, ...]
+) -> list[AccessRule]:
+    """Return a rule for each target and port. Raises TooLarge too."""
+    check_group_size(len(targets) * max(len(ports), 1))
+    pairs = product(targets, ports or ("",))
+    return [stored_rule(WrittenRule(group, to, port, excluded)) for to, port in pairs]
+
+
+def stored_name(name: str, networks: Iterable[str]) -> NamedNetworks:
+    api.check_name(name)
+    return NamedNetworks(spelled(name), _sorted(map(api.checked_network, networks)))
+
+
+def stored_expectation(expected: Expected) -> Expectation:
+    return Expectation(
+        group=as_stored(expected.group),
+        to=spelled(api.checked_target(expected.to)),
+        reaches=expected.reaches,
+        ports=expected.ports and api.checked_ports(expected.ports),
+    )
+
+
+def stored(policy: Policy) -> AccessPolicy:
+    inclusions = {
+        Inclusion(as_stored(group), as_stored(each))
+        for group, included in policy.includes.items()
+        for each in included
+    }
+    return AccessPolicy(
+        default=spelled(policy.default),
+        rules=tuple(sorted({*map(stored_rule, policy.rules)})),
+        names=tuple(sorted(stored_name(*each) for each in policy.names.items())),
+        inclusions=tuple(sorted(inclusions)),
+        expectations=tuple(sorted({*map(stored_expectation, policy.expectations)})),
+    )
+
+
+def _sorted(texts: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sorted(set(texts)))
+
+
+# To the API's form.
+
+
+def shown_rule(rule: AccessRule) -> WrittenRule:
+    return WrittenRule(rule.group, rule.to, rule.ports, rule.excluded)
+
+
+def shown(policy: AccessPolicy) -> Policy:
+    return Policy(
+        default=policy.default,
+        names=policy.networks_by_name,
+        includes={each.group: included_by(policy, each.group) for each in policy.inclusions},
+        rules=tuple(map(shown_rule, policy.rules)),
+        expectations=tuple(
+            [Expected(it.group, it.to, it.reaches, it.ports) for it in policy.expectations]
+        ),
+    )

@@ -1,0 +1,48 @@
+"""Describes a change of the policy for the history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+from operator import attrgetter
+
+from nefia.api import access as api
+from nefia.api.history import (
+    AccessAllowed,
+    AccessChanged,
+    AccessDefaultSet,
+    AccessEnded,
+    AccessRevoked,
+    Happening,
+)
+from nefia.hub.access import edits
+from nefia.state.records import AccessPolicy, AccessRule
+
+MAX_TOLD_RULES = 10
+"""The most rules that one event lists."""
+MAX_EVENTS = 20
+"""The most events of one change, so that a large file does not push the rest out of the history."""
+
+
+def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[Happening]:
+    if before.is_restricted and not after.is_restricted:
+        return [AccessEnded(service)]
+    events: list[Happening] = []
+    if before.default != after.default:
+        events.append(AccessDefaultSet(service, after.default))
+    events += [AccessChanged(service, each) for each in edits.changed_definitions(before, after)]
+    events += [AccessRevoked(service, *it) for it in _by_group({*before.rules} - {*after.rules})]
+    events += [AccessAllowed(service, *it) for it in _by_group({*after.rules} - {*before.rules})]
+    if len(events) > MAX_EVENTS:
+        told = events[: MAX_EVENTS - 1]
+        return [*told, AccessChanged(service, f"{len(events) - len(told)} more changes")]
+    return events
+
+
+def _by_group(rules: set[AccessRule]) -> Iterator[tuple[str, str]]:
+    for group, of_group in groupby(sorted(rules), attrgetter("group")):
+        shown = [rule.shown() for rule in of_group]
+        text = api.described(shown[:MAX_TOLD_RULES])
+        if len(shown) > MAX_TOLD_RULES:
+            text += f" and {len(shown) - MAX_TOLD_RULES} more"
+        yield group, text

@@ -1,0 +1,132 @@
+"""The sets and expressions of which the access tables are made."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from hashlib import blake2b
+from ipaddress import ip_network
+from typing import NamedTuple
+
+from nefia.api import access as api
+from nefia.guard.linux import nftables as nft
+from nefia.guard.linux.netlink import attribute
+from nefia.guard.linux.nftables import REGISTER, UNEQUAL, nest, number
+from nefia.hub.link import matches
+
+DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
+PROTOCOLS = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}
+PORT_KEY_TYPE = 13
+PORT_BYTES = 2
+DESTINATION_PORT = nft.load_payload(nft.TRANSPORT_HEADER, 2, PORT_BYTES)
+IS_FOR_HUB = nft.load_meta(nft.META_OUTGOING_LINK) + nft.equals(bytes(4))
+"""A packet for the hub itself has no outgoing link."""
+_AT_MOST = 3
+
+
+class Version(NamedTuple):
+    """An IP version."""
+
+    name: str
+    family: int
+    icmp: int
+    key_type: int
+    """nft's number for the type of its addresses."""
+    size: int
+    """The bytes of an address."""
+    source_at: int
+    """The offset of the source address in the header. The destination follows it."""
+    everything: str
+    """The network of all its addresses."""
+
+    def source(self) -> bytes:
+        return nft.load_payload(nft.NETWORK_HEADER, self.source_at, self.size)
+
+    def destination(self) -> bytes:
+        return nft.load_payload(nft.NETWORK_HEADER, self.source_at + self.size, self.size)
+
+    def mask(self, prefix: int) -> bytes:
+        bits = 8 * self.size
+        ones = ((1 << prefix) - 1) << (bits - prefix)
+        return nft.mask(ones.to_bytes(self.size)) if prefix < bits else b""
+
+
+IPV4 = Version("v4", socket.AF_INET, socket.IPPROTO_ICMP, 7, 4, 12, "0.0.0.0/0")
+IPV6 = Version("v6", socket.AF_INET6, socket.IPPROTO_ICMPV6, 8, 16, 8, "::/0")
+
+
+class AddressSet(NamedTuple):
+    name: str
+    version: Version
+    is_map: bool
+
+
+class Interval(NamedTuple):
+    first: int
+    last: int
+    verdict: bytes = b""
+    """Only in a map."""
+
+
+class IntervalSet(NamedTuple):
+    """Intervals in ascending order that do not overlap.
+
+    Its name derives from its content, so it is never changed, but only replaced. The kernel keeps
+    an interval's start and end as two elements, and no packet must meet one without the other.
+    """
+
+    name: str
+    key_type: int
+    key_bytes: int
+    intervals: tuple[Interval, ...]
+
+    @classmethod
+    def of(cls, kind: str, key_type: int, key_bytes: int, some: Iterable[Interval]) -> IntervalSet:
+        intervals = tuple(some)
+        digest = blake2b(repr(intervals).encode(), digest_size=16).hexdigest()
+        return cls(f"{kind}/{digest}", key_type, key_bytes, intervals)
+
+    @property
+    def is_map(self) -> bool:
+        return bool(self.intervals[0].verdict)
+
+
+def leaves(link: str) -> bytes:
+    """Match a packet that is for neither the hub nor a peer."""
+    is_forwarded = nft.load_meta(nft.META_OUTGOING_LINK) + nft.compare(UNEQUAL, bytes(4))
+    return is_forwarded + matches.goes_to(link, UNEQUAL)
+
+
+def is_within(text: str, version: Version, relation: int = nft.EQUAL) -> bytes:
+    network = ip_network(text)
+    masked = version.destination() + version.mask(network.prefixlen)
+    return masked + nft.compare(relation, network.network_address.packed)
+
+
+def has_ports(ports: str, version: Version) -> bytes:
+    protocol, first, last = api.parse_ports(ports)
+    match = matches.is_protocol(PROTOCOLS.get(protocol, version.icmp))
+    if (first, last) == api.ALL_PORTS:
+        return match
+    match += DESTINATION_PORT
+    if first == last:
+        return match + nft.equals(first.to_bytes(2))
+    at_least = nft.compare(nft.AT_LEAST, first.to_bytes(2))
+    return match + at_least + nft.compare(_AT_MOST, last.to_bytes(2))
+
+
+def by_verdict_map(name: str) -> bytes:
+    return nft.expression("lookup", named(1, name), number(2, REGISTER), number(3, 0))
+
+
+def decide(code: int, chain: str = "") -> bytes:
+    return nft.expression("immediate", number(1, 0), verdict(code, chain))
+
+
+def verdict(code: int, chain: str = "") -> bytes:
+    """Elements and `immediate` both have a verdict as attribute 2."""
+    return nest(2, nest(2, number(1, code), named(2, chain) if chain else b""))
+
+
+def named(kind: int, name: str) -> bytes:
+    return attribute(kind, name.encode() + b"\0")

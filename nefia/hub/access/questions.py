@@ -1,0 +1,118 @@
+"""Finds the rules by which groups reach a target, and what a change gains and loses them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Literal, NamedTuple
+
+from nefia.api import access as api
+from nefia.api.access_answers import AccessDifference, Way
+from nefia.base.errors import NotFound
+from nefia.base.text import listed
+from nefia.hub.access import edits
+from nefia.hub.access.blocks import Block, ports_of, within, without
+from nefia.hub.access.spans import Spans
+from nefia.hub.access.terrain import Terrain
+from nefia.hub.access.wording import Wording, why
+from nefia.state.records import AccessPolicy, AccessRule, FlatRule, flatten
+
+
+class Question:
+    """Who reaches some part of a target, on one of these ports. Raises NotFound."""
+
+    def __init__(
+        self, terrain: Terrain, policy: AccessPolicy, to: str, ports: Sequence[str]
+    ) -> None:
+        if api.is_name(to) and to not in policy.networks_by_name:
+            names = listed([each.name for each in policy.names])
+            hint = f"the names are {names}" if names else "give an IP address or a network"
+            raise NotFound(f'"{to}" is neither an address nor a defined name', hint=hint)
+        addresses = terrain.addresses_in(policy, to)
+        if not addresses:
+            raise NotFound(f"{to} has no device", hint="check its spelling")
+        self._terrain = terrain
+        self._policy = policy
+        self._flat = flatten(policy)
+        self._wording = Wording(terrain, policy)
+        self._targets = policy.resolved(to)
+        self._wanted = Block(addresses, Spans.union(map(ports_of, ports or [""])))
+
+    @property
+    def text(self) -> str:
+        return self._wording.of(self._wanted, self._targets).text
+
+    def ways_of(self, group: str) -> list[Way]:
+        """Return one way for each rule as it was written."""
+        by_written: defaultdict[AccessRule | None, list[FlatRule]] = defaultdict(list)
+        for rule in self._terrain.leading_to(self._wanted, self._flat.rules_of(group)):
+            by_written[rule.written].append(rule)
+        return [self._way(group, rules) for rules in by_written.values()]
+
+    def _way(self, group: str, rules: list[FlatRule]) -> Way:
+        parts = within(self._terrain.opened(rules), [self._wanted])
+        reached = Block(
+            addresses=Spans.union(each.addresses for each in parts),
+            ports=Spans.union(each.ports for each in parts),
+        )
+        written = rules[0].written
+        return Way(
+            rule=edits.shown_rule(written) if written else None,
+            text=why(self._policy, group, rules[0]),
+            only=None if reached == self._wanted else self._wording.of(reached, self._targets),
+        )
+
+
+class Difference(NamedTuple):
+    """An `AccessDifference` before it is put into words, which takes longer than finding it."""
+
+    group: str
+    change: Literal["gains", "loses"]
+    target: str
+    block: Block
+    is_protected: bool
+
+    def shown(self, wording: Wording) -> AccessDifference:
+        what = wording.of(self.block, [self.target])
+        return AccessDifference(self.group or None, self.change, what, self.is_protected)
+
+
+def differences(
+    terrain: Terrain, before: AccessPolicy, after: AccessPolicy, groups: Iterable[str]
+) -> list[Difference]:
+    """Return the gains of these groups, and then their losses."""
+    flat_before = flatten(before)
+    flat_after = flatten(after)
+    gains = []
+    losses = []
+    for group in groups:
+        old = flat_before.rules_of(group)
+        new = flat_after.rules_of(group)
+        if old != new:
+            gains += [Difference(group, "gains", *it) for it in _beyond(terrain, new, old)]
+            losses += [Difference(group, "loses", *it) for it in _beyond(terrain, old, new)]
+    return gains + losses
+
+
+def _beyond(
+    terrain: Terrain, rules: Sequence[FlatRule], others: Sequence[FlatRule]
+) -> Iterator[tuple[str, Block, bool]]:
+    """Yield what `rules` open and `others` do not, with its target and whether it is protected.
+
+    The protected part is yielded by itself. The other part can then read like a rule, without an
+    exception for each member's port.
+    """
+    shared = {each.shown() for each in others}
+    other_blocks = [terrain.block(each) for each in others]
+    ports: defaultdict[tuple[str, Spans, bool], Spans] = defaultdict(Spans)
+    for rule in rules:
+        if rule.shown() in shared:
+            continue
+        for part in without([terrain.block(rule)], other_blocks):
+            if without([part], terrain.protected):
+                ports[rule.to, part.addresses, False] |= part.ports
+        if named := within(terrain.opened([rule]), terrain.protected):
+            for part in without(named, terrain.opened(others)):
+                ports[rule.to, part.addresses, True] |= part.ports
+    for (target, addresses, is_protected), some in ports.items():
+        yield target, Block(addresses, some), is_protected

@@ -1,0 +1,96 @@
+"""Puts blocks of addresses and ports into the words of a policy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+from nefia.api import access as api
+from nefia.api.access_answers import MAX_LISTED_PLACES, Destinations
+from nefia.hub.access.blocks import ALL_PORTS, OTHER_PROTOCOLS, Block, port_texts
+from nefia.hub.access.spans import Spans
+from nefia.hub.access.terrain import Terrain
+from nefia.state.records import AccessPolicy, FlatRule
+
+
+class Wording:
+    """It uses the names and the targets of these policies. The last policy's names win."""
+
+    def __init__(self, terrain: Terrain, *policies: AccessPolicy) -> None:
+        self._terrain = terrain
+        names = [each for policy in policies for each in policy.names]
+        self._names = {network: each.name for each in names for network in each.networks}
+        self._names |= {each.networks[0]: each.name for each in names if len(each.networks) == 1}
+        used = {rule.to for policy in policies for rule in policy.rules}
+        self._words = [each for each in (api.INTERNET, api.PEERS, api.HUB) if each in used]
+        self._words += sorted(each for each in used if each.startswith(api.OF_GROUP))
+
+    def of(self, block: Block, targets: Sequence[str]) -> Destinations:
+        """Describe a block that lies within these flat targets."""
+        to, excluded = self._places(block.addresses, targets)
+        text = self._joined(to)
+        if excluded:
+            text += f" except {self._joined(excluded)}"
+        ports: tuple[str, ...] = ()
+        excluded_ports: tuple[str, ...] = ()
+        if not block.ports.overlaps(OTHER_PROTOCOLS):
+            ports = _first(port_texts(block.ports))
+            text += f" on {self._joined(ports)}"
+        elif block.ports != ALL_PORTS:
+            excluded_ports = _first(port_texts(ALL_PORTS - block.ports))
+            text += f" on all ports but {self._joined(excluded_ports)}"
+        return Destinations(
+            text=text,
+            to=to[:MAX_LISTED_PLACES],
+            excluded=excluded[:MAX_LISTED_PLACES],
+            ports=ports[:MAX_LISTED_PLACES],
+            excluded_ports=excluded_ports[:MAX_LISTED_PLACES],
+            is_cut=max(map(len, (to, excluded, ports, excluded_ports))) > MAX_LISTED_PLACES,
+        )
+
+    def _places(
+        self, addresses: Spans, targets: Sequence[str]
+    ) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return the targets with their exceptions, or else the networks if they are fewer."""
+        missing = Spans.union(map(self._terrain.addresses, targets)) - addresses
+        if not missing:
+            return _first(targets), ()
+        words = []
+        for word in self._words:
+            meant = self._terrain.addresses(word)
+            if meant.overlaps(missing) and not meant.overlaps(addresses):
+                words.append(word)
+                missing -= meant
+        excluded = _first([*words, *_first(missing.networks())])
+        networks = _first(addresses.networks())
+        if len(networks) < len(targets) + len(excluded) and len(networks) <= MAX_LISTED_PLACES:
+            return networks, ()
+        return _first(targets), excluded
+
+    def _joined(self, items: Sequence[str]) -> str:
+        shown = ", ".join(map(self._named, items[:MAX_LISTED_PLACES]))
+        return f"{shown} and more" if len(items) > MAX_LISTED_PLACES else shown
+
+    def _named(self, place: str) -> str:
+        name = self._names.get(place)
+        return f"{api.in_short(place)} ({name})" if name else api.in_short(place)
+
+
+def _first(items: Iterable[str]) -> tuple[str, ...]:
+    """Take one more than is listed, which shows that there are more."""
+    return tuple(islice(items, MAX_LISTED_PLACES + 1))
+
+
+def why(policy: AccessPolicy, group: str, rule: FlatRule) -> str:
+    """Return a clause that says how a group comes to have a rule."""
+    if not policy.is_restricted:
+        return "there are no access rules"
+    if rule.written is None:
+        return f"the default is {policy.default}"
+    clauses = [str(rule.written)]
+    ruled = group or api.named_group(policy.default)
+    if ruled != rule.written.group:
+        clauses.append(f"{ruled} includes {rule.written.group}")
+    if not group:
+        clauses.append(f"the default is {policy.default}")
+    return ", and ".join(clauses)

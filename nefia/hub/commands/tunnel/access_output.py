@@ -1,0 +1,126 @@
+"""Prints access rules, the effect of a change, and who reaches a target."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nefia.api import access as api
+from nefia.api.access_answers import Effect, Reachers
+from nefia.api.access_policy import Policy
+from nefia.cli.output import line, note, show_table
+
+
+def show_rules(rules: api.AccessRules) -> None:
+    if rules.default is None:
+        line(f"{rules.service} has no access rules, so its peers reach everything.")
+    else:
+        show_table(("GROUP", "PEERS", "MAY-REACH", "PORTS"), _rows(rules, rules.default))
+    if rules.policy:
+        _show_definitions(rules.policy)
+    note_likely_mistakes(rules)
+
+
+def _rows(rules: api.AccessRules, default: str) -> Iterator[tuple[object, ...]]:
+    for each in rules.groups:
+        for cells in [*_cells(each, rules.policy)] or [("nothing", None)]:
+            yield each.group, each.peers, *cells
+    like = api.named_group(default)
+    by_default = {api.ANY: (api.ANY, "all"), api.NONE: ("nothing", None)}
+    yield (
+        api.NO_GROUP,
+        rules.ungrouped_peers,
+        *((f"as {like}", None) if like else by_default[default]),
+    )
+
+
+def _cells(group: api.GroupAccess, policy: Policy | None) -> Iterator[tuple[str, str | None]]:
+    """Yield a group's rules as they were written. An older leader has only flat ones."""
+    if policy is None:
+        yield from ((rule.to, rule.ports or "all") for rule in group.rules)
+        return
+    for included in policy.includes.get(group.group, ()):
+        yield f"as {included}", None
+    for rule in policy.rules:
+        if rule.group == group.group:
+            but = f" except {','.join(rule.excluded)}" if rule.excluded else ""
+            yield rule.to + but, rule.ports or "all"
+
+
+def _show_definitions(policy: Policy) -> None:
+    if policy.names:
+        line("")
+        rows = ((name, ", ".join(networks)) for name, networks in policy.names.items())
+        show_table(("NAME", "STANDS-FOR"), rows)
+    if policy.expectations:
+        line("")
+        expected = (
+            (
+                it.group or api.NO_GROUP,
+                "reach" if it.reaches else "not reach",
+                it.to,
+                it.ports or "any",
+            )
+            for it in policy.expectations
+        )
+        show_table(("GROUP", "MUST", "TARGET", "PORTS"), expected)
+
+
+def note_likely_mistakes(rules: api.AccessRules) -> None:
+    if rules.default is None:
+        return
+    like = api.named_group(rules.default)
+    includes = rules.policy.includes if rules.policy else {}
+    lending = {like, *(group for included in includes.values() for group in included)}
+    has_peers = {each.group for each in rules.groups if each.peers}
+    has_rules = {each.group for each in rules.groups if each.rules}
+    named = {api.named_group(rule.to) for each in rules.groups for rule in each.rules}
+    for group in sorted(
+        {*named, *(each.group for each in rules.groups)} - has_peers - {"", *lending}
+    ):
+        note(f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}")
+    # A group that is a target, such as that of printers, may be meant to open no connection.
+    for group in sorted({*has_peers - named, like} - has_rules - {""}):
+        whose = "its peers" if group != like else "its peers and those without a group"
+        note(
+            f"The group {group} has no rules, so {whose} reach nothing. "
+            f"Add one: nefia tunnel access allow {group} TARGET"
+        )
+
+
+def show_effect(effect: Effect) -> None:
+    for edit in effect.edits:
+        line(f"{edit[0].upper()}{edit[1:]}.")
+    for members in effect.groups:
+        line(f"{members.group or api.NO_GROUP}, with {members}:")
+        for each in effect.differences:
+            if each.group == members.group:
+                line(f"  {each}")
+    if effect.more_differences:
+        line(f"There are {effect.more_differences} more gains and losses.")
+    if not effect.differences:
+        line("Nobody gains or loses anything.")
+
+
+def show_reachers(found: Reachers) -> None:
+    line(f"These reach {found.target}:" if found.groups else f"Nobody reaches {found.target}.")
+    for each in found.groups:
+        line(f"{each.members.group or api.NO_GROUP}, with {each.members}")
+        for way in each.ways:
+            only = f"only {way.only.text}, " if way.only else ""
+            line(f"  {only}because {way.text}")
+    if found.devices:
+        line("")
+        rows = (
+            (
+                each.name,
+                each.group,
+                f"{each.person_name} ({each.person})" if each.person else None,
+                each.source,
+                ", ".join(map(api.in_short, each.allowed_ips)),
+            )
+            for each in found.devices
+        )
+        show_table(("DEVICE", "GROUP", "PERSON", "SOURCE", "SENDS-FROM"), rows)
+    if found.groups and found.kept_out:
+        line("")
+        line(f"These do not: {', '.join(group or api.NO_GROUP for group in found.kept_out)}.")

@@ -1,0 +1,238 @@
+"""Reads and writes an access policy as YAML. Each mistake in a file is reported with its line."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from itertools import product
+from pathlib import Path
+from typing import Any
+
+from attrs import field, frozen
+
+from nefia.api import access as api
+from nefia.api.access_policy import Expected, Policy, WrittenRule
+from nefia.base.errors import InvalidArgument, NefiaError
+from nefia.base.text import PEER_NAME, InvalidValue, printable, quoted
+from nefia.config.parsing.reader import Values, read_other
+from nefia.config.report import Report
+from nefia.config.schema.keys import AnyKind, Items, Kind, Pairs, Scalar, described, shown
+from nefia.hub.access import edits
+from nefia.state.records import Inclusion
+
+MAX_FILE_BYTES = 1 << 20
+
+
+def _in_one_line(error: NefiaError) -> str:
+    return "; ".join(filter(None, (error.message.removesuffix("."), error.hint)))
+
+
+def _kind(description: str, check: Callable[[str], str], most: int = api.MAX_GROUP_RULES) -> Kind:
+    def convert(raw: Scalar) -> str:
+        if isinstance(raw, bool) or not isinstance(raw, str | int):
+            raise InvalidValue(f"{shown(raw)} is not text; write it in quotes")
+        if "," in str(raw) and most > 1:
+            raise InvalidValue(f"{shown(raw)} is one value; write a list in brackets, as [a, b]")
+        try:
+            return check(str(raw))
+        except InvalidArgument as error:
+            raise InvalidValue(_in_one_line(error)) from None
+
+    return Kind(description, convert, most=most)
+
+
+def _group(text: str) -> str:
+    if not re.fullmatch(PEER_NAME, text):
+        hint = "write 1 to 40 letters, digits and ._@- that begin with a letter or digit"
+        raise InvalidArgument(f"{quoted(text)} is not a group's name", hint=hint)
+    return text
+
+
+def _group_or_none(text: str) -> str:
+    return "" if text == api.NO_GROUP else _group(text)
+
+
+def _default(text: str) -> str:
+    if text != api.UNRESTRICTED:
+        api.check_default(text)
+    return text
+
+
+def _key(kind: AnyKind, *, is_required: bool = False) -> Any:
+    return field(metadata=described(kind, None if is_required else "", ""))
+
+
+_TARGETS = _kind("target", api.checked_target)
+_PORTS = _kind("ports, such as 443/tcp", api.checked_ports)
+
+
+@frozen
+class _RuleKeys:
+    group: object = _key(_kind("group", _group, most=1), is_required=True)
+    to: object = _key(_TARGETS, is_required=True)
+    except_: object = _key(_kind("address, network or name", api.checked_exception))
+    ports: object = _key(_PORTS)
+
+
+@frozen
+class _ExpectationKeys:
+    group: object = _key(_kind("group", _group_or_none, most=1), is_required=True)
+    reaches: object = _key(_TARGETS)
+    does_not_reach: object = _key(_TARGETS)
+    ports: object = _key(_PORTS)
+
+
+@frozen
+class _FileKeys:
+    default: object = _key(
+        _kind("value any, none or group:NAME", _default, most=1), is_required=True
+    )
+    names: object = _key(
+        Pairs(_kind("address or network", api.checked_network), api.MAX_NAMED_NETWORKS)
+    )
+    includes: object = _key(Pairs(_kind("group", _group), api.MAX_INCLUSIONS))
+    rules: object = _key(Items(_RuleKeys, api.MAX_RULES))
+    expectations: object = _key(Items(_ExpectationKeys, api.MAX_EXPECTATIONS))
+
+
+class PolicyFile:
+    def __init__(self, path: Path) -> None:
+        self._report = Report(path, subject="an access policy")
+        self._keys: dict[str, str] = {}
+        """For each entry of the policy in words, as an error has it, its key in the file."""
+
+    def read(self) -> Policy:
+        """Raises InvalidConfiguration and Permission."""
+        values = read_other(_FileKeys, self._report, MAX_FILE_BYTES)
+        self._require_no_mistake()
+        policy = Policy(
+            default=values["default"],
+            names=dict(self._names(values)),
+            includes=dict(self._includes(values)),
+            rules=self._rules(values),
+            expectations=self._expectations(values),
+        )
+        self._require_no_mistake()
+        try:
+            edits.stored(policy).check()
+        except NefiaError as error:
+            self._report.add(self._key_of(error), _in_one_line(error))
+        self._require_no_mistake()
+        return policy
+
+    def place_of(self, error: NefiaError) -> str:
+        """Return the file and line of the entry that the daemon has refused, or ""."""
+        key = self._key_of(error)
+        return f"{self._report.path}:{self._report.line_of(key)}" if key else ""
+
+    def _key_of(self, error: NefiaError) -> str:
+        return self._keys.get(error.details.get("entry", ""), "")
+
+    def _require_no_mistake(self) -> None:
+        if self._report.mistakes:
+            raise self._report.error()
+
+    def _names(self, values: Values) -> Iterator[tuple[str, tuple[str, ...]]]:
+        for name, networks in values.get("names", ()):
+            key = f"names.{printable(name)}"
+            try:
+                self._keys[str(edits.stored_name(name, _as_tuple(networks)))] = key
+            except InvalidArgument as error:
+                self._report.add(key, _in_one_line(error))
+            yield name, _as_tuple(networks)
+
+    def _includes(self, values: Values) -> Iterator[tuple[str, tuple[str, ...]]]:
+        for group, included in values.get("includes", ()):
+            key = f"includes.{printable(group)}"
+            try:
+                _group(group)
+            except InvalidArgument as error:
+                self._report.add(key, _in_one_line(error))
+            for each in _as_tuple(included):
+                self._keys[str(Inclusion(edits.spelled(group), edits.spelled(each)))] = key
+            yield group, _as_tuple(included)
+
+    def _rules(self, values: Values) -> tuple[WrittenRule, ...]:
+        rules: list[WrittenRule] = []
+        for number, item in enumerate(values.get("rules", ())):
+            key = f"rules[{number}]"
+            for to, ports in self._pairs(item, "to", key):
+                rules.append(WrittenRule(item["group"], to, ports, _as_tuple(item.get("except"))))
+                self._keys[str(edits.stored_rule(rules[-1]))] = key
+                self._require_at_most(api.MAX_RULES, rules, "rules", key)
+        return tuple(rules)
+
+    def _expectations(self, values: Values) -> tuple[Expected, ...]:
+        found: list[Expected] = []
+        for number, item in enumerate(values.get("expectations", ())):
+            key = f"expectations[{number}]"
+            verbs = [verb for verb in ("reaches", "does_not_reach") if verb in item]
+            if not verbs:
+                self._report.add(key, "expects nothing; write `reaches:` or `does_not_reach:`")
+            for verb in verbs:
+                for to, ports in self._pairs(item, verb, key):
+                    found.append(Expected(item["group"], to, verb == "reaches", ports))
+                    self._keys[str(edits.stored_expectation(found[-1]))] = key
+                    self._require_at_most(api.MAX_EXPECTATIONS, found, "expectations", key)
+        return tuple(found)
+
+    def _pairs(self, item: Values, targets: str, key: str) -> Iterator[tuple[str, str]]:
+        """Pair each target with each port. A template's empty list must not stand for all ports."""
+        for name in (targets, "ports"):
+            if name in item and not item[name]:
+                self._report.add(f"{key}.{name}", "is an empty list; write at least one value")
+        return product(_as_tuple(item[targets]), _as_tuple(item.get("ports")) or ("",))
+
+    def _require_at_most(self, most: int, found: Sequence[object], what: str, key: str) -> None:
+        if len(found) > most:
+            excess = f"has more than {most} {what}, counting each target and port"
+            self._report.fail(excess, self._report.line_of(key))
+
+
+def _as_tuple(value: str | tuple[str, ...] | None) -> tuple[str, ...]:
+    return (value,) if isinstance(value, str) else value or ()
+
+
+def document(policy: Policy) -> dict[str, object]:
+    """Return the values of a file from which `PolicyFile` reads this policy."""
+    return _without_empty(
+        {
+            "default": policy.default,
+            "names": {name: _written(networks) for name, networks in policy.names.items()},
+            "includes": {group: _written(others) for group, others in policy.includes.items()},
+            "rules": [*_rule_items(policy.rules)],
+            "expectations": [*map(_expectation_item, policy.expectations)],
+        }
+    )
+
+
+def _rule_items(rules: Sequence[WrittenRule]) -> Iterator[dict[str, object]]:
+    """Rules that differ only in their ports become one item. A rule for all ports stays apart."""
+    alike: dict[object, list[WrittenRule]] = {}
+    for rule in rules:
+        alike.setdefault((rule.group, rule.to, rule.excluded, bool(rule.ports)), []).append(rule)
+    for some in alike.values():
+        yield _without_empty(
+            {
+                "group": some[0].group,
+                "to": api.in_short(some[0].to),
+                "except": _written(some[0].excluded),
+                "ports": _written([rule.ports for rule in some]),
+            }
+        )
+
+
+def _expectation_item(expected: Expected) -> dict[str, object]:
+    verb = "reaches" if expected.reaches else "does_not_reach"
+    group = expected.group or api.NO_GROUP
+    return _without_empty(
+        {"group": group, verb: api.in_short(expected.to), "ports": expected.ports}
+    )
+
+
+def _written(values: Sequence[str]) -> str | list[str]:
+    return api.in_short(values[0]) if len(values) == 1 else [*map(api.in_short, values)]
+
+
+def _without_empty(values: dict[str, object]) -> dict[str, object]:
+    return {key: value for key, value in values.items() if value}

@@ -1,0 +1,238 @@
+"""For random policies, nefia's answers and the kernel agree with `policy_model`."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from itertools import product
+from random import Random
+
+import msgspec
+import pytest
+
+from nefia.api.access import AccessWho
+from nefia.api.access_policy import Policy
+from nefia.api.tunnels import Hub
+from nefia.base.errors import Conflict, Permission
+from nefia.cli.formats import to_yaml
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.hub.access import edits, safeguards
+from nefia.hub.access.restriction import Restriction
+from nefia.hub.commands.tunnel.policy_file import PolicyFile, document
+from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
+from nefia.hub.peers.reach import Reach
+from nefia.hub.peers.survey import Survey
+from nefia.state.records import AccessPolicy, PeerProfile, TunnelAccess, TunnelPeer
+from tests.hosts import needs_hosts
+from tests.hub.access import policy_model as model
+from tests.hub.access.access_network import AccessNetwork
+from tests.hub.actions.office import new_key
+
+GROUPS = (*model.GROUPS, "typo", "")
+POINTS = [*product(model.ADDRESSES, model.SERVICES)]
+SOURCES = {
+    network.replace(".0/16", ".9").partition("/")[0]: group
+    for group, networks in model.DEVICES.values()
+    for network in networks
+}
+PACKETS = [
+    (source, *it) for source in SOURCES for it in POINTS if (":" in source) == (":" in it[0])
+]
+OFF = {"default": "unrestricted"}
+
+
+def seeded(landing: int, release: int):
+    more = pytest.param(range(landing, release), marks=pytest.mark.release, id="more")
+    return pytest.mark.parametrize("seeds", [pytest.param(range(landing), id="first"), more])
+
+
+@pytest.fixture
+def survey(monkeypatch) -> Survey:
+    """The device without a group is in the tunnel's file. No answer is cut short."""
+    monkeypatch.setattr("nefia.hub.peers.reach.named_addresses", list)
+    monkeypatch.setattr("nefia.hub.access.wording.MAX_LISTED_PLACES", 10_000)
+    monkeypatch.setattr("nefia.api.access_answers.MAX_DIFFERENCES", 10_000)
+    text = f"[Interface]\nPrivateKey = {new_key()}\nAddress = 10.77.0.1/24, fd77::1/64\n"
+    peers = {}
+    profiles = {}
+    for name, (group, networks) in model.DEVICES.items():
+        key = new_key()
+        if group:
+            peers["wg0", key] = TunnelPeer("wg0", name, key, tuple(networks))
+            profiles["wg0", key] = PeerProfile("wg0", key, group=group)
+        else:
+            text += f"[Peer]\n# {name}\nPublicKey = {key}\nAllowedIPs = {', '.join(networks)}\n"
+    registry = PeerRegistry(peers, 0, None, {}, profiles=profiles)
+    directory = PeerDirectory("wg0", FilePeers(parse_tunnel_file(text)), registry)
+    hub = Hub(
+        service="wg0",
+        public_key="",
+        endpoint="hub:1",
+        networks=[*model.TUNNEL],
+        mtu=None,
+        up=True,
+        sources=model.HUB,
+    )
+    return Survey(directory, hub, frozenset(model.MEMBERS), lambda _: False)
+
+
+def stored(policy: dict) -> AccessPolicy:
+    found = edits.stored(msgspec.convert(policy, Policy))
+    found.check()
+    return found
+
+
+@seeded(landing=4, release=150)
+def test_who_names_the_devices_and_the_rules(survey, seeds):
+    for seed in seeds:
+        random = Random(seed)
+        policy = model.random_policy(random) if seed else OFF
+        record = stored(policy)
+        reach = Reach(survey.directory, survey.hub, TunnelAccess.of("wg0", record))
+        for address, service in random.sample([it for it in POINTS if it[1] != "other"], 60):
+            found = survey.who(record, AccessWho(address, (service,)).check())
+            let_in = {it for it in GROUPS if model.reaches(policy, it, address, service)}
+            devices = sorted(name for name, (group, _) in model.DEVICES.items() if group in let_in)
+            assert [each.name for each in found.devices] == devices, (seed, address, service)
+            assert not let_in & {group or "" for group in found.kept_out}
+            for rule in (way.rule for each in found.groups for way in each.ways if way.rule):
+                assert model.opens(policy, msgspec.to_builtins(rule), address, service)
+            if not model.is_protected(address, service):
+                assert {it for it in GROUPS if reach.allows(it, address, service)} == let_in
+
+
+@seeded(landing=4, release=150)
+def test_a_preview_has_exactly_the_gains_and_losses(survey, seeds):
+    for seed in seeds:
+        random = Random(seed)
+        before = model.random_policy(random)
+        after = model.changed(before, random) if seed % 10 else OFF
+        effect = msgspec.to_builtins(survey.effect(stored(before), stored(after)))
+        for group, point in product(set(SOURCES.values()), POINTS):
+            told = {
+                each["change"]
+                for each in effect["differences"]
+                if (each["group"] or "") == group
+                and each["is_protected"] == model.is_protected(*point)
+                and model.describes(each["what"], *point)
+            }
+            had = model.reaches(before, group, *point)
+            has = model.reaches(after, group, *point)
+            expected = set() if had == has else {"gains" if has else "loses"}
+            assert told == expected, (seed, group, point)
+
+
+def true_expectations(policy: dict, random: Random) -> list[dict]:
+    found = []
+    for to, ports in random.sample([it for it in POINTS if it[1] != "other"], 5):
+        group = random.choice(GROUPS)
+        reaches = model.reaches(policy, group, to, ports)
+        found.append({"group": group, "to": to, "ports": ports, "reaches": reaches})
+    return found
+
+
+@seeded(landing=30, release=500)
+def test_a_change_is_refused_just_if_it_breaks_an_expectation(survey, seeds):
+    for seed in seeds:
+        random = Random(seed)
+        before = model.random_policy(random)
+        after = model.changed(before, random)
+        before["expectations"] = after["expectations"] = true_expectations(before, random)
+        holds = all(
+            model.reaches(after, it["group"], it["to"], it["ports"]) == it["reaches"]
+            for it in after["expectations"]
+        )
+        try:
+            safeguards.require_expectations(survey.terrain, stored(before), stored(after))
+        except Conflict:
+            assert not holds, seed
+        else:
+            assert holds, seed
+
+
+@seeded(landing=30, release=500)
+def test_nothing_that_the_portal_may_do_opens_what_is_protected(survey, seeds):
+    protected = [each for each in POINTS if model.is_protected(*each)]
+    allowed = 0
+    for seed in seeds:
+        random = Random(seed)
+        before = model.random_policy(random)
+        after = model.changed(before, random)
+        try:
+            safeguards.require_allowed_in_portal(survey.terrain, stored(before), stored(after))
+        except Permission:
+            continue
+        allowed += 1
+        for group, point in product(GROUPS, protected):
+            if model.reaches(after, group, *point):
+                assert model.reaches(before, group, *point), (seed, group, point)
+    assert allowed
+
+
+@seeded(landing=4, release=100)
+def test_an_exported_policy_is_read_as_it_was(tmp_path, seeds):
+    for seed in seeds:
+        random = Random(seed)
+        policy = model.random_policy(random)
+        policy["expectations"] = true_expectations(policy, random)
+        for group in ("no", "007", "1.5", "null"):
+            policy["rules"].append({"group": group, "to": "hub"})
+            policy["includes"][group] = ["1e3"]
+        record = stored(policy if seed else OFF | {"names": policy["names"]})
+        file = tmp_path / "access.yaml"
+        file.write_text(to_yaml(document(edits.shown(record)), random.choice(["utf-8", "ascii"])))
+        assert edits.stored(PolicyFile(file).read()) == record, seed
+
+
+def put(network: AccessNetwork, policy: dict) -> None:
+    access = TunnelAccess.of("wg0", stored(policy))
+    groups = {ip: group for group, networks in model.DEVICES.values() for ip in networks}
+    network.put(access and Restriction(access, groups, frozenset()), *model.MEMBERS)
+
+
+def allowed_by(policy: dict) -> set[tuple[str, str, str]]:
+    return {each for each in PACKETS if model.reaches(policy, SOURCES[each[0]], *each[1:])}
+
+
+@needs_hosts
+@pytest.mark.netns
+@pytest.mark.parametrize("seeds", [pytest.param(range(4), marks=pytest.mark.quick), range(4, 60)])
+def test_the_kernel_passes_what_the_model_does(seeds):
+    with AccessNetwork() as network:
+        for seed in seeds:
+            policy = model.random_policy(Random(seed), as_released=seed % 3 == 0) if seed else OFF
+            put(network, policy)
+            assert network.passing(PACKETS) == allowed_by(policy), seed
+
+
+@needs_hosts
+@pytest.mark.netns
+def test_what_an_exception_leaves_of_a_wide_rule_names_nothing(survey):
+    rule = {"group": "staff", "to": "169.254.0.0/15", "excluded": ["169.255.0.0/16"]}
+    policy = {"default": "none", "rules": [rule]}
+    dns, web = [("10.77.0.21", "169.254.77.7", each) for each in ("53/udp", "80/tcp")]
+    with AccessNetwork() as network:
+        put(network, policy)
+        assert network.passing([dns, web]) == {dns}
+    assert not survey.who(stored(policy), AccessWho("169.254.77.7/32", ("80/tcp",))).groups
+
+
+@needs_hosts
+@pytest.mark.netns
+@pytest.mark.parametrize("seed", range(3))
+def test_no_packet_that_both_policies_deny_passes_while_they_alternate(seed):
+    random = Random(seed)
+    policies = [model.random_policy(random), model.random_policy(random)]
+    policies[0]["rules"].append({"group": "typo", "to": "hub"})  # Its chain comes and goes.
+    denied = sorted({*PACKETS} - allowed_by(policies[0]) - allowed_by(policies[1]))
+
+    def alternate() -> None:
+        for policy in policies * 25:
+            put(network, policy)
+
+    with AccessNetwork() as network, ThreadPoolExecutor(1) as thread:
+        put(network, policies[1])
+        changing = thread.submit(alternate)
+        while not changing.done():
+            assert not network.passing(denied)
+        changing.result()
