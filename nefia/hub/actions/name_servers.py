@@ -6,11 +6,13 @@ The change has been made by then, so a failure to check it is not an error.
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import islice
 
+from nefia.api.probes import DroppedNameServers
 from nefia.base.errors import NefiaError
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.hub.hubs import Hubs, hub_of
-from nefia.hub.peers.reach import Reach
+from nefia.hub.peers.reach import MAX_WARNINGS, Reach
 from nefia.hub.peers.survey import Survey
 from nefia.state.records import Grant
 
@@ -25,6 +27,22 @@ async def survey_of(hubs: Hubs, service: str) -> Survey:
     reach = await reach_of(hubs, service)
     tunnel = hubs.tunnel(reach.hub.service)
     return Survey(reach.directory, reach.hub, tunnel.member_ports(), tunnel.is_left_out)
+
+
+async def of_files(hubs: Hubs, service: str, device: str) -> DroppedNameServers:
+    """Check the name servers and the routes of one device, or else of all. Raises NefiaError."""
+    survey = await survey_of(hubs, service)
+    directory = survey.directory
+    policy = hubs.node.machine.tunnels.access.policy_of(directory.service)
+
+    def find() -> DroppedNameServers:
+        peers = [directory.require(device)] if device else directory.peers
+        return DroppedNameServers(
+            warnings=[*Reach(directory, survey.hub).dropped_name_servers(peers)],
+            routes=tuple(islice(survey.closed_routes(policy, peers), MAX_WARNINGS)),
+        )
+
+    return await hubs.in_thread(find)
 
 
 async def of_device(hubs: Hubs, service: str, device: str) -> tuple[str, ...]:
