@@ -8,11 +8,12 @@ resign may have neither a lasting lease nor a working disk.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 
 import structlog
-from attrs import evolve
+import trio
+from attrs import astuple, evolve
 
 from nefia.api.remarks import causes
 from nefia.api.remarks.node import TakeoverDelayed
@@ -20,6 +21,7 @@ from nefia.api.status import Status
 from nefia.base.clock import next_tick, sleep
 from nefia.base.errors import NefiaError
 from nefia.node.cluster import followers
+from nefia.node.job_wait import JobWait
 from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
@@ -57,6 +59,8 @@ class LeaderPlacement:
         self.records = records
         self.switchovers = 0
         """The operators' switchovers in progress. `run` starts none of its own meanwhile."""
+        self._nursery: trio.Nursery | None = None
+        """The nursery of `run`, while this node leads."""
         self._transfers = transfers
         self._detours = detours
         self._clock = transfers.clock
@@ -140,20 +144,73 @@ class LeaderPlacement:
     async def run(self) -> None:
         """Keep the records, and make the switchovers."""
         await self.records.begin()
+        async with trio.open_nursery() as self._nursery:
+            try:
+                await self._follow_rule()
+            finally:
+                self._nursery = None
+                self._job_wait.end(self)
+
+    def carry_on(self, switchover: Callable[[], Awaitable[None]]) -> None:
+        """Run an operator's switchover whose client has gone, unless the leadership has ended."""
+        if self._nursery is not None:
+            self._nursery.start_soon(switchover)
+
+    async def _follow_rule(self) -> None:
+        """This loop never waits for jobs, so the decision at their end is a fresh one."""
         failed_to = ""
         while True:
             changed = self.records.health.changed
             await self.records.update()
-            move = await self._decide_with_detours()
-            if isinstance(move, Move) and not move.is_resignation and not self.switchovers:
+            decision = await self._decide_with_detours()
+            move = decision if isinstance(decision, Move) and not decision.is_resignation else None
+            self._update_job_wait(move)
+            if self._job_wait.holds_up_stop() or self._is_stop_requested:
+                if move and move.to.via:
+                    self._detours.postpone()
+            elif move:
                 await self._switch_over(move, is_retry=failed_to == move.to.node_id)
                 failed_to = move.to.node_id  # A success would have cancelled this task.
-            elif self.records.own.ability is Ability.DRAINED and not self.switchovers:
+            elif self.records.own.ability is Ability.DRAINED:
                 await self._stand_down()
             is_urgent = not self.records.own.ability.is_eligible and self.has_better_leader
             pause = URGENT_CHECK_SECONDS if is_urgent else CHECK_SECONDS
             with self._clock.deadline_scope(next_tick(self._clock, pause)):
                 await changed.wait()
+
+    @property
+    def _job_wait(self) -> JobWait:
+        return self._transfers.services().job_wait
+
+    @property
+    def _is_stop_requested(self) -> bool:
+        """True while an operator or the daemon's exit is about to stop the services."""
+        return bool(self.switchovers or self._job_wait.askers - {self})
+
+    def _update_job_wait(self, move: Move | None) -> None:
+        """Let the jobs finish for as long as the services should leave, unless one has failed."""
+        wait = self._job_wait
+        if move:
+            wait.begin(self, str(move.cause))
+            if failure := self._failure_left_behind(move):
+                wait.cut_short(failure)
+        elif self.records.own.ability is Ability.DRAINED:
+            wait.begin(self, "this node is drained")
+        elif not (wait.holds_up_stop() and self.has_better_leader):
+            wait.end(self)
+
+    def _failure_left_behind(self, move: Move) -> str:
+        """Return a failure of this node that the successor does not share, or ""."""
+        records = self.records
+        if records.has_yielded or records.to_move - move.to.given_up:
+            return str(causes.ServiceNotWorking())
+        report = records.health.own
+        # A weighted check states a preference, and a missing file hinders only the next start.
+        is_grave = bool(report.failing or report.failed.fatal)
+        here = astuple(evolve(report.failed, weight=0))
+        if is_grave and here > astuple(move.to.eligibility.failed):
+            return report.reason
+        return ""
 
     async def _decide_with_detours(self) -> Move | Stay:
         """A leader in trouble that finds no successor looks for one behind the other voters."""
@@ -192,6 +249,7 @@ class LeaderPlacement:
             await self._transfers.transfer(to, move.cause, is_detour=is_detour, patience=patience)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to, reason=error.message)
+            self._job_wait.end(self)
             await records.write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, CHECK_SECONDS)
 
