@@ -114,7 +114,8 @@ def test_a_flushed_ruleset_is_made_again_and_can_be_saved_and_loaded(lan) -> Non
     lan.start(lease="30")
     rules = lan.node.run("nft", "--stateless", "list", "ruleset")
     assert f"elements = {{ {V4} }}" in rules
-    for rule in ("!= @lease ip daddr @ipv4", "!= @lease ip6 saddr @ipv6", "arp saddr ip @ipv4"):
+    assert rules.count("@lease accept") == 2
+    for rule in ("ip daddr @ipv4", "ip6 saddr @ipv6", "!= @lease arp saddr ip @ipv4"):
         assert f"{rule} drop" in rules
     lan.node.run("nft", "--check", f"flush ruleset\n{rules}")
     lan.node.run("nft", "flush", "ruleset")

@@ -98,6 +98,8 @@ _LOAD_BODY = nft.load_payload(nft.NETWORK_HEADER, _BODY_AT, _NUMBER.size, nft.SE
 
 HAS_EXPIRED = _KEY + nft.not_in_set(_LEASE)
 """The expressions with which a service's rule matches only while there is no lease."""
+IS_HELD = _KEY + nft.in_set(_LEASE)
+"""The opposite, with which a chain of several rules looks the lease up only once."""
 
 _tickets = count()
 

@@ -32,6 +32,7 @@
             oifname "wg0" goto to_peer
         }
         chain to_peer {
+            tcp flags & (syn | rst) == 0 accept
             tcp flags & (syn | ack) == syn | ack goto accepted
             iif != 0 tcp flags & (rst | ack) == rst | ack goto to_connection
             udp sport 53 jump name_servers
@@ -376,6 +377,8 @@ def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
     chains = {
         "leaving": [matches.goes_to(link) + _go("to_peer")],
         "to_peer": [
+            # Most packets belong to an open TCP connection, and none of the later rules counts one.
+            matches.has_tcp_flags(0, among=SYN | RST) + nft.accept(),
             is_reply + _go(Kind.NAME_SERVER.value, _JUMP),
             is_reply + _go(Kind.NETWORK.value),
             matches.has_tcp_flags(SYN | ACK, among=SYN | ACK) + _go("accepted"),

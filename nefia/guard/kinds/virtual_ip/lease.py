@@ -7,11 +7,13 @@ words, without the lines for IPv6 and what `kernel_lease` adds:
         set ipv4 { type ipv4_addr; elements = { 192.0.2.10 } }
         chain incoming {
             type filter hook prerouting priority raw; policy accept;
-            meta mark & 0 != @lease ip daddr @ipv4 drop
+            meta mark & 0 @lease accept
+            ip daddr @ipv4 drop
         }
         chain outgoing {
             type filter hook postrouting priority 500; policy accept;
-            meta mark & 0 != @lease ip saddr @ipv4 drop
+            meta mark & 0 @lease accept
+            ip saddr @ipv4 drop
         }
     }
     table arp nefia_ip_192.0.2.10 {
@@ -36,7 +38,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import ClassVar, NamedTuple
 
-from nefia.guard.kinds.kernel_lease import HAS_EXPIRED, Lease
+from nefia.guard.kinds.kernel_lease import HAS_EXPIRED, IS_HELD, Lease
 from nefia.guard.kinds.virtual_ip.address_table import is_link_local
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import Address
@@ -150,6 +152,8 @@ def _inet_table(table: Table) -> Iterator[bytes]:
 
 
 def _inet_rules() -> Iterator[tuple[str, bytes]]:
+    yield "incoming", IS_HELD + nft.accept()
+    yield "outgoing", IS_HELD + nft.accept()
     for each in (_IPV4, _IPV6, _LINK_LOCAL):
         for name, at, link in (
             ("incoming", each.source_at + each.size, nft.META_INCOMING_LINK),
@@ -160,7 +164,7 @@ def _inet_rules() -> Iterator[tuple[str, bytes]]:
                 address = nft.load_payload(nft.NETWORK_HEADER, at, each.size, nft.SECOND_FIELD)
                 key = nft.load_meta(link) + address
             is_ours = nft.is_family(each.family) + key + nft.in_set(each.name)
-            yield name, HAS_EXPIRED + is_ours + nft.drop()
+            yield name, is_ours + nft.drop()
 
 
 _INET_RULES = tuple(_inet_rules())
