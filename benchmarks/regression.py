@@ -26,10 +26,10 @@ from typing import Any
 from attrs import frozen
 
 from benchmarks.compare import IN_FLIGHT, PAYLOAD_BYTES, WARM_UP
+from benchmarks.hub_sites import SITES, VERSIONS
 from benchmarks.idle import SETTLE_SECONDS, rows_of
 from benchmarks.measure import machine, measure, positive, require_known, table
 from benchmarks.nefia_cluster import NefiaCluster
-from benchmarks.takeover import SITES, VERSIONS
 from benchmarks.virtual_ip import in_turn, side_by_side
 from nefia.cli.bench.load import LoadPlan
 from tests.end_to_end.readme_hub import ReadmeHub

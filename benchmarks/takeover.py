@@ -1,158 +1,149 @@
-"""Compare the silence of a small and a large hub with that of a bare virtual IP.
+"""Time a hub's takeover at its devices, beside the last release.
 
-    python -m benchmarks.takeover [--trials 7] [--release COMMIT] [--only-large] [FAULT ...]
+    python -m benchmarks.takeover [--devices 200] [--delay 30] [--loss 2] [--trials 10] [FAULT ...]
 
-It needs root. The sites are those of `virtual_ip`, for this checkout and a release, and take
-turns. A hub is a gateway behind a virtual IP, and its client asks through the tunnel. Every peer
-has a preshared key and has had a handshake, so a new hub calls them all. Only the client is still
-connected. The large hub has access rules.
+It needs root. The two sites are those of `tests.lab`, have access rules, and take turns. A device
+is a real WireGuard interface that pings a server once a second. Its silence lasts from the fault
+until the packet arrives that gives it a new session. Afterwards it must reach the server.
+
+With --ssh, somebody types in an ssh session on each device, and the figures are the sessions'
+longest pauses. A lost session ends the benchmark. With --cloud, the hub's address arrives late, and
+the silence counts from then.
 """
 
 from __future__ import annotations
 
 import argparse
 import math
+import random
 import signal
 import statistics
 import sys
+import tempfile
+import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from ipaddress import IPv4Address
 from pathlib import Path
 
-from benchmarks.measure import machine, positive, require_known, table
-from benchmarks.virtual_ip import VIP, Nefia, in_turn, side_by_side
-from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
-from tests.hosts import Host
+from benchmarks.hub_sites import RULES
+from benchmarks.measure import (
+    TUNNEL_PROGRAMS,
+    machine,
+    positive,
+    require_known,
+    require_programs,
+    table,
+)
+from tests.end_to_end.office import lost_among
+from tests.end_to_end.ssh import SSH_PROGRAMS
+from tests.lab.cloud import Provider
+from tests.lab.devices import Devices
+from tests.lab.faults import FAULTS
+from tests.lab.links import Link
+from tests.lab.site import Site
+from tests.lab.typing_users import start_server, typing_users
 from tests.releases import RELEASES
-from tests.releases.installed import install
-from tests.waiting import at_leisure, until
 
-FAULTS = ("kill", "vanish", "switchover")
-RULES = ("staff any --default group:staff", "contractors 10.1.5.0/24 --port 22/tcp")
-PEERS_AT_ONCE = 50
-# wireguard-go deadlocks if its key changes while it reads the answer to a handshake. So the hub
-# is removed before the next file sets its key.
-SHAKE_HANDS = """
-hub=$1
-shift
-for file; do
-    wg setconf crowd "$file"
-    sleep 0.002
-    wg set crowd peer "$hub" remove
-done
-"""
+MOVE_SECONDS = 2.0
+"""How long the cloud's provider takes at least."""
 
 
-class Hub(Nefia):
-    target = HUB_IN_TUNNEL
-
-    def __init__(
-        self, directory: Path, peers: int, rules: tuple[str, ...] = (), release: str | None = None
-    ) -> None:
-        super().__init__(directory, release=release)
-        self._rules, self._key, self._preshared = rules, new_private_key(), new_preshared_key()
-        self._peers = {public_key_of(key := new_private_key()): key for _ in range(peers)}
-
-    def _services(self) -> list[dict[str, object]]:
-        own = {"PrivateKey": self._key, "ListenPort": PORT, "Address": f"{HUB_IN_TUNNEL}/16"}
-        file = write_tunnel(self._directory, own)
-        tunnel = {"kind": "wireguard", "config": str(file), "source": VIP, "gateway": True}
-        return [*super()._services(), {"name": "wg0"} | tunnel]
-
-    def open(self, stack: ExitStack) -> None:
-        super().open(stack)
-        first = IPv4Address(HUB_IN_TUNNEL) + 1
-        peers = (
-            {"PublicKey": key, "PresharedKey": self._preshared, "AllowedIPs": first + number}
-            for number, key in enumerate(self._peers)
-        )
-        self._tunnel("import", str(write_tunnel(self._directory / "peers", {}, *peers)))
-        for rule in self._rules:
-            self._tunnel("access", "allow", *rule.split())
-        client, *others = self._peers
-        self._connect(others, stack.enter_context(Host()))
-        self._client.run("wg-quick", "up", self._file_of(client, Address=f"{first}/16"))
-        at_leisure(lambda: self._is_replicated(client), "the standbys know the endpoints")
-
-    def _tunnel(self, *arguments: str) -> None:
-        done = self._cluster.wait_leader().cli("tunnel", *arguments)
-        assert done.returncode == 0, done.stderr
-
-    def _file_of(self, peer: str, **own: str) -> str:
-        hub = {
-            "PublicKey": public_key_of(self._key),
-            "PresharedKey": self._preshared,
-            "Endpoint": f"{VIP}:{PORT}",
-            "AllowedIPs": HUB_IN_TUNNEL,
-            "PersistentKeepalive": 25,
-        }
-        place = self._directory / peer.encode().hex()
-        return str(write_tunnel(place, {"PrivateKey": self._peers[peer]} | own, hub))
-
-    def _connect(self, peers: list[str], host: Host) -> None:
-        """One link takes the key of each peer in turn."""
-        self._switch.plug_in(host, "192.0.2.101/24")
-        host.run("sh", "-c", "wireguard-go crowd && ip link set crowd up")
-
-        def are_connected() -> bool:
-            hub = self._hosts[self._daemons.index(self._cluster.wait_leader())]
-            lines = hub.run("wg", "show", "wg0", "latest-handshakes").splitlines()
-            heard = {key for key, time in map(str.split, lines) if int(time)}
-            files = [
-                *map(self._file_of, [key for key in peers if key not in heard][:PEERS_AT_ONCE])
-            ]
-            host.run("sh", "-c", SHAKE_HANDS, "sh", public_key_of(self._key), *files)
-            return not files
-
-        until(are_connected, "all peers have had a handshake", 300)
-        host.run("ip", "link", "delete", "crowd")
-
-    def _is_replicated(self, peer: str) -> bool:
-        pages = (it.call("tunnel_list", consistency="local", search=peer) for it in self._daemons)
-        return all(page["peers"][0]["latest_handshake"] for page in pages)
+def silences(site: Site, devices: Devices, fault: str) -> list[float]:
+    with devices.sending(devices.all, every=1):
+        time.sleep(1 + random.random())  # The fault is not in step with the heartbeats.
+        devices.wire.forget()
+        with FAULTS[fault](site) as began:
+            found = [each - began for each in devices.await_back()]
+    devices.await_server()
+    return found
 
 
-LARGE_HUB = "a hub with 1,000 peers and rules"
-SITES = {
-    "a virtual IP": Nefia,
-    "a hub with 10 peers": partial(Hub, peers=10),
-    LARGE_HUB: partial(Hub, peers=1000, rules=RULES),
-}
-VERSIONS = {"nefia": None, "release": RELEASES[-1]}
+def silences_in_cloud(provider: Provider, site: Site, devices: Devices, fault: str) -> list[float]:
+    provider.begin_move(site)
+    devices.wire.forget()
+    with devices.sending(devices.all, every=1), FAULTS[fault](site):
+        time.sleep(MOVE_SECONDS + random.random())
+        moved = provider.finish_move(site)
+        found = [each - moved for each in devices.await_back()]
+    devices.await_server()
+    return found
+
+
+def ssh_pauses(site: Site, devices: Devices, fault: str) -> list[float]:
+    with typing_users(site, devices) as sessions:
+        time.sleep(random.random())
+        devices.wire.forget()
+        with FAULTS[fault](site):
+            devices.await_back()
+            if lost := lost_among(sessions):
+                sys.exit(f"Sessions were lost: {lost}")
+    return [each.pause for each in sessions.values()]
+
+
+def set_up(
+    release: str | None, options: argparse.Namespace, stack: ExitStack
+) -> Callable[[str], list[float]]:
+    """Open a site, and return the function that makes one trial there."""
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
+    provider = Provider(directory)
+    later = [provider.service] if options.cloud else []
+    site = stack.enter_context(Site(directory, release=release, later_services=later))
+    for rule in RULES:
+        site.nefia("tunnel", "access", "allow", *rule.split())
+    link = Link(options.delay / 1000)
+    devices = site.connect(options.devices, link)
+    link.loss = options.loss / 100
+    if options.ssh:
+        start_server(site)
+        return partial(ssh_pauses, site, devices)
+    if options.cloud:
+        return partial(silences_in_cloud, provider, site, devices)
+    return partial(silences, site, devices)
 
 
 def quantiles(seconds: list[float]) -> str:
     ordered = sorted(seconds)
-    ninetieth = ordered[math.ceil(0.9 * len(ordered)) - 1]
-    return f"{statistics.median(ordered):.3f} / {ninetieth:.3f} / {ordered[-1]:.3f} s"
+    percentile = ordered[math.ceil(0.99 * len(ordered)) - 1]
+    return f"{statistics.median(ordered):.2f} / {percentile:.2f} / {ordered[-1]:.2f} s"
 
 
-def main() -> None:
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("faults", metavar="FAULT", nargs="*", help=", ".join(FAULTS))
-    parser.add_argument("--trials", type=positive, default=7)
-    parser.add_argument("--release", choices=RELEASES, default=RELEASES[-1])
-    parser.add_argument("--only-large", action="store_true", help="leave out the other sites")
+    parser.add_argument("--devices", type=positive, default=200)
+    parser.add_argument("--delay", type=float, default=30, help="in ms, each way")
+    parser.add_argument("--loss", type=float, default=2, help="in percent, each way")
+    parser.add_argument("--trials", type=positive, default=10)
+    with_nat_source = RELEASES[RELEASES.index("7d08af8") :]
+    parser.add_argument("--release", choices=with_nat_source, default=RELEASES[-1])
+    scene = parser.add_mutually_exclusive_group()
+    scene.add_argument("--ssh", action="store_true")
+    scene.add_argument("--cloud", action="store_true")
     options = parser.parse_args()
     require_known(parser, options.faults, FAULTS)
+    return options
+
+
+def main() -> None:
+    options = parse_options()
+    require_programs(TUNNEL_PROGRAMS | (SSH_PROGRAMS if options.ssh else {}))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
-    install(options.release)
-    versions = VERSIONS | {"release": options.release}
-    titles = [LARGE_HUB] if options.only_large else [*SITES]
+    versions = {"nefia": None, "release": options.release}
     rows = []
-    # Only two clusters run at once. Six can starve each other of CPU until their leases run out.
-    for title in titles:
-        systems = {name: partial(SITES[title], release=it) for name, it in versions.items()}
-        with side_by_side(systems) as sites:
-            for fault in options.faults or FAULTS:
-                found = in_turn(sites, fault, options.trials)
-                rows.append([fault, title, *(quantiles(found[name]) for name in versions)])
-    print(table(["median / 90th percentile / worst", "", *versions], rows))
+    with ExitStack() as stack:
+        trials = {name: set_up(release, options, stack) for name, release in versions.items()}
+        for fault in options.faults or FAULTS:
+            found: dict[str, list[float]] = {name: [] for name in versions}
+            for name in [*versions] * options.trials:
+                seconds = trials[name](fault)
+                print(f"{name}, {fault}: {quantiles(seconds)}", file=sys.stderr)
+                found[name] += seconds
+            rows.append([fault, *map(quantiles, found.values())])
+    print(table(["median / 99th percentile / last", *versions], rows))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,111 @@
+"""The sites whose failovers `regression` compares: a bare virtual IP, a small hub and a large one.
+
+A hub is a gateway behind a virtual IP, and its client asks through the tunnel. Every peer has had a
+handshake, so a new hub calls them all. All but the client have left, and must not delay it.
+`takeover` has devices that answer.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from functools import partial
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from benchmarks.virtual_ip import VIP, Nefia
+from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
+from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
+from tests.hosts import Host
+from tests.releases import RELEASES
+from tests.waiting import at_leisure, until
+
+RULES = ("staff any --default group:staff", "contractors 10.1.5.0/24 --port 22/tcp")
+PEERS_AT_ONCE = 50
+# wireguard-go deadlocks if its key changes while it reads the answer to a handshake. So the hub
+# is removed before the next file sets its key.
+SHAKE_HANDS = """
+hub=$1
+shift
+for file; do
+    wg setconf crowd "$file"
+    sleep 0.002
+    wg set crowd peer "$hub" remove
+done
+"""
+
+
+class Hub(Nefia):
+    target = HUB_IN_TUNNEL
+
+    def __init__(
+        self, directory: Path, peers: int, rules: tuple[str, ...] = (), release: str | None = None
+    ) -> None:
+        super().__init__(directory, release=release)
+        self._rules, self._key, self._preshared = rules, new_private_key(), new_preshared_key()
+        self._peers = {public_key_of(key := new_private_key()): key for _ in range(peers)}
+
+    def _services(self) -> list[dict[str, object]]:
+        own = {"PrivateKey": self._key, "ListenPort": PORT, "Address": f"{HUB_IN_TUNNEL}/16"}
+        file = write_tunnel(self._directory, own)
+        tunnel = {"kind": "wireguard", "config": str(file), "source": VIP, "gateway": True}
+        return [*super()._services(), {"name": "wg0"} | tunnel]
+
+    def open(self, stack: ExitStack) -> None:
+        super().open(stack)
+        first = IPv4Address(HUB_IN_TUNNEL) + 1
+        peers = (
+            {"PublicKey": key, "PresharedKey": self._preshared, "AllowedIPs": first + number}
+            for number, key in enumerate(self._peers)
+        )
+        self._tunnel("import", str(write_tunnel(self._directory / "peers", {}, *peers)))
+        for rule in self._rules:
+            self._tunnel("access", "allow", *rule.split())
+        client, *others = self._peers
+        self._connect(others, stack.enter_context(Host()))
+        self._client.run("wg-quick", "up", self._file_of(client, Address=f"{first}/16"))
+        at_leisure(lambda: self._is_replicated(client), "the standbys know the endpoints")
+
+    def _tunnel(self, *arguments: str) -> None:
+        done = self._cluster.wait_leader().cli("tunnel", *arguments)
+        assert done.returncode == 0, done.stderr
+
+    def _file_of(self, peer: str, **own: str) -> str:
+        hub = {
+            "PublicKey": public_key_of(self._key),
+            "PresharedKey": self._preshared,
+            "Endpoint": f"{VIP}:{PORT}",
+            "AllowedIPs": HUB_IN_TUNNEL,
+            "PersistentKeepalive": 25,
+        }
+        place = self._directory / peer.encode().hex()
+        return str(write_tunnel(place, {"PrivateKey": self._peers[peer]} | own, hub))
+
+    def _connect(self, peers: list[str], host: Host) -> None:
+        """One link takes the key of each peer in turn."""
+        self._switch.plug_in(host, "192.0.2.101/24")
+        host.run("sh", "-c", "wireguard-go crowd && ip link set crowd up")
+
+        def are_connected() -> bool:
+            hub = self._hosts[self._daemons.index(self._cluster.wait_leader())]
+            lines = hub.run("wg", "show", "wg0", "latest-handshakes").splitlines()
+            heard = {key for key, time in map(str.split, lines) if int(time)}
+            files = [
+                *map(self._file_of, [key for key in peers if key not in heard][:PEERS_AT_ONCE])
+            ]
+            host.run("sh", "-c", SHAKE_HANDS, "sh", public_key_of(self._key), *files)
+            return not files
+
+        until(are_connected, "all peers have had a handshake", 300)
+        host.run("ip", "link", "delete", "crowd")
+
+    def _is_replicated(self, peer: str) -> bool:
+        pages = (it.call("tunnel_list", consistency="local", search=peer) for it in self._daemons)
+        return all(page["peers"][0]["latest_handshake"] for page in pages)
+
+
+SITES = {
+    "a virtual IP": Nefia,
+    "a hub with 10 peers": partial(Hub, peers=10),
+    "a hub with 1,000 peers and rules": partial(Hub, peers=1000, rules=RULES),
+}
+VERSIONS = {"nefia": None, "release": RELEASES[-1]}
