@@ -10,8 +10,11 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import wait_all_tasks_blocked
 
+from nefia.hub.link import roll_call
 from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
 from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
+from nefia.state.commands import RecordSightings
+from nefia.state.records import PeerSighting
 from tests.hub.test_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
 from tests.hub.test_tunnel import inner as inner
 from tests.hub.test_tunnel_hooks import link as link
@@ -177,3 +180,90 @@ async def test_a_mistake_in_another_peer_does_not_undo_a_revocation(inner, link)
     del link.peers[A]
     await watch(tunnel, 2 * POLL_SECONDS)
     assert link.peers.keys() == {B, C}
+
+
+def connected_before(*keys):
+    store = FakeStore()
+    store.has_sightings = True
+    now = int(time.time())
+    sightings = [PeerSighting("wg0", each, "192.0.2.7:1", now) for each in keys]
+    store.driver.do(RecordSightings(tuple(sightings)))
+    return store
+
+
+def removals(link):
+    return [each for each in link.told if each.endswith(" remove")]
+
+
+@simulated
+async def test_an_unanswered_call_is_repeated_with_all_settings_of_the_peer(inner, link):
+    tunnel = await started(inner, link, connected_before(A))
+    before = dict(link.peers[A])
+    await watch(tunnel, 60)
+    assert removals(link) == [f"wg set wg0 peer {A} remove"] * 4
+    assert link.peers[A] == before
+    assert not tunnel.status().note
+
+
+@simulated
+@pytest.mark.parametrize("sign", [{"handshake": "1"}, {"rx": "148"}])
+async def test_a_peer_that_was_heard_at_the_last_moment_is_not_removed(inner, link, sign):
+    tunnel = await started(inner, link, connected_before(A))
+    link.set(A, **sign)
+    await tunnel.repeat_calls([A])
+    assert removals(link) == []
+
+
+@simulated
+@pytest.mark.parametrize(
+    ("network", "removed"),
+    [("10.77.0.8/30", {B}), ("10.77.0.12/30", {A, B}), ("fd00::/32", {A, B})],
+)
+async def test_a_peer_whose_address_another_would_get_is_not_removed(inner, link, network, removed):
+    file = inner.config.config
+    file.write_text(file.read_text().replace(B, f"{B}\nAllowedIPs = {network}"))
+    tunnel = await started(inner, link, connected_before(A, B))
+    await tunnel.repeat_calls([A, B])
+    assert set(removals(link)[0].split()) & {A, B} == removed
+
+
+@simulated
+async def test_a_repeated_call_does_not_add_a_peer_that_was_revoked_meanwhile(inner, link):
+    store = connected_before(A)
+    run = link.run
+
+    async def revoke_during_removal(argv, text):
+        if argv[-1] == "remove":
+            remove(store.driver, "A")
+        return await run(argv, text)
+
+    link.run = revoke_during_removal
+    tunnel = await started(inner, link, store)
+    await tunnel.repeat_calls([A])
+    assert A not in link.peers
+
+
+@simulated
+async def test_neither_a_keepalive_nor_a_call_undoes_wg_syncconf(inner, link):
+    tunnel = await started(inner, link, connected_before(A))
+    sync_file(tunnel, link)
+    await tunnel.send_keepalives([A])
+    assert A not in link.peers
+    await tunnel.repeat_calls([A])
+    assert A not in link.peers
+
+
+@simulated
+@pytest.mark.parametrize("wg_fails", [False, True])
+async def test_a_peer_gets_its_keepalive_in_its_turn(inner, link, monkeypatch, wg_fails):
+    monkeypatch.setattr(roll_call, "WINDOW", 1)
+    monkeypatch.setattr(roll_call, "REPEAT_BATCH", 1)
+    tunnel = await started(inner, link, FakeStore(**dict.fromkeys((A, B, C), "192.0.2.7:1")))
+    await tunnel.sync_peers()
+    assert [link.has(each, "PersistentKeepalive") for each in (A, B, C)] == ["8", "off", "off"]
+    link.fails = wg_fails
+    await watch(tunnel, 1)
+    link.fails = False
+    await tunnel.sync_peers()
+    assert [link.has(each, "PersistentKeepalive") for each in (A, B, C)] == ["8", "8", "3"]
+    assert link.has(C, "Endpoint") == "192.0.2.7:1"

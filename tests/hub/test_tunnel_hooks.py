@@ -58,7 +58,10 @@ class Link(FakeTools):
         lines = ["\t".join([each, *values.values()]) for each, values in self.peers.items()]
         self.dump = "\n".join([f"{self.private_key}\t-\t7\toff", *lines])
         self.dump = self.dump.replace("A" * 43 + "=", "(none)")
-        return await super().run(argv, text)
+        said = await super().run(argv, text)
+        if "latest-handshakes" in argv:
+            return "".join(f"{each}\t{self.has(each, 'handshake')}\n" for each in self.peers)
+        return said
 
     def has(self, public_key, name):
         return self.peers[public_key][name]

@@ -24,5 +24,6 @@ SESSION = (
     "tests/end_to_end/test_open_connections.py",
     "tests/end_to_end/test_like_wg_quick.py",
     "tests/end_to_end/test_protection.py",
+    "tests/lab/test_last_device.py",
     "tests/kernel",
 )

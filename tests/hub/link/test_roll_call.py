@@ -1,0 +1,221 @@
+"""The roll call against simulated devices, whose packets are lost, slow, or queue at the hub."""
+
+from collections import Counter
+from math import inf
+from random import Random
+
+import pytest
+import trio
+from attrs import define, field
+
+from nefia.base.clock import TrioNodeClock
+from nefia.hub.link import roll_call
+from nefia.hub.link.roll_call import WINDOW, RollCall
+from tests.node.simulated import run_simulated
+
+COOKIE_QUEUE = 512
+
+simulated = pytest.mark.trio(run=run_simulated)
+
+
+@define
+class Device:
+    round_trip: float = 0.03
+    lost: Counter = field(factory=Counter)
+    """How many of its first calls and confirmations are lost."""
+    calls: list = field(factory=list)
+    handshake_at: float = inf
+    back_at: float = inf
+
+
+def away():
+    return Device(lost=Counter(call=inf))
+
+
+class Hub:
+    """It handles one answer at a time. WireGuard's own repeats are left out."""
+
+    def __init__(self, connected, others=(), *, answer_seconds=0.0, address_at=0.0):
+        self.devices = dict(enumerate([*connected, *others]))
+        keys = [*self.devices]
+        count = len(connected)
+        self.began = trio.current_time()
+        self.roll_call = RollCall(self, TrioNodeClock(), keys[:count], keys[count:])
+        self.answer_seconds = answer_seconds
+        self.address_at = address_at
+        self.busy_until = 0.0
+        self.longest_queue = 0
+        for key in self.devices.keys() - self.roll_call.uncalled:
+            self.call(self.devices[key])
+
+    def now(self):
+        return trio.current_time() - self.began
+
+    def call(self, device):
+        device.calls.append(self.now())
+        device.handshake_at = inf
+        arrives_at = self.now() + device.round_trip
+        if len(device.calls) <= device.lost["call"] or arrives_at < self.address_at:
+            return
+        device.handshake_at = arrives_at
+        if self.answer_seconds:
+            self.busy_until = max(self.busy_until, arrives_at) + self.answer_seconds
+            device.handshake_at = self.busy_until
+            queue = (self.busy_until - arrives_at) / self.answer_seconds
+            self.longest_queue = max(self.longest_queue, queue)
+        if not device.lost["confirmation"]:
+            device.back_at = device.handshake_at
+
+    async def peers_with_handshake(self):
+        now = self.now()
+        return {key for key, each in self.devices.items() if each.handshake_at <= now}
+
+    async def send_keepalives(self, keys):
+        for device in map(self.devices.get, keys):
+            if not device.calls:
+                self.call(device)
+            elif device.handshake_at <= self.now():
+                device.lost["confirmation"] -= 1
+                if device.lost["confirmation"] == 0:
+                    device.back_at = self.now()
+
+    async def repeat_calls(self, keys):
+        for device in map(self.devices.get, keys):
+            if device.handshake_at > self.now():
+                self.call(device)
+
+    async def run(self, ready_at=0.0):
+        await self.roll_call.run(lambda: trio.sleep_until(self.began + ready_at))
+
+    async def counted(self, ready_at=0.0):
+        """Return the attendance, and when the failover's record got it."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.run, ready_at)
+            return await self.roll_call.attendance(inf), self.now()
+
+
+def last_of(devices):
+    return max(each.back_at for each in devices)
+
+
+@pytest.mark.parametrize("ready_at", [0, 0.1, 60])
+@pytest.mark.parametrize("packet", ["call", "confirmation"])
+@simulated
+async def test_a_lone_device_outlasts_a_lost_packet_whatever_later_services_do(packet, ready_at):
+    device = Device(lost=Counter([packet]))
+    await Hub([device]).run(ready_at)
+    assert device.back_at < 0.7
+
+
+@pytest.mark.parametrize("seed", range(10))
+@simulated
+async def test_every_device_returns_whichever_two_packets_it_loses(seed):
+    random = Random(seed)
+
+    def device():
+        lost = random.choices(["call", "confirmation"], k=random.choice([0, 0, 0, 1, 2]))
+        return Device(random.choice([0.001, 0.03, 0.15, 0.3, 0.7]), Counter(lost))
+
+    present = [device() for _ in range(random.choice([1, 5, 50, 300]))]
+    connected = present + [away() for _ in range(random.choice([0, 1, 100]))]
+    random.shuffle(connected)
+    attendance, _ = await Hub(connected).counted(ready_at=random.choice([0, 0, 0.3, 2]))
+
+    assert last_of(present) < 6
+    assert attendance.connected == len(connected)
+    assert attendance.answered == len(present)
+    assert max(len(each.calls) for each in connected) <= 10
+
+
+@simulated
+async def test_a_device_that_answers_at_once_is_called_once_and_delays_no_record():
+    device = Device()
+    attendance, at = await Hub([device]).counted()
+    assert device.calls == [0]
+    assert attendance.answered == 1
+    assert at < 0.1
+
+
+@simulated
+async def test_a_device_that_is_away_delays_the_record_by_three_seconds():
+    hub = Hub([Device(), away()])
+    attendance, at = await hub.counted()
+    assert at == pytest.approx(3, abs=0.2)
+    assert attendance.last_answer_at - hub.began < 0.1
+
+
+@simulated
+async def test_nobody_counts_as_away_before_the_address_has_come():
+    attendance, _ = await Hub([Device()], address_at=20).counted(ready_at=20)
+    assert attendance.answered == 1
+
+
+@simulated
+async def test_a_hub_that_stops_early_gives_no_count():
+    hub = Hub([away()])
+    hub.roll_call.abandon()
+    assert await hub.roll_call.attendance(inf) is None
+
+
+@simulated
+async def test_the_last_call_stands_for_the_slowest_device():
+    device = Device(round_trip=4)
+    await Hub([device]).run()
+    assert device.back_at == device.calls[-1] + 4
+
+
+@pytest.mark.parametrize("answer_seconds", [0.001, 0.01])
+@simulated
+async def test_a_slow_hub_gets_no_more_answers_than_it_takes_without_cookies(answer_seconds):
+    devices = [Device() for _ in range(1000)]
+    hub = Hub(devices, answer_seconds=answer_seconds)
+    await hub.run()
+    assert hub.longest_queue < COOKIE_QUEUE / 2
+    assert last_of(devices) < 1.1 * 1000 * answer_seconds
+    assert {len(each.calls) for each in devices} == {1}
+
+
+@simulated
+async def test_without_the_window_it_gets_more(monkeypatch):
+    monkeypatch.setattr(roll_call, "WINDOW", 1000)
+    hub = Hub([Device() for _ in range(1000)], answer_seconds=0.001)
+    await hub.run()
+    assert hub.longest_queue > COOKIE_QUEUE
+
+
+@simulated
+async def test_devices_that_are_away_hold_up_no_batch():
+    devices = [away() if number % 2 else Device() for number in range(1000)]
+    await Hub(devices).run()
+    assert last_of(devices[::2]) < 0.5
+
+
+@simulated
+async def test_devices_that_were_not_connected_are_called_once_and_last():
+    connected = [Device() for _ in range(WINDOW + 1)]
+    others = [away() for _ in range(500)]
+    await Hub(connected, others).run()
+    assert {len(each.calls) for each in others} == {1}
+    assert min(each.calls[0] for each in others) > last_of(connected)
+
+
+@pytest.mark.parametrize("moved_at", [0.5, 1.3, 3, 20])
+@pytest.mark.parametrize("count", [1, 600])
+@simulated
+async def test_devices_return_as_soon_as_a_later_service_has_moved_the_address(count, moved_at):
+    devices = [Device() for _ in range(count)]
+    await Hub(devices, address_at=moved_at).run(ready_at=moved_at)
+    assert last_of(devices) < moved_at + 0.3
+    assert all(len(each.calls) == 1 for each in devices[WINDOW:])
+
+
+@simulated
+async def test_a_cancelled_roll_call_goes_on_and_a_finished_one_does_not():
+    devices = [away(), *(Device() for _ in range(600))]
+    hub = Hub(devices)
+    with trio.move_on_after(0.06):
+        await hub.run()
+    await hub.run()
+    await hub.run()
+    assert last_of(devices[1:]) < 0.5
+    assert len(devices[0].calls) == 5
