@@ -55,6 +55,7 @@ from nefia.node.conditions.member_faults import MemberFaults
 from nefia.node.conditions.recorder import ConditionRecorder
 from nefia.node.conditions.reports import ConditionReports
 from nefia.node.conditions.sources import Conditions
+from nefia.node.conditions.survey import Survey
 from nefia.node.fence_proofs import FenceProofs
 from nefia.node.history import EventRecorder
 from nefia.node.housekeeping import Housekeeping
@@ -62,8 +63,10 @@ from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.backups import Backups
 from nefia.node.monitors.clock_skew import ClockJudge, ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
+from nefia.node.monitors.crash_loops import CrashLoops
 from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
 from nefia.node.monitors.dead_tasks import DeadTasks
+from nefia.node.monitors.scheduled_jobs import ScheduledJobs
 from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warning
 from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
@@ -360,8 +363,11 @@ class Node:
         self._condition_reports = ConditionReports(
             self.conditions, self.replica, self._clock, self.calls, health, self.limiter
         )
+        self._condition_recorder: ConditionRecorder | None = None
         self.conditions.add_source(self._own_conditions)
         self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
+        self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
+        self.conditions.add_source(CrashLoops(self.replica, self._clock).notices)
         self.backups = Backups(self.replica, self._clock, _utc_ms)
         self.conditions.add_source(self.backups.notices)
 
@@ -434,7 +440,12 @@ class Node:
         nursery.start_soon(self.failovers.record, term)
         members = MemberFaults(self._raft, self.member_health, self._clock, self._facts)
         reports = self._condition_reports
-        await ConditionRecorder(self.history, self.member_health, reports, members).run()
+        recorder = ConditionRecorder(self.history, self.member_health, reports, members)
+        self._condition_recorder = recorder
+        try:
+            await recorder.run()
+        finally:
+            self._condition_recorder = None
 
     async def leave(self) -> None:
         """Shut down gracefully: stop the services, transfer leadership and tell the peers.
@@ -521,6 +532,11 @@ class Node:
         self.placement.annotate(shown)
         self.annotate(shown)
         return shown
+
+    def survey_conditions(self) -> Survey:
+        """Return what holds on all members now. Only a leader knows that."""
+        recorder = self._condition_recorder
+        return recorder.survey() if recorder and self.leads else Survey()
 
     @property
     def takeover(self) -> Takeover:

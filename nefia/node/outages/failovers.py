@@ -113,6 +113,8 @@ class FailoverRecorder:
         self._member_health = member_health
         self._services = services
         self._calls = calls
+        self.is_pending = False
+        """The record of this leader's takeover is still to come. An alert waits for it."""
         self._described_term = 0
         """The newest term that `record` has dealt with, so that it can tell a resumed one."""
         self._sightings: dict[int, _Sighting] = {}
@@ -211,7 +213,11 @@ class FailoverRecorder:
         elif await self._is_described(term):
             await self._record_outage(term, queues)
         else:
-            await self._record_takeover(term, queues)
+            self.is_pending = True
+            try:
+                await self._record_takeover(term, queues)
+            finally:
+                self.is_pending = False
 
     async def _record_takeover(self, term: int, queues: Mapping[str, float]) -> None:
         """In a new term, wait until the services run here, and record from where they came."""
@@ -225,9 +231,14 @@ class FailoverRecorder:
         sightings = await self._collect(term, until)
         node_id = self._replica.raft.node_id
         failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
-        if failover is not None:
+        if failover is not None and not self._is_lone_restart(failover):
             await self._write(await self._completed(failover, term, until, queues))
         self._described_term = term
+
+    def _is_lone_restart(self, failover: Failover) -> bool:
+        """With other voters, an unknown downtime means that the whole cluster was down."""
+        is_alone = len(self._replica.raft.log.configuration.voters) == 1
+        return is_alone and failover.old == failover.new and failover.downtime_ms is None
 
     async def _is_described(self, term: int) -> bool:
         """A lapse may have cancelled the record, which may have been committed all the same."""
@@ -323,8 +334,6 @@ def describe(
     if not leaders:
         return None
     old_term, old = max(leaders)
-    if old == to and not sightings:
-        return None  # The daemon has only restarted.
     return Failover(
         old=old,
         new=to,
