@@ -120,7 +120,8 @@ class Failover(Happening, tag="failover"):
     down: Public[tuple[str, ...]] = ()
     """The services that did not run yet when the event was recorded."""
     devices: DevicesBack | None = None
-    """Null if no device was connected, or if the event is from before 0.7.0."""
+    """Null if no device was connected, if the new hub stopped before it had counted them, or if
+    the event is from before 0.7.0."""
 
     def __str__(self) -> str:
         took = "" if self.downtime_ms is None else _in_seconds(self.downtime_ms)

@@ -26,6 +26,7 @@ from tests.mutants.recheck_mutants import RECHECK_MUTANTS
 from tests.mutants.renewal_mutants import RENEWAL_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
 from tests.mutants.restart_mutants import RESTART_MUTANTS
+from tests.mutants.roll_call_mutants import ROLL_CALL_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
 from tests.mutants.storage_mutants import STORAGE_MUTANTS
 from tests.mutants.stuck_mutants import STUCK_MUTANTS
@@ -520,6 +521,7 @@ MUTANTS = (
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,
     *PAUSE_MUTANTS,
+    *ROLL_CALL_MUTANTS,
     *DATAGRAM_MUTANTS,
     *KEPT_MUTANTS,
     *LAPSE_MUTANTS,

@@ -15,6 +15,7 @@ from nefia.base.errors import Overloaded
 from nefia.daemon.http.metrics import Meters
 from nefia.node import node
 from nefia.node.outages import failovers, resignations
+from nefia.node.outages.attendance import Attendance
 from nefia.services.reactor.cluster_events import event_of
 from nefia.state.cluster.events import shown, what_happened
 from nefia.state.commands import RecordEvent
@@ -226,6 +227,32 @@ async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(service
     await services.cluster.restart("n2")
     said = await only_record(services, since)
     assert said == f"n1 to {services.cluster.leader}: leadership was lost"
+
+
+async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
+    async def count(_deadline):
+        await trio.sleep(0.5)
+        now = trio.current_time()
+        return [Attendance(40, 40, now - 0.3), Attendance(8, 8, now), Attendance(1, 0, None)]
+
+    services.cluster.up["n2"].node.failovers.count_devices_with(count)
+    await services.cluster.ask("n1", "transfer_leader", to="n2")
+    [record] = await records(services)
+    failover = what_happened(record)
+    assert "; 48 of 49 devices answered within " in str(failover)
+    assert failover.devices.within_ms - failover.downtime_ms == pytest.approx(500, abs=30)
+
+
+async def test_a_lapse_while_the_devices_are_counted_keeps_the_record(services):
+    services.cluster.up["n2"].node.failovers.count_devices_with(lambda _: trio.sleep_forever())
+    await services.cluster.ask("n1", "transfer_leader", to="n2")
+    assert await records(services) == []
+    services.cluster.isolate("n2")
+    await trio.sleep(0.55)
+    services.cluster.net.heal()
+    [failover] = map(what_happened, await records(services))
+    assert (failover.old, failover.new, failover.devices) == ("n1", "n2", None)
+    assert failover.downtime_ms < 1000
 
 
 async def test_nobody_knows_the_downtime_after_all_nodes_were_off(services):

@@ -327,6 +327,8 @@ def end_to_end(*names: str) -> str:
 
 
 HUBS = "tests/kernel/test_stock_kernel.py"
+LAST_DEVICE = "tests/lab/test_last_device.py"
+MANY_DEVICES = "tests/kernel/test_many_devices.py"
 UNDER_LOAD = "deletes or thousand or outlasts"
 """Its tests with many peers or a large ruleset."""
 CONNECTIONS = end_to_end("open_connections")
@@ -338,7 +340,7 @@ COPIES = f"not ({SURVIVAL} or {CLIENTS} or {ONLY_ON_THE_HOST})"
 KERNEL = (
     kernel("guard", for_guest_in("tests/guard/"), sample="kernel_lease"),
     kernel("tables", for_guest_in("tests/hub/"), sample="inherited_entries"),
-    kernel("system", f"tests/kernel --ignore {HUBS}", sample="module"),
+    kernel("system", f"tests/kernel --ignore {HUBS} --ignore {MANY_DEVICES}", sample="module"),
     kernel("host", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
     kernel("access", end_to_end("access", "flows"), sample="flows"),
     kernel("gateway", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
@@ -347,6 +349,9 @@ KERNEL = (
     kernel("survival", f"{CONNECTIONS} -k '{SURVIVAL}'", sample="outlast"),
     kernel("clients", f"{CONNECTIONS} -k '{CLIENTS}'", sample="clamps"),
     kernel("copies", f"{CONNECTIONS} -k '{COPIES}'", sample="inherited"),
+    kernel("lost-packets", f"{LAST_DEVICE} -k TestOffice", sample="confirmation"),
+    kernel("roll-call", f"{LAST_DEVICE} -k 'not TestOffice'", sample="provider"),
+    kernel("cookies", MANY_DEVICES, sample="cookie"),
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 
