@@ -244,7 +244,10 @@ async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
 
 
 async def test_a_lapse_while_the_devices_are_counted_keeps_the_record(services):
-    services.cluster.up["n2"].node.failovers.count_devices_with(lambda _: trio.sleep_forever())
+    async def count(_deadline):
+        await trio.sleep_forever()
+
+    services.cluster.up["n2"].node.failovers.count_devices_with(count)
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     assert await records(services) == []
     services.cluster.isolate("n2")
