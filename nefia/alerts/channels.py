@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from nefia.alerts.delivery import SEND_SECONDS, Delivery
+from nefia.alerts.delivery import SEND_SECONDS, Delivery, Receipt
 from nefia.alerts.message import Message
 from nefia.api.remarks.alerts import AlertChannelsUnreadable
 from nefia.base.clock import NodeClock, tick
@@ -63,12 +63,24 @@ class KnownChannels:
             self.changed = trio.Event()
 
     async def send(self, channel: Channel, message: Message | None) -> None:
-        """Make one attempt; None is a heartbeat's call. Raises ServiceFailed."""
-        delivery = Delivery(channel.url, message)
+        """Send without the queue; None is a heartbeat's call.
+
+        Raises ServiceFailed only if no target has the message, so the caller's retry repeats none.
+        """
+        receipt = await self.attempt(channel, message)
+        if receipt.error and not receipt.reached:
+            raise ServiceFailed(receipt.error)
+        if receipt.error and not receipt.is_final:
+            await self.attempt(channel, message, receipt.reached)
+
+    async def attempt(
+        self, channel: Channel, message: Message | None, reached: tuple[str, ...] = ()
+    ) -> Receipt:
+        """Try once to send to the channel's targets, except for those in `reached`."""
+        delivery = Delivery(channel.url, message, reached)
         try:
             with self._clock.deadline_scope(self._clock.now() + START_SECONDS + SEND_SECONDS):
-                await in_thread(delivery.run, limiter=self._senders)
-                return
+                return await in_thread(delivery.run, limiter=self._senders)
         finally:
             delivery.kill()
-        raise ServiceFailed("the sender hangs, perhaps because the disk has stalled")
+        return delivery.failed("the sender hangs, perhaps because the disk has stalled")

@@ -4,26 +4,35 @@ A task holds a message and the name of its channel. The URL stays in the servers
 
 A fault that cuts the leader off from its clients may also cut it off from the channel. So the
 leader leaves every second attempt to another server.
+
+While a channel takes nothing, its messages wait in order. A channel that works but refuses one
+mailbox, or one message, is different: that message is tried again only for whoever lacks it, and
+only until the next message is due. Sent any later, an "is down" could follow its own all-clear.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from nefia.alerts.channels import KnownChannels
-from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, Message
+from nefia.alerts.delivery import MAX_RECEIPT_BYTES, Receipt
+from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, RECEIPTS_LEVEL, Message
 from nefia.alerts.servers import other_servers
-from nefia.api.remarks.alerts import AlertChannelFails
-from nefia.base.clock import NodeClock
+from nefia.api.remarks.alerts import AlertChannelFails, AlertRefused
+from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFailed
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.node import Node
-from nefia.state.commands import CancelTask, NewTask, PushClusterEvent
+from nefia.state.cluster.service_lease import OWN_PREFIX
+from nefia.state.commands import CancelTask, NewTask, PushClusterEvent, Remember
 from nefia.state.limits import MAX_ATTEMPTS
 from nefia.state.machine import Machine
 from nefia.state.records import Task, TaskState, unless_refused
@@ -37,6 +46,15 @@ ERRAND_SECONDS = 70.0
 """It exceeds the limit that the other server has for its attempt."""
 MAX_WAITING = 50
 """The most messages that wait for one channel. A newer one replaces the oldest."""
+SECOND_ATTEMPT_SECONDS = 2.0
+"""The pause before a refused message's second attempt, which is made even if another waits."""
+PATIENT_SECONDS = (15.0, 45.0, 120.0, 240.0)
+"""The further pauses after a temporary refusal. Together they outlast the usual greylisting."""
+LAST_RESORT_SECONDS = (300.0,) * 144
+"""The pauses after that, for twelve hours, if no target at all has the message."""
+LOOK_SECONDS = 1.0
+REFUSALS = f"{OWN_PREFIX}alerts refused"
+"""The place in the replicated state that says, by channel, why its last message was refused."""
 
 
 class Errand(msgspec.Struct, frozen=True):
@@ -47,6 +65,23 @@ class Errand(msgspec.Struct, frozen=True):
 
 SEND_FOR_LEADER = Call(
     221, Errand, bool, level=ALERTS_LEVEL, max_bytes=32 * 1024, witness_may_ask=False, waits=True
+)
+"""0.6.0 knows only this call, whose answer does not say who has the message."""
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    errand: Errand
+    reached: tuple[str, ...]
+
+
+ATTEMPT_FOR_LEADER = Call(
+    223,
+    Attempt,
+    Receipt,
+    level=RECEIPTS_LEVEL,
+    max_bytes=SEND_FOR_LEADER.max_bytes + MAX_RECEIPT_BYTES,
+    witness_may_ask=False,
+    waits=True,
 )
 
 
@@ -60,10 +95,19 @@ class Courier:
 
     async def send_for_leader(self, peer: str, errand: Errand) -> bool:
         """Answer `SEND_FOR_LEADER`. Raises NefiaError."""
-        if peer != self._node.leader_id:
-            raise Conflict(f"{peer} is not the leader")
+        self._require_leader(peer)
         await self._channels.send(*await self._unpacked(errand))
         return True
+
+    async def attempt_for_leader(self, peer: str, attempt: Attempt) -> Receipt:
+        """Answer `ATTEMPT_FOR_LEADER`. Raises NefiaError."""
+        self._require_leader(peer)
+        channel, message = await self._unpacked(attempt.errand)
+        return await self._channels.attempt(channel, message, attempt.reached)
+
+    def _require_leader(self, peer: str) -> None:
+        if peer != self._node.leader_id:
+            raise Conflict(f"{peer} is not the leader")
 
     async def post(self, message: Message, key: str) -> None:
         """Queue the message for every channel, once for each `key`. Raises NefiaError."""
@@ -100,23 +144,93 @@ class Courier:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(outbox.run)
             while True:
-                outbox.add_targets(each.name for each in self._channels.now.for_messages)
-                await self._channels.changed.wait()
+                changed = self._channels.changed
+                names = {each.name for each in self._channels.now.for_messages}
+                outbox.add_targets(names)
+                for name in node.machine.service_lease.remembered(REFUSALS):
+                    if name not in names:
+                        await self.record_refusal(name, "")
+                await changed.wait()
 
     async def _send(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         """See `outbox.Perform`."""
         errand = Errand(task.host, bytes(request.event))
+        servers = self._servers_in_turn(task.attempt)
+        first_server = next(servers)
+        receipt = await self._attempt(first_server, errand, ())
+        if receipt.error and not receipt.reached and not receipt.is_about_content:
+            raise ServiceFailed(receipt.error)
+        if receipt.error:
+            receipt = await self._retry_refused(errand, receipt, servers)
+        await self.record_refusal(errand.channel, receipt.error)
+        return {"sent_by": first_server} | ({"refused": receipt.error} if receipt.error else {})
+
+    async def _retry_refused(
+        self, errand: Errand, receipt: Receipt, servers: Iterator[str]
+    ) -> Receipt:
+        """Try to reach the remaining targets, and return the last receipt that says something."""
+
+        async def again() -> Receipt:
+            new = await self._attempt(next(servers), errand, receipt.reached)
+            # A standby that reaches no channel must not hide why the channel has refused.
+            if new.error and receipt.is_final and not new.is_final:
+                return replace(receipt, reached=new.reached)
+            return new
+
+        await sleep(self._clock, SECOND_ATTEMPT_SECONDS)
+        receipt = await again()
+        for pause in PATIENT_SECONDS:
+            if not receipt.error or receipt.is_final or await self._is_next_due(errand, pause):
+                break
+            receipt = await again()
+        # This comes no earlier, because the warning is itself a next message.
+        await self.record_refusal(errand.channel, receipt.error)
+        for pause in LAST_RESORT_SECONDS:
+            if not receipt.error or receipt.reached or await self._is_next_due(errand, pause):
+                break
+            receipt = await again()
+        return receipt
+
+    async def _is_next_due(self, errand: Errand, seconds: float) -> bool:
+        """Wait up to this long for another message for the errand's channel."""
+        with self._clock.deadline_scope(self._clock.now() + seconds):
+            while not _tasks(self._node.machine, errand.channel, TaskState.PENDING, 1):
+                await sleep(self._clock, LOOK_SECONDS)
+            return True
+        return False
+
+    def _servers_in_turn(self, first_attempt: int) -> Iterator[str]:
+        for attempt in count(first_attempt):
+            others = other_servers(self._node)
+            if attempt % 2 or not others:
+                yield self._node.node_id
+            else:
+                yield others[attempt // 2 % len(others)]
+
+    async def _attempt(self, server: str, errand: Errand, reached: tuple[str, ...]) -> Receipt:
+        """Raises InvalidArgument if the channel has been removed, which cancels the task."""
         channel, message = await self._unpacked(errand)
-        servers = other_servers(self._node)
-        if task.attempt % 2 or not servers:
-            await self._channels.send(channel, message)
-            return {"sent_by": self._node.node_id}
-        server = servers[task.attempt // 2 % len(servers)]
+        calls = self._node.calls
         try:
-            await self._node.calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
-        except NefiaError as error:  # An InvalidArgument would cancel the task.
-            raise ServiceFailed(error.message) from None
-        return {"sent_by": server}
+            if calls.knows(server, ATTEMPT_FOR_LEADER):
+                attempt = Attempt(errand, reached)
+                return await calls.ask(server, ATTEMPT_FOR_LEADER, attempt, ERRAND_SECONDS)
+            if calls.knows(server, SEND_FOR_LEADER) and not reached:
+                await calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
+                return Receipt()
+        except NefiaError as error:
+            return Receipt(error=error.message, reached=reached)
+        return await self._channels.attempt(channel, message, reached)
+
+    async def record_refusal(self, name: str, why: str) -> None:
+        """Begin the channel's warning, or end it with "". If that fails, the next message does."""
+        if why != self._refusal(name):
+            with suppress(NefiaError):
+                await self._node.replica.change(Remember(REFUSALS, name, why))
+
+    def _refusal(self, name: str) -> str:
+        memory = self._node.machine.service_lease.table.records.get((REFUSALS, name))
+        return memory.value if memory else ""
 
     async def _unpacked(self, errand: Errand) -> tuple[Channel, Message]:
         """Raises InvalidArgument."""
@@ -128,11 +242,15 @@ class Courier:
         except (ValueError, msgspec.MsgspecError):
             raise InvalidArgument("the task holds no message") from None
 
-    def warnings(self) -> Iterator[AlertChannelFails]:
+    def warnings(self) -> Iterator[AlertChannelFails | AlertRefused]:
         replica = self._node.replica
-        if self._node.leads and replica.applier.failure is None:
-            now_ms = replica.cluster_ms(self._clock.now())
-            for channel in self._channels.now.for_messages:
+        if replica.applier.failure is not None:
+            return
+        for channel in self._channels.now.for_messages:
+            if why := self._refusal(channel.name):
+                yield AlertRefused(channel.name, why)
+            if self._node.leads:
+                now_ms = replica.cluster_ms(self._clock.now())
                 if error := _lasting_error(self._node.machine, channel.name, now_ms):
                     yield AlertChannelFails(channel.name, error)
 

@@ -11,9 +11,10 @@ from functools import partial
 import trio
 
 from nefia.alerts.channels import KnownChannels
-from nefia.alerts.courier import SEND_FOR_LEADER, Courier
+from nefia.alerts.courier import ATTEMPT_FOR_LEADER, SEND_FOR_LEADER, Courier
 from nefia.alerts.heartbeat import Heartbeat
 from nefia.alerts.lost_quorum import LostQuorum
+from nefia.alerts.probe import SEND_TEST, Probe
 from nefia.alerts.reporter import Reporter
 from nefia.alerts.wording import is_vital
 from nefia.api.remarks import StatusWarning
@@ -36,9 +37,10 @@ class Alerts:
             nursery.start_soon(self.channels.run)
             nursery.start_soon(self._lost_quorum.run)
 
-    def attach(self, node: Node) -> None:
-        """Give a new node its tasks and warnings, before it runs."""
+    def attach(self, node: Node) -> Probe:
+        """Give a new node its tasks and warnings before it runs. Return the actions' owner."""
         courier = Courier(node, self._clock, self.channels)
+        probe = Probe(node, self.channels, courier)
         reporter = Reporter(node, self._clock, self.channels, courier, self._lost_quorum)
         heartbeat = Heartbeat(self._clock, self.channels, partial(_is_serving, node))
 
@@ -49,9 +51,12 @@ class Alerts:
 
         self._lost_quorum.attach(node)
         node.calls.serve(SEND_FOR_LEADER, courier.send_for_leader)
+        node.calls.serve(ATTEMPT_FOR_LEADER, courier.attempt_for_leader)
+        node.calls.serve(SEND_TEST, probe.send_test)
         node.leader_tasks += [reporter.run, heartbeat.run]
         node.alert_channels = self._count_channels
         node.conditions.add_source(warnings)
+        return probe
 
     async def _count_channels(self) -> int:
         """Without TLS nothing announces a new channel, so the file is read again."""

@@ -11,26 +11,28 @@ import os
 import pwd
 import re
 import signal
-import smtplib
-import socket
 import ssl
 import sys
-import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
 from importlib import import_module
+from typing import Any
 
 import msgspec
 
 from nefia import __version__
+from nefia.alerts import failures, mail
 from nefia.alerts.delivery import SEND_SECONDS, Order, Receipt
+from nefia.alerts.failures import Failure
 from nefia.alerts.message import Message
+from nefia.alerts.targets import Targets
 from nefia.base.privileges import drop_privileges
+from nefia.base.text import printable
+from nefia.tls.https import accept_private_cas
 
 ACCOUNT = "nobody"
 HEARTBEAT_SECONDS = 10.0
 LATE_IMPORTS = ("encodings.idna", "netrc")
-MAX_CAUSES = 10
+MAX_ERROR_CHARACTERS = 300
 NOT_INSTALLED = "Apprise is not installed; install nefia with its extra, as nefia[alerts]"
 UNKNOWN_URL = "Apprise does not understand the URL; docs/operate/alerts.md has examples"
 
@@ -41,66 +43,126 @@ _STATUS = re.compile(r"(?:error=|status(?: code)?[ =:]+|HTTP )([1-5]\d\d)\b", re
 def main() -> Receipt:
     signal.alarm(SEND_SECONDS)
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=Order)
+    _verify_like_curl()
     try:
-        send = _load_apprise() if order.message else None
+        if order.message:
+            _load_apprise()
     except ImportError:
-        return Receipt(error=NOT_INSTALLED)
+        return Receipt(error=NOT_INSTALLED, reached=order.reached)
     for module in LATE_IMPORTS:
         import_module(module)
     try:
         drop_privileges(pwd.getpwnam(ACCOUNT) if os.geteuid() == 0 else None)
     except (KeyError, OSError):
-        return Receipt(error=f"the sender cannot become the user {ACCOUNT}")
-    if send and order.message:
-        return send(order.url, order.message)
-    return _call(order.url)
+        return Receipt(error=f"the sender cannot become the user {ACCOUNT}", reached=order.reached)
+    return _Attempt(order).send(order.message) if order.message else _call(order.url)
 
 
-def _load_apprise() -> Callable[[str, Message], Receipt]:
-    """Import all of Apprise, and return the function that sends. Raises ImportError."""
-    import apprise
-    from apprise.manager_plugins import NotificationManager
+def _verify_like_curl() -> None:
+    """Apprise's plugins make their own TLS contexts, so each is adjusted when it is used."""
+    wrap_socket = ssl.SSLContext.wrap_socket
 
-    NotificationManager().load_modules()  # type: ignore[no-untyped-call]
+    def adjusted(context: ssl.SSLContext, *args: Any, **options: Any) -> ssl.SSLSocket:
+        accept_private_cas(context)
+        return wrap_socket(context, *args, **options)
+
+    ssl.SSLContext.wrap_socket = adjusted  # type: ignore[method-assign,assignment]
     # requests would trust only its own list of CAs, and not a company's.
     trusted = ssl.get_default_verify_paths()
     if bundle := trusted.cafile or trusted.capath:
         os.environ["REQUESTS_CA_BUNDLE"] = bundle
 
-    def send(url: str, message: Message) -> Receipt:
-        reasons = _Reasons()
-        logger = logging.getLogger("apprise")
-        logger.setLevel(logging.DEBUG)
-        logger.addHandler(reasons)
-        # Without these, a chat would show Apprise's name and load its pictures.
-        asset = apprise.AppriseAsset(
-            app_id="nefia", app_desc="nefia", image_url_mask="", image_url_logo="", async_mode=False
-        )
-        if (service := apprise.Apprise.instantiate(url, asset=asset)) is None:
-            return Receipt(error=UNKNOWN_URL)
-        service.optional = False  # With ?optional=yes, Apprise would call a failure a success.
-        is_sent = apprise.Apprise(service, asset=asset).notify(
-            message.body, message.title, message.tone, body_format=apprise.NotifyFormat.TEXT
-        )
-        error = "" if is_sent else reasons.last or "the service has not accepted the message"
-        return Receipt(str(service.service_name), error)
 
-    return send
+def _load_apprise() -> None:
+    """Import all of Apprise. Raises ImportError."""
+    from apprise.manager_plugins import NotificationManager
+
+    NotificationManager().load_modules()  # type: ignore[no-untyped-call]
 
 
-class _Reasons(logging.Handler):
-    """Finds out why a message was not sent, which Apprise only logs.
+class _Attempt(logging.Handler):
+    """Sends one message, and finds out why that fails, which Apprise only logs.
 
     Its log may quote the URL and the server's answer, so no text is taken from there.
     """
 
-    last = ""
+    def __init__(self, order: Order) -> None:
+        super().__init__()
+        self._url = order.url
+        self._mail_url = mail.MailUrl(order.url)
+        self._mail_mode = ""
+        """One of `mail.MODES`, or "" for any other service."""
+        self._targets = Targets(order.url, order.reached, self._print_progress)
+        self._failures: list[Failure] = []
+        self._mistakes: list[Failure] = []
+        """What keeps a mail from a recipient, although Apprise may report success."""
+
+    def send(self, message: Message) -> Receipt:
+        import apprise
+        from apprise.plugins.email import NotifyEmail
+
+        logger = logging.getLogger("apprise")
+        logger.setLevel(logging.DEBUG)
+        logger.addHandler(self)
+        # Without these, a chat would show Apprise's name and load its pictures.
+        asset = apprise.AppriseAsset(
+            app_id="nefia", app_desc="nefia", image_url_mask="", image_url_logo="", async_mode=False
+        )
+        if (service := apprise.Apprise.instantiate(self._url, asset=asset)) is None:
+            return self._receipt("", self._mistakes or [Failure(UNKNOWN_URL)])
+        service.optional = False  # With ?optional=yes, Apprise would call a failure a success.
+        if isinstance(service, NotifyEmail):
+            self._mail_mode = str(service.secure_mode)
+            self._targets.follow_mail()
+            self._mistakes += self._mail_url.lost_recipients()
+        else:
+            self._targets.follow_plugin(service)
+        is_sent = apprise.Apprise(service, asset=asset).notify(
+            message.body, message.title, message.tone, body_format=apprise.NotifyFormat.TEXT
+        )
+        found = [*self._mistakes]
+        if not is_sent:
+            found += self._refusals() + self._failures
+            found = found or [Failure("the service has not accepted the message")]
+        return self._receipt(str(service.service_name), found)
 
     def emit(self, record: logging.LogRecord) -> None:
-        if reason := _reason_for(sys.exception()):
-            self.last = reason
-        elif record.levelno >= logging.WARNING and (status := _STATUS.search(record.getMessage())):
-            self.last = _refused_with(int(status[1]))
+        error = sys.exception()
+        warning = record.getMessage() if record.levelno >= logging.WARNING else ""
+        failure = self._mail_url.failure(error, self._mail_mode) or failures.of_exception(error)
+        if failure:
+            self._failures.append(failure)
+        elif mistake := mail.invalid_address(warning):
+            self._mistakes.append(mistake)
+        elif not self._mail_mode and (status := _STATUS.search(warning)):
+            self._failures.append(failures.of_status(int(status[1])))
+
+    def _refusals(self) -> list[Failure]:
+        refused = [(mail.abbreviated(to), code) for to, code in self._targets.refused.items()]
+        if self._targets.reached:
+            return [mail.refusal_of(whom, code) for whom, code in refused]
+        return [self._mail_url.refusal(whom, code, self._mail_mode) for whom, code in refused[:1]]
+
+    def _receipt(self, service: str, found: list[Failure]) -> Receipt:
+        reached = tuple(self._targets.reached)
+        if not found:
+            return Receipt(service, reached=reached)
+        error = "; ".join(dict.fromkeys(each.reason for each in found))
+        if not reached:
+            error = self._mail_url.mistake() or error
+        elif not self._mail_mode:
+            error = f"for some of the URL's targets, {error}"
+        return Receipt(
+            service,
+            printable(error, MAX_ERROR_CHARACTERS),
+            reached,
+            is_final=all(each.is_final for each in found),
+            is_about_content=any(each.is_about_content for each in found),
+        )
+
+    def _print_progress(self) -> None:
+        """The next target may hang until the alarm ends this process."""
+        _print(Receipt(error="the sender has not finished", reached=tuple(self._targets.reached)))
 
 
 def _call(url: str) -> Receipt:
@@ -109,51 +171,14 @@ def _call(url: str) -> Receipt:
         with urllib.request.urlopen(request, timeout=HEARTBEAT_SECONDS):
             return Receipt("heartbeat")
     except Exception as error:  # Its traceback would quote the URL.
-        return Receipt(error=_reason_for(error) or f"the call has failed: {type(error).__name__}")
+        unknown = Failure(f"the call has failed: {type(error).__name__}")
+        return Receipt(error=(failures.of_exception(error) or unknown).reason)
 
 
-def _reason_for(error: BaseException | None) -> str:
-    """Return the reason of the first cause that has a known one, or ""."""
-    return next(filter(None, map(_known_reason, _causes(error))), "")
-
-
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    for _ in range(MAX_CAUSES):
-        if error is not None:
-            yield error
-            error = error.__cause__ or error.__context__
-
-
-def _known_reason(error: BaseException) -> str:
-    match error:
-        case urllib.error.HTTPError(code=code):
-            return _refused_with(code)
-        case smtplib.SMTPAuthenticationError():
-            return "the mail server refuses the user or the password"
-        case smtplib.SMTPRecipientsRefused():
-            return "the mail server refuses the recipient"
-        case smtplib.SMTPSenderRefused(smtp_code=code):
-            return f"the mail server refuses the sender, or wants a login (code {code})"
-        case smtplib.SMTPResponseException(smtp_code=code):
-            return f"the mail server has answered with the code {code}"
-        case smtplib.SMTPNotSupportedError():
-            return "the mail server does not offer STARTTLS, or no login"
-        case ssl.SSLCertVerificationError():
-            return "the server's certificate is not trusted, or is for another name"
-        case ssl.SSLError():
-            return "the TLS handshake has failed"
-        case socket.gaierror():
-            return "the server's name cannot be resolved"
-        case TimeoutError():
-            return "the server does not answer"
-        case OSError(errno=int(number)):
-            return f"the connection has failed: {os.strerror(number).lower()}"
-    return ""
-
-
-def _refused_with(status: int) -> str:
-    return f"the server has answered with the status {status}"
+def _print(receipt: Receipt) -> None:
+    sys.stdout.buffer.write(b"\n" + msgspec.json.encode(receipt) + b"\n")
+    sys.stdout.buffer.flush()
 
 
 if __name__ == "__main__":
-    sys.stdout.buffer.write(b"\n" + msgspec.json.encode(main()))
+    _print(main())

@@ -7,15 +7,19 @@ import re
 import sys
 from contextlib import ExitStack
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import urlsplit
 
 import click
+from msgspec import to_builtins
 from msgspec.structs import replace
 
-from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, Message
+from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE
+from nefia.api.action import Request
+from nefia.api.alerts import AlertsTest, AlertsTestUrl, ServerTested
 from nefia.api.cluster import GetStatus
 from nefia.api.queue import QueueList
+from nefia.api.remarks.alerts import AlertRefused
 from nefia.api.status import Status
 from nefia.base.errors import (
     Conflict,
@@ -26,6 +30,7 @@ from nefia.base.errors import (
     Permission,
     ServiceFailed,
     TooLarge,
+    UnknownAction,
 )
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import is_data, line, note, show, show_data, show_error, show_objects
@@ -37,8 +42,13 @@ if TYPE_CHECKING:
 
 LATER = "nefia alerts add sets that up, by mail, chat or push message."
 PROMPT = "The URL (it is not shown)"
-MAIL_EXAMPLE = "mailtos://USER:PASSWORD@mail.example.com?to=you@example.com"
+MAIL_EXAMPLE = "mailtos://USER:PASSWORD@mail.example.com?from=vpn@example.com&to=you@example.com"
 EXAMPLES = "docs/operate/alerts.md has a URL for each common service"
+TEST_SECONDS = 90.0
+"""The time limit for the daemon's answer. It exceeds the limit on each server's attempt."""
+SHELL_SETTINGS = ("https_proxy", "http_proxy", "ssl_cert_file", "ssl_cert_dir")
+
+R = TypeVar("R")
 
 
 @click.group(cls=Group)
@@ -65,9 +75,10 @@ def add(
 ) -> None:
     """Send a test message to URL, and from then on report failovers and warnings there.
 
-    URL is one of Apprise, such as mailtos://USER:PASSWORD@mail.example.com?to=you@example.com. It
-    is a secret: leave it out, and it is asked for or read from stdin. It needs root, and the
-    operator key if there are other members.
+    URL is one of Apprise, such as mailtos://USER:PASSWORD@SERVER?from=ADDRESS&to=ADDRESS. It is a
+    secret: leave it out, and it is asked for or read from stdin. Each server's daemon sends a test,
+    unless the channel exists already. It needs root, and the operator key if there are other
+    members.
     """
     _config(setup)  # Nobody should type a secret before a refusal.
     add_channel(setup, _read_url() if url in (None, "-") else url, name, cluster, heartbeat)
@@ -80,7 +91,7 @@ def add_channel(
     cluster: str | None = None,
     is_heartbeat: bool = False,
 ) -> None:
-    """Test the URL, and give it to all servers. Raises NefiaError."""
+    """Test the URL here, give it to all servers, and have them test it. Raises NefiaError."""
     from nefia.config.alert_channels import MAX_CHANNELS, Channel
     from nefia.config.service_files import directory_of
 
@@ -98,21 +109,27 @@ def add_channel(
         if len(others) >= MAX_CHANNELS:
             raise TooLarge(f"a cluster has at most {MAX_CHANNELS} channels", hint="remove one")
         cluster = cluster or old.cluster or _default_name(config, status)
-        try:
-            service = _test(Channel("new", "", url, is_heartbeat), cluster, config.node_id)
-        except ServiceFailed as error:
-            hint = f"correct the URL or the firewall, and try again; {EXAMPLES}"
-            raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
+        is_same_kind = same is not None and same.is_heartbeat == is_heartbeat
+        if same and is_same_kind and name in (None, same.name) and cluster == old.cluster:
+            unchanged = _shown(same) | {"changed": False, "results": []}
+            show(unchanged, f"The channel {same.name} exists already. nefia alerts test tries it.")
+            return
+        service = _test_url(setup, AlertsTestUrl(url, cluster, is_heartbeat))
         name = name or (same.name if same else _free_name(service, others))
         channel = Channel(name, service, url, is_heartbeat)
-        sent = f"Sent a test message by {service}. Check that it has arrived."
-        line("Called the URL once." if is_heartbeat else sent)
+        results = [ServerTested(name, config.node_id, "sent")]
+        _show_results(channel, results)
         channels = sorted([*others, channel], key=lambda each: each.name)
         _store(setup, config, status, replace(old, cluster=cluster, channels=tuple(channels)))
+    if _can_push(config):
+        results += _test_other_servers(setup, channel)
     effect = "is called each minute" if is_heartbeat else "hears of failovers and warnings"
-    show(_shown(channel), f"From now on, the channel {name} {effect}.")
+    added = _shown(channel) | {"changed": True, "results": results}
+    show(added, f"From now on, the channel {name} {effect}.")
     if status.warnings and not is_heartbeat:
         note("It is not told of the warnings that nefia cluster status shows already.")
+    if _mails_only_its_sender(url):
+        note("warning: the URL has no to=, so the mail goes to its own sender.")
 
 
 def offer(setup: Setup, *, may_ask: bool) -> None:
@@ -136,6 +153,8 @@ def _offer(setup: Setup, *, may_ask: bool) -> None:
                 add_channel(setup, url)
             except NefiaError as error:
                 show_error(error)
+                if error.changed:
+                    return
             else:
                 return
     note(LATER)
@@ -159,26 +178,19 @@ def list_(setup: Setup) -> None:
 @click.argument("name", required=False)
 @pass_setup
 def test(setup: Setup, name: str | None) -> None:
-    """Send a test message from this machine to the channel NAME, or to all channels."""
+    """Have each server send a test message to the channel NAME, or to all channels."""
     config = _config(setup)
     known = _channels(config)
     channels = [_named(known, name)] if name else known.channels
     if not channels:
         raise NotFound("there is no channel", hint="run nefia alerts add")
-    failures = []
+    results = []
     for channel in channels:
-        try:
-            _test(channel, known.cluster, config.node_id)
-        except ServiceFailed as error:
-            failures.append(f"{channel.name}: {error.message}")
-        else:
-            line(f"{channel.name}: {'called' if channel.is_heartbeat else 'sent'}.", flush=True)
-    if failures:
-        raise ServiceFailed(
-            f"the test from {config.node_id} has failed for {'; '.join(failures)}",
-            hint="if a URL has changed, add the new one and remove the channel",
-        )
-    show({"tested": [each.name for each in channels]})
+        tested = _ask(setup, AlertsTest(channel.name)).results
+        _show_results(channel, tested)
+        results += tested
+    _require_no_failure(results)
+    show({"tested": [each.name for each in channels], "results": results})
 
 
 @alerts.command()
@@ -195,7 +207,7 @@ def remove(setup: Setup, name: str) -> None:
         channel = _named(old, name)
         new = replace(old, channels=tuple(each for each in old.channels if each is not channel))
         _store(setup, config, status, new)
-    show(_shown(channel), f"Removed the channel {name}.")
+    show(_shown(channel) | {"changed": True}, f"Removed the channel {name}.")
     note("Backups and earlier pushes still hold its URL. If it has leaked, revoke it.")
     if not new.for_messages:
         note("Now nobody is told when something fails.")
@@ -300,13 +312,76 @@ def _free_name(service: str, others: list[Channel]) -> str:
     return next(name for name in names if all(each.name != name for each in others))
 
 
-def _test(channel: Channel, cluster: str, node_id: str) -> str:
-    """Return the name of the channel's service. Raises ServiceFailed."""
-    from nefia.alerts.delivery import Delivery
+def _mails_only_its_sender(url: str) -> bool:
+    """That happens when a shell cuts an unquoted URL at its &."""
+    return bool(re.match("mailtos?://", url)) and not re.search(r"[?&]to=|\w/[^?]", url)
 
-    body = f"This test comes from {node_id}. Failovers and warnings will arrive in the same way."
-    message = None if channel.is_heartbeat else Message(f"{cluster}: a test of the alerts", body)
-    return Delivery(channel.url, message).run()
+
+def _ask(setup: Setup, request: Request[R]) -> R:
+    try:
+        return setup.call(request, timeout=TEST_SECONDS)
+    except UnknownAction:
+        raise NewerFormat(
+            "this node's daemon is older than this command, and cannot send a test",
+            hint="restart the daemon",
+        ) from None
+
+
+def _test_url(setup: Setup, request: AlertsTestUrl) -> str:
+    """Return the name of the URL's service. Raises NefiaError."""
+    try:
+        return _ask(setup, request).service
+    except ServiceFailed as error:
+        hint = f"correct that, and try again; {EXAMPLES}{_about_the_shell()}"
+        raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
+
+
+def _test_other_servers(setup: Setup, channel: Channel) -> list[ServerTested]:
+    """The channel stays even if one of them fails, since it gets the alerts of the rest."""
+    try:
+        results = _ask(setup, AlertsTest(channel.name, only_others=True)).results
+        _show_results(channel, results)
+        _require_no_failure(results)
+    except NefiaError as error:
+        error.message = f"the channel {channel.name} was added, but {error.message}"
+        error.changed = True
+        raise
+    return results
+
+
+def _show_results(channel: Channel, results: list[ServerTested]) -> None:
+    done = "has called the URL" if channel.is_heartbeat else "has sent a test message"
+    for each in results:
+        if each.result == "sent":
+            line(f"{channel.name}: {each.node_id} {done}.", flush=True)
+        elif each.result == "untested":
+            note(f"warning: {channel.name}: {each.node_id} is untested: {each.reason}.")
+
+
+def _require_no_failure(results: list[ServerTested]) -> None:
+    servers: dict[tuple[str, str], list[str]] = {}
+    for each in results:
+        if each.result == "failed":
+            servers.setdefault((each.channel, each.reason), []).append(each.node_id)
+    failures = [f"on {', '.join(ids)} for {name}: {why}" for (name, why), ids in servers.items()]
+    if failures:
+        raise ServiceFailed(
+            f"the test has failed {'; '.join(failures)}",
+            hint="correct that, and run nefia alerts test. If a URL has changed, add the new one "
+            f"and remove the channel{_about_the_shell()}",
+            results=to_builtins(results),
+        )
+
+
+def _about_the_shell() -> str:
+    """Return a sentence for an operator whose curl works, because of the shell's variables."""
+    names = sorted(name for name in os.environ if name.lower() in SHELL_SETTINGS)
+    if not names:
+        return ""
+    return (
+        f". The daemons send the alerts, and do not inherit this shell's {', '.join(names)}; see "
+        "docs/operate/alerts.md#a-proxy-or-a-private-ca"
+    )
 
 
 def _shown(channel: Channel) -> dict[str, object]:
@@ -323,9 +398,16 @@ def _backlog(setup: Setup, channel: Channel) -> dict[str, object]:
                 QueueList(ALERTS_QUEUE, state, channel.name), consistency="local"
             ).tasks
         ]
+        refusals = setup.call(GetStatus()).find(AlertRefused)
     except NefiaError:
         return {"waiting": None, "error": None}
-    return {"waiting": len(tasks), "error": next((it.error for it in tasks if it.error), "")}
+    errors = [each.error for each in tasks if each.error]
+    errors += [each.what for each in refusals if each.target == channel.name]
+    return {"waiting": len(tasks), "error": errors[0] if errors else ""}
+
+
+def _can_push(config: Config) -> bool:
+    return config.cluster.enabled and config.cluster.tls_enabled
 
 
 def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> None:
@@ -335,7 +417,7 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
     from nefia.tls.keystore import read_file, write_file
 
     path = channels_file(config)
-    can_push = config.cluster.enabled and config.cluster.tls_enabled
+    can_push = _can_push(config)
     if can_push:
         _require_nothing_to_push(setup, config)
     with ExitStack() as undo:
@@ -347,7 +429,10 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
         if can_push:
             _push(setup, undo)
         elif len([*status.evidence.voters, *status.evidence.learners]) > 1:
-            note(f"warning: without TLS there is no push. Copy {path} to the other servers.")
+            note(
+                f"warning: without TLS there is no push. Copy {path} to the other servers, which "
+                "are untested until you run nefia alerts test."
+            )
         undo.pop_all()
 
 

@@ -8,6 +8,7 @@ import pytest
 from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.client import AdminClient
 from nefia.admin.parser import parse_request
+from nefia.alerts.probe import Probe
 from nefia.api import cluster, queue, values
 from nefia.api.docstrings import field_doc
 from nefia.base.errors import Undecodable
@@ -38,7 +39,7 @@ def test_every_declared_action_has_a_handler():
     tls = Mock(
         statements=blank(Statements), certificates=blank(CertificateManager), sender=blank(Sender)
     )
-    actions = make_dispatcher(Mock(), Mock(), Mock(), tls).actions
+    actions = make_dispatcher(Mock(), Mock(), Mock(), tls, blank(Probe)).actions
     assert actions.keys() == ACTIONS.keys()
     assert {name for name, each in actions.items() if each.perform is None} == COMMANDS.keys()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import threading
 import time
 from contextlib import ExitStack
@@ -13,6 +14,7 @@ from typing import NamedTuple
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
+from nefia.tls.keystore import TlsFiles
 from tests.opened import Opened
 from tests.processes import free_ports
 
@@ -21,17 +23,27 @@ HOOK = "xq4b7secrethooktoken1234ab"
 PING = "f3a1c9d2-secret-ping"
 
 
+def tls_of(files: TlsFiles) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.cert, files.key)
+    return context
+
+
 class Mail(NamedTuple):
     at: float
     subject: str
     text: str
+    recipients: list[str]
 
 
 class MailServer(Opened):
     """aiosmtpd, which wants a login. With `tls`, a server's context, it wants STARTTLS first."""
 
-    def __init__(self, host: str = "127.0.0.1", tls=None) -> None:
+    def __init__(self, host: str = "127.0.0.1", tls=None, *, begins_with_tls: bool = False) -> None:
         self.mails: list[Mail] = []
+        self.refusing: dict[str, int] = {}
+        """The recipients and the subjects that it refuses, each with the code."""
+        self._begins_with_tls = begins_with_tls
         self.host, self._tls = host, tls
         [self.port] = free_ports(1)
 
@@ -49,8 +61,9 @@ class MailServer(Opened):
             ready_timeout=30,
             authenticator=self._log_in,
             auth_required=True,
-            auth_require_tls=bool(self._tls),
-            tls_context=self._tls,
+            auth_require_tls=bool(self._tls) and not self._begins_with_tls,
+            tls_context=None if self._begins_with_tls else self._tls,
+            ssl_context=self._tls if self._begins_with_tls else None,
         )
         controller.start()
         stack.callback(controller.stop)
@@ -58,10 +71,20 @@ class MailServer(Opened):
     def _log_in(self, server, session, envelope, mechanism, login) -> AuthResult:
         return AuthResult(success=login.password == PASSWORD.encode(), handled=False)
 
+    async def handle_RCPT(self, server, session, envelope, address, options) -> str:  # noqa: N802
+        if not envelope.mail_from.endswith("@example.org"):
+            return "553 Sender address rejected"
+        if code := self.refusing.get(address):
+            return f"{code} Recipient address rejected"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, server, session, envelope) -> str:  # noqa: N802
         mail = message_from_bytes(envelope.content, policy=policy.default)
+        if code := self.refusing.get(str(mail["Subject"])):
+            return f"{code} Message rejected"
         text = mail.get_body(("plain",)).get_content().replace("\r\n", "\n")
-        self.mails.append(Mail(time.monotonic(), str(mail["Subject"]), text))
+        self.mails.append(Mail(time.monotonic(), str(mail["Subject"]), text, envelope.rcpt_tos))
         return "250 OK"
 
 
@@ -72,19 +95,23 @@ class WebServer(Opened):
     and `ok`. Healthchecks answers a GET of /ping/ID with 200.
     """
 
-    def __init__(self, host: str = "127.0.0.1") -> None:
+    def __init__(self, host: str = "127.0.0.1", tls=None) -> None:
         self.posts: list[str] = []
+        self.deleted_rooms: set[str] = set()
+        self._tls = tls
         self.pings: list[float] = []
         self.is_broken = False
         self.host = host
 
     @property
     def chat_url(self) -> str:
-        return f"mmost://{self.host}:{self.port}/{HOOK}"
+        scheme = "mmosts" if self._tls else "mmost"
+        return f"{scheme}://{self.host}:{self.port}/{HOOK}"
 
     @property
     def ping_url(self) -> str:
-        return f"http://{self.host}:{self.port}/ping/{PING}"
+        scheme = "https" if self._tls else "http"
+        return f"{scheme}://{self.host}:{self.port}/ping/{PING}"
 
     def open(self, stack: ExitStack) -> None:
         outer = self
@@ -108,6 +135,8 @@ class WebServer(Opened):
 
         server = stack.enter_context(ThreadingHTTPServer((self.host, 0), Handler))
         self.port = server.server_port
+        if self._tls:
+            server.socket = self._tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         stack.callback(server.shutdown)
 
@@ -118,6 +147,8 @@ class WebServer(Opened):
             return 404
         if content_type != "application/json" or not (text := json.loads(body).get("text")):
             return 400
+        if json.loads(body).get("channel") in self.deleted_rooms:
+            return 404
         self.posts.append(text)
         return 200
 

@@ -7,9 +7,10 @@ from typing import NamedTuple
 import trio
 
 from nefia.alerts.channels import KnownChannels
+from nefia.alerts.delivery import Receipt
 from nefia.alerts.feature import Alerts
 from nefia.alerts.message import Message
-from nefia.base.errors import ServiceFailed
+from nefia.alerts.probe import Probe
 from nefia.config.alert_channels import Channel, Channels
 from tests.node.cluster import Cluster, Process
 
@@ -34,7 +35,13 @@ class Phone:
         self.sent: list[Sent] = []
         self.broken: set[str] = set()
         """The channels that accept nothing, and the nodes that reach no channel."""
+        self.inboxes: dict[str, list[str]] = {"admin": []}
+        """The recipients of each channel, with the titles that they have got."""
+        self.refusing: dict[str, int] = {}
+        """The recipients that are refused, with SMTP's codes."""
+        self.is_spam = lambda message: False
         self.is_file_readable = True
+        self.probes: dict[str, Probe] = {}
         self.alerts: dict[str, Alerts] = {}
         self._cluster = cluster
         self._started, cluster.started = cluster.started, self._attach
@@ -62,7 +69,7 @@ class Phone:
         self._started(process)
         channels = _Channels(self, process)
         alerts = Alerts(process.name, process.clock, channels, lambda: process.node)
-        alerts.attach(process.node)
+        self.probes[process.name] = alerts.attach(process.node)
         self.alerts[process.name] = alerts
         self._cluster.nursery.start_soon(self._cluster.run_in, process, alerts.run)
 
@@ -79,10 +86,24 @@ class _Channels(KnownChannels):
             self._take(self._phone.file if self._process.node.may_lead else None)
         return self.now
 
-    async def send(self, channel: Channel, message: Message | None) -> None:
+    async def attempt(
+        self, channel: Channel, message: Message | None, reached: tuple[str, ...] = ()
+    ) -> Receipt:
         await trio.sleep(SEND_SECONDS)
+        phone = self._phone
         name = self._process.name
-        if self._phone.broken & {channel.name, name}:
-            raise ServiceFailed("the server does not answer")
+        if phone.broken & {channel.name, name}:
+            return Receipt(error="the server does not answer", reached=reached)
+        if phone.is_spam(message):
+            return Receipt(error="that is spam", is_final=True, is_about_content=True)
         shown = message and message.inert()
-        self._phone.sent.append(Sent(trio.current_time(), name, channel.name, shown))
+        new = [each for each in phone.inboxes if each not in (*reached, *phone.refusing)]
+        if new:
+            phone.sent.append(Sent(trio.current_time(), name, channel.name, shown))
+        for each in new if shown else ():
+            phone.inboxes[each].append(shown.title)
+        return Receipt(
+            error=", ".join(f"{each} gets {code}" for each, code in phone.refusing.items()),
+            reached=(*reached, *new),
+            is_final=all(code >= 500 for code in phone.refusing.values()),
+        )

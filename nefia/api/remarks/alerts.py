@@ -10,8 +10,9 @@ class AlertChannelFails(StatusWarning, tag="alert_channel_fails"):
     """A channel has accepted no message, or no heartbeat, for two minutes of attempts."""
 
     says = "the alert channel {target} keeps failing: {what}"
+    headline = "the alert channel {target} keeps failing"
     remedy = (
-        "Run nefia alerts test on the leader. If the URL has changed, add the new one and remove "
+        "Run nefia alerts test. If the URL has changed, add the new one and remove "
         "the channel. Waiting messages are sent as soon as the channel works."
     )
     scope = "cluster"
@@ -22,11 +23,31 @@ class AlertChannelFails(StatusWarning, tag="alert_channel_fails"):
     """Why the last attempt has failed."""
 
 
+class AlertRefused(StatusWarning, tag="alert_refused"):
+    """A channel has refused its last message, or some of its recipients. Later messages are still
+    sent. The warning ends once a message or a test reaches all recipients."""
+
+    says = "the alert channel {target} has not reached everybody: {what}"
+    headline = "the alert channel {target} has not reached everybody"
+    remedy = (
+        "Repair the mailbox or chat, and run nefia alerts test. If it is gone for good, add the "
+        "URL without it, and remove the channel. nefia cluster history shows what was missed."
+    )
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("target",)
+    target: Public[str]
+    """The channel's name."""
+    what: Public[str]
+    """What was refused. Of a mail address, it has the domain and the first two characters."""
+
+
 class AlertChannelsUnreadable(StatusWarning, tag="alert_channels_unreadable"):
     """The file with the channels is corrupt, or others may read it. After a restart, this node
     would send no alert."""
 
     says = "the alert channels cannot be loaded: {what}"
+    headline = "the alert channels cannot be loaded"
     remedy = "Correct the file's mode, or run nefia config push on another server to replace it."
     file: Public[str]
     what: Public[str]

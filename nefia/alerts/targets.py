@@ -1,0 +1,76 @@
+"""Keeps track of which of a URL's targets have a message, so that a retry can skip them.
+
+It runs in the sender, whose process sends one message and then ends. So it may replace methods.
+"""
+
+from __future__ import annotations
+
+import hmac
+import smtplib
+from collections.abc import Callable, Iterable
+from email.utils import parseaddr
+from typing import Any
+
+MARK_CHARACTERS = 12
+
+
+class Targets:
+    """`on_progress` is called whenever another target has taken the message."""
+
+    def __init__(self, url: str, reached: Iterable[str], on_progress: Callable[[], None]) -> None:
+        self.reached = set(reached)
+        """A mark for each target that has the message. It does not reveal the target."""
+        self.refused: dict[str, int] = {}
+        """The addresses that a mail server has refused, with its codes."""
+        self._url = url
+        self._on_progress = on_progress
+
+    def _mark(self, target: object) -> str:
+        digest = hmac.digest(self._url.encode(), repr(target).encode(), "sha256")
+        return digest.hex()[:MARK_CHARACTERS]
+
+    def _has_message(self, target: object) -> bool:
+        return self._mark(target) in self.reached
+
+    def _add(self, target: object) -> None:
+        self.reached.add(self._mark(target))
+        self._on_progress()
+
+    def follow_plugin(self, service: Any) -> None:
+        """Take over the two methods by which Apprise's plugins skip a target in its own retries."""
+
+        def target_of(key: object) -> object:
+            # A bare object stands for all targets, and its repr differs in each process.
+            key = "all" if type(key) is object else key
+            # Only this private method tells the pieces of a split message apart.
+            return service._slot(key, False)
+
+        def is_delivered(key: object, per_message: bool = False) -> bool:
+            return self._has_message(target_of(key))
+
+        def mark_delivered(key: object, per_message: bool = False) -> None:
+            if not per_message:  # That is an extra such as an icon, and not the message.
+                self._add(target_of(key))
+
+        if hasattr(service, "_slot"):  # Without it, a retry repeats the message but loses nothing.
+            service.is_delivered = is_delivered
+            service.mark_delivered = mark_delivered
+
+    def follow_mail(self) -> None:
+        """Go by SMTP's envelopes. To Apprise, a mail has failed as a whole if its cc= has."""
+        send_to_all = smtplib.SMTP.sendmail
+
+        def sendmail(smtp: smtplib.SMTP, sender: str, recipients: list[str], mail: str) -> object:
+            addresses = [parseaddr(each)[1] for each in recipients]
+            wanted = [each for each in addresses if not self._has_message(each)]
+            try:
+                refused = send_to_all(smtp, sender, wanted, mail) if wanted else {}
+            except smtplib.SMTPRecipientsRefused as error:
+                refused = error.recipients
+            else:
+                for address in set(wanted) - refused.keys():
+                    self._add(address)
+            self.refused |= {address: code for address, (code, _) in refused.items()}
+            return refused
+
+        smtplib.SMTP.sendmail = sendmail  # type: ignore[method-assign,assignment]
