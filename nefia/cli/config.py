@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import click
+from msgspec import to_builtins
 
 from nefia.admin.client import Answer
 from nefia.api.cluster import GetStatus, ServiceList
@@ -79,6 +80,9 @@ def check(setup: Setup, file: str | None) -> None:
         notes.append(f"A push from here would be refused: {error.message}.")
     warnings = [*check_scripts.warnings(config)]
     verdict = "is valid, but a check cannot work" if warnings else "is correct"
+    if missing := _links_of_hooks(config):
+        verdict = "is valid, but a hook does not fit this machine"
+        warnings += missing
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
     show(found, f"{config.path} {verdict}.")
@@ -117,7 +121,8 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     if left_out := ", ".join(_left_out(config)):
         note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
-        show(signed.commit(checked.result.version, f", without {left_out}" if left_out else ""))
+        pushed = signed.commit(checked.result.version, f", without {left_out}" if left_out else "")
+        show(pushed.json | {"changed": True})
 
 
 def config_to_push(setup: Setup) -> Config:
@@ -149,11 +154,13 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
 def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:
     """Push a kept VERSION again, as a new version. The default is the one before the newest.
 
-    `nefia config history` lists the versions. It needs root and the operator key.
+    `nefia config history` lists the versions. The alert channels stay as they are. It needs root
+    and the operator key.
     """
     from nefia.config.push.bundle import repack
     from nefia.config.push.history import History
     from nefia.config.push.replaced_keys import with_present_keys
+    from nefia.config.push.rollback import with_present_channels
 
     _require_root()
     config = config_history.load_leniently(setup)
@@ -164,9 +171,12 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     name = _previous(status) if version is None else version
     kept = history.find(name)
     as_kept = history.bundle(kept)
-    bundle = with_present_keys(config, as_kept)
-    if bundle != as_kept:
+    with_keys = with_present_keys(config, as_kept)
+    if with_keys != as_kept:
         note(f"The hub's key of version {name} has been replaced, so the present key stays.")
+    bundle = with_present_channels(config, history, with_keys)
+    if bundle != with_keys:
+        note(f"The alert channels have changed since version {name}, and stay as they are now.")
     if why := history.why_unverified(kept):
         # Even a check is signed, and runs the version's validators as root.
         _review(config, name, bundle, why)
@@ -174,7 +184,10 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     signed = SignedPush(setup, config, status, partial(repack, bundle), rollback_of=name)
     checked = signed.check()
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
-        show(signed.commit(checked.result.version, f", with the files of version {name}"))
+        pushed = signed.commit(checked.result.version, f", with the files of version {name}")
+        show(pushed.json | {"changed": True})
+    elif checked.result.unchanged and version is None:
+        note("To go further back, name a version that nefia config history lists.")
 
 
 def _previous(status: Status) -> str:
@@ -276,11 +289,12 @@ class SignedPush:
         found = checked.result
         if found.unchanged and not self._force:
             same = unchanged_push(found)
-            show(checked if dry_run else same, f"Nothing to push. {_in_force(same)}.")
+            result = checked.json if dry_run else to_builtins(same)
+            show(result | {"changed": False}, f"Nothing to push. {_in_force(same)}.")
             return False
         if dry_run:
             note("This was a dry run, so nothing was changed.")
-            show(checked)
+            show(checked.json | {"changed": False})
             return False
         if not yes:
             _confirm()
@@ -408,6 +422,15 @@ def _confirm() -> None:
 def note_lacking(config: Config) -> None:
     for sentence in _lacking(config):
         note(sentence)
+    for sentence in _links_of_hooks(config):
+        note(f"warning: {sentence}")
+
+
+def _links_of_hooks(config: Config) -> list[str]:
+    from nefia.config.validation.hook_links import missing_links
+
+    services = config.services if config.cluster.may_lead else ()
+    return [f"{each}." for each in missing_links(config.node_id, services)]
 
 
 def _lacking(config: Config) -> Iterator[str]:

@@ -52,6 +52,8 @@ def test_a_channel_reaches_the_servers_and_no_witness(workdir: Path) -> None:
         assert added.returncode == 0, added.stderr
         assert stat.S_IMODE((first.disk / FILE).stat().st_mode) == 0o600
         assert mail.mails[-1].subject == "office: a test of the alerts"
+        assert [each.text.split()[4] for each in mail.mails[-2:]] == ["node-2.", "node-1."]
+        assert "node-3" not in added.stdout + added.stderr
         assert "email" in (listed := first.ok("alerts", "list"))
         assert PASSWORD not in added.stdout + added.stderr + listed + first.ok(
             "config", "diff", "0"
@@ -69,6 +71,50 @@ def test_a_channel_reaches_the_servers_and_no_witness(workdir: Path) -> None:
 
         assert "Now nobody is told" in first.ok("alerts", "remove", "email")
         assert json.loads(second.cli("alerts", "list", "-o", "json").stdout) == {"channels": []}
+
+
+def changed(done: subprocess.CompletedProcess[str]) -> bool:
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)["changed"]
+
+
+def test_a_repetition_and_a_rollback_leave_the_channels_alone(workdir: Path) -> None:
+    with machines(workdir, 2) as (_, (first, second)), WebServer() as web:
+        first.found([SERVICE])
+        second.join(first)
+        assert changed(add(first, web.ping_url, "--heartbeat", "-o", "json"))
+        first.config.write_text(first.config.read_text().replace("infinity", "1234567"))
+        assert changed(first.cli("config", "push", "--yes", "-o", "json"))
+        assert not changed(first.cli("config", "push", "--yes", "-o", "json"))
+        assert changed(add(first, web.chat_url, "-o", "json"))
+        assert not changed(add(second, web.chat_url, "-o", "json"))
+        assert len(web.posts) == 2, "one test from each server"
+        first.ok("alerts", "remove", "heartbeat")
+        channels = (first.disk / FILE).read_text()
+
+        assert "name a version" in second.ok("config", "rollback", "--yes")
+        assert "stay as they are" in second.ok("config", "rollback", "1", "--yes")
+        for each in (first, second):
+            assert "infinity" in each.config.read_text()
+            assert (each.disk / FILE).read_text() == channels
+
+
+def test_a_deleted_mailbox_and_a_dead_standby_block_nothing(workdir: Path) -> None:
+    with machines(workdir, 3) as (_, (first, second, third)), MailServer() as mail:
+        first.found([SERVICE])
+        second.join(first)
+        third.join(first)
+        assert add(first, f"{mail.url()},bob@example.org").returncode == 0
+        mail.refusing["bob@example.org"] = 550
+        mail.mails.clear()
+        third.kill()
+        at_leisure(lambda: any("[alert_refused]" in it.text for it in mail.mails), "a warning", 120)
+        assert len([it for it in mail.mails if "node-3 is down" in it.subject]) == 1
+        assert "bo...@example.org" in second.ok("alerts", "list")
+
+        added = add(first, mail.url())
+        assert added.returncode == 0, added.stderr
+        assert "node-3 is untested: it is not reachable" in added.stderr
 
 
 def test_mistakes_change_nothing_and_quote_no_url(workdir: Path) -> None:

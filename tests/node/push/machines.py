@@ -17,6 +17,7 @@ from nefia.base.streams import PeerCertificate
 from nefia.config import Config, load
 from nefia.config.push.bundle import KIND, Origin, check_audience, digest_of, pack, repack
 from nefia.config.push.history import History
+from nefia.config.push.rollback import with_present_channels
 from nefia.daemon.startup import finish_push
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
@@ -164,7 +165,9 @@ class Machines(Cluster):
         audience = check_audience(cluster_id) if is_check else cluster_id
         if rollback_of:
             history = self.history(name)
-            data = repack(history.bundle(history.find(rollback_of)), SALT, origin)
+            kept = history.bundle(history.find(rollback_of))
+            kept = with_present_channels(self.daemons[name].config, history, kept)
+            data = repack(kept, SALT, origin)
         else:
             data = pack(self.daemons[name].load(), SALT, origin)
         return operator_key.sign(self.directory(name), audience, KIND, version, digest_of(data))

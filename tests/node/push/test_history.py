@@ -20,6 +20,7 @@ from nefia.base.errors import (
     NoQuorum,
     Permission,
 )
+from nefia.config.alert_channels import FILE_NAME, Channels, read_channels
 from nefia.config.push.bundle import Origin, digest_of
 from nefia.config.push.store import DESCRIPTION, Version
 from nefia.config.service_files import MAX_SCRIPT_BYTES
@@ -255,6 +256,25 @@ async def test_a_node_that_lacks_the_newest_version_pushes_only_with_force(three
         with pytest.raises(Conflict, match=r"lacks version 2.*leads outside"):
             await attempt
     assert (await three.check("n3", force=True)).version == 3
+
+
+async def test_a_rollback_on_a_node_that_is_behind_keeps_the_newest_channels(three):
+    def set_channels(cluster):
+        (file := three.directory("n1") / FILE_NAME).touch(0o600)
+        file.write_bytes(Channels(cluster=cluster).encode())
+
+    set_channels("old")
+    await three.push_script("n1", "second")
+    set_channels("new")
+    three.edit("n1", "third")
+    statement = three.signed("n1", (await three.check("n1")).version)
+    script = three.directory("n3") / "job.sh"
+    script.symlink_to(script.rename(three.root / "job.sh"))
+    assert [*(await three.send("n1", statement)).behind] == ["n3"]
+    await three.push("n3", rollback_of="1")
+    for name in three.up:
+        assert read_channels(three.directory(name) / FILE_NAME).cluster == "new"
+        assert three.script(name) == "second"
 
 
 async def test_a_change_that_python_takes_for_none_arrives(three):

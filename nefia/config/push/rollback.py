@@ -1,0 +1,48 @@
+"""What a rollback keeps of the present. The command and the daemon must find the same bytes."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from nefia.base.errors import InvalidConfiguration
+from nefia.config.alert_channels import FILE_NAME, read_channels
+from nefia.config.push.bundle import Bundle
+from nefia.config.push.history import History
+from nefia.config.schema.top_level import Config
+from nefia.config.service_files import File, channels_file, read_files
+
+
+def with_present_channels(config: Config, history: History, kept: Bundle) -> Bundle:
+    """Return a kept version with the present alert channels. Raises NefiaError.
+
+    Whoever undoes a change of a service does not mean to remove a pager, or to revive a leaked URL.
+    If this node has no usable file, the version gets none, and so each server keeps its own.
+    """
+    files = {name: file for name, file in kept.files.items() if name != _name_in(kept)}
+    if present := _not_yet_installed(history) or _installed(config):
+        files[_name_in(kept)] = present
+    return replace(kept, files=files)
+
+
+def _not_yet_installed(history: History) -> File | None:
+    """A node that is behind may roll back too, and its own file lacks the newest channels."""
+    verified = [each for each in history.entries() if not history.why_unverified(each)]
+    if not verified or verified[-1].number <= history.store.installed().number:
+        return None
+    newest = history.bundle(verified[-1])
+    return newest.files.get(_name_in(newest))
+
+
+def _installed(config: Config) -> File | None:
+    path = channels_file(config)
+    with suppress(InvalidConfiguration):
+        if read_channels(path) is not None:
+            return read_files(config, [path])[path]
+    return None
+
+
+def _name_in(bundle: Bundle) -> str:
+    return str(Path(bundle.directory, FILE_NAME))
