@@ -36,7 +36,7 @@ class BackupMade(Change[Changed]):
 
     sha256: Sha256
     """The SHA-256 of the file, in hex."""
-    lacks: list[Lack] = []
+    lacks: tuple[Lack, ...] = ()
     """What keeps it from being complete."""
 
 

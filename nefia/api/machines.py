@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from nefia.api.backup_record import BackupRecord
 from nefia.api.conditions import Condition
 from nefia.api.history import HistoryEvent
 from nefia.api.members import Changed
@@ -53,7 +54,11 @@ class Machines(Struct, kw_only=True):
     alert_channels: int
     """How many channels get the alerts."""
     do_alerts_fail: bool
-    """A channel keeps failing, or the channels cannot be loaded."""
+    """A channel keeps failing or misses a recipient, or the channels cannot be loaded."""
+    last_backup: BackupRecord | None = None
+    """The newest backup on record, complete or not."""
+    are_backups_watched: bool = False
+    """An operator has set the age at which a missing backup alerts."""
 
 
 class PortalMachines(WithSecret[Machines]):

@@ -7,7 +7,7 @@ import os
 import pwd
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from io import BytesIO
 from pathlib import Path
@@ -15,8 +15,17 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nefia.api.backup_record import Lack
+from nefia.api.backups import BackupMade
 from nefia.api.cluster import GetStatus
-from nefia.base.errors import Conflict, DiskFailed, InvalidArgument, TooLarge
+from nefia.base.errors import (
+    Conflict,
+    DiskFailed,
+    InvalidArgument,
+    NefiaError,
+    TooLarge,
+    UnknownAction,
+)
 from nefia.base.secret_files import OversizedFile, read_file
 from nefia.base.text import format_size
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -35,6 +44,8 @@ MAX_SECRET_BYTES = 64 * 1024
 """The limit on a file with a passphrase or a key."""
 STREAM = "-"
 """As the name of a backup, this means stdout or stdin."""
+RECORD_SECONDS = 5.0
+"""How long a finished backup waits for a leader to record it."""
 _WITHOUT_BACKUP = "use nefia snapshot save, and copy the files separately"
 
 passphrase_option = click.option(
@@ -56,16 +67,26 @@ passphrase_option = click.option(
     "repeat the option, or give one key per line.",
 )
 @passphrase_option
+@click.option(
+    "--needs-copy",
+    is_flag=True,
+    help="Count the backup as complete only once nefia cluster backups --copied confirms its copy.",
+)
 @timeout_option
 @pass_setup
 def backup(
-    setup: Setup, file: str, recipients: tuple[str, ...], passphrase_file: Path | None
+    setup: Setup,
+    file: str,
+    recipients: tuple[str, ...],
+    passphrase_file: Path | None,
+    needs_copy: bool,
 ) -> None:
     """Back up the state, the configuration and all keys to one encrypted FILE.
 
     From it, `nefia restore` builds a first node on a bare machine. Run it as the daemon's user, on
     any node but a witness. An earlier backup in FILE is replaced once the new one is verified.
-    With - for FILE, the backup goes to stdout, and the report to stderr.
+    With - for FILE, the backup goes to stdout, and the report to stderr. The cluster records
+    each backup: see `nefia cluster backups`.
     """
     from attrs import evolve
 
@@ -107,14 +128,60 @@ def backup(
     for path in paths:
         say(f"  {path}")
     say(f"SHA-256: {digest}")
-    show_data({"file": target, "date": summary.date, "files": paths, "sha256": digest})
     if missing := [path for path in named if not named[path]]:
         note(f"warning: files: names paths that this node does not have: {', '.join(missing)}.")
     mismatched = mismatched_keys(manifest, files)
     for why in mismatched.values():
         note(f"warning: {why}, so a restore treats it as missing.")
-    if manifest.tls_files and all(path.name != CA_KEY for path in files.keys() - mismatched):
+    has_ca_key = any(path.name == CA_KEY for path in files.keys() - mismatched)
+    if manifest.tls_files and not has_ca_key:
         note("This node has no CA key. To keep the CA, run nefia backup on a node that has it.")
+    is_lacking: dict[Lack, bool] = {
+        "ca_key": not has_ca_key and _is_ca_key_expected(setup, config, manifest, files),
+        "state": not saved_ms,
+        "push": manifest.lacks_push,
+        "files": bool(missing),
+        "copy": needs_copy,
+    }
+    lacks = tuple(each for each in is_lacking if is_lacking[each])
+    is_recorded = _record(setup, BackupMade(digest, lacks))
+    written = {"file": target, "date": summary.date, "files": paths, "sha256": digest}
+    show_data(written | {"lacks": lacks, "recorded": is_recorded})
+
+
+def _is_ca_key_expected(
+    setup: Setup, config: Config, manifest: Manifest, files: Mapping[Path, ArchivedFile]
+) -> bool:
+    """Return False if the CA's key is kept outside the cluster, so that no backup can have it."""
+    from nefia.api.remarks.daemon import CaKeyMissing
+    from nefia.tls.certificates import parse_certificates
+    from nefia.tls.own_ca import belongs_on_member
+
+    if manifest.tls_files is None:
+        return False
+    with suppress(NefiaError):
+        if setup.call(GetStatus()).ca_key_on:
+            return True
+    if CaKeyMissing.code() in config.ignore_warnings:
+        return False
+    try:
+        cas = parse_certificates(files[Path(manifest.tls_files[-1])].content)
+    except ValueError:
+        return True
+    return any(map(belongs_on_member, cas))
+
+
+def _record(setup: Setup, made: BackupMade) -> bool:
+    """A backup matters most when the cluster is broken, so a failure here fails no command."""
+    try:
+        setup.call(made, timeout=setup.timeout or RECORD_SECONDS)
+    except UnknownAction:
+        note("The backup is not on record, since this node or the leader runs nefia 0.6 or older.")
+    except NefiaError as error:
+        note(f"The backup is written, but the cluster could not record it: {error.message}.")
+    else:
+        return True
+    return False
 
 
 def _encryption(recipients: Sequence[str], passphrase_file: Path | None) -> Encrypt:

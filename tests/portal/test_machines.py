@@ -210,3 +210,13 @@ async def test_a_new_alert_channel_is_shown_at_once(unformed):
     assert "No channel is set up" in (await admin.open("/machines")).text
     phone.file = Channels(cluster="office", channels=(MAIL,))
     assert "Alerts go to 1 channel" in (await admin.open("/machines")).text
+
+
+async def test_the_newest_backup_is_shown(unformed):
+    await unformed.cluster.form("n1")
+    admin = await Web(unformed).admin()  # noqa: F405
+    assert "No backup is on record" in (await admin.open("/machines")).text
+    await unformed.cluster.ask("n1", "backup_made", sha256="a" * 64, lacks=["copy"])
+    assert "It lacks a confirmed copy." in (await admin.open("/machines")).text
+    await unformed.cluster.ask("n1", "backup_copied", sha256="a" * 64)
+    assert "Made on n1, and complete." in (await admin.open("/machines")).text

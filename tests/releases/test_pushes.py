@@ -1,9 +1,10 @@
-"""Pushes, joins and drift in a cluster that has a member of 0.2.0."""
+"""Pushes, joins and drift in a cluster that has a member of an earlier release."""
 
 import json
 
 import pytest
 
+from tests.alerts.servers import WebServer
 from tests.config.test_files import as_root, with_namespaces
 from tests.end_to_end.conftest import workdir  # noqa: F401
 from tests.end_to_end.own_disks import machines
@@ -63,3 +64,22 @@ def test_a_cluster_with_a_member_of_0_2_0(workdir):  # noqa: F811
         new.config.write_text(json.dumps(own | {"services": services}))
         assert "upgrade nefia on node-1" in new.refused("config", "push", "--yes")
         assert old.config.read_text() == before
+
+
+def test_alerts_and_backups_beside_a_member_of_0_6_0(workdir):  # noqa: F811
+    with machines(workdir, 2) as (cluster, (old, new)), WebServer() as web:
+        old.release = "fbd323d"
+        old.found([{"name": "job", "kind": "command", "run": ["sleep", "infinity"]}])
+        new.join(old)
+        assert "node-1 is untested: it runs an older" in new.ok("alerts", "add", web.chat_url)
+        assert "mattermost" in old.ok("alerts", "list")
+
+        new.write("phrase", "six words are a good passphrase", 0o600)
+        back_up = "backup", f"{new.seen}/backup.age", "--passphrase-file", f"{new.seen}/phrase"
+        assert "not on record" in new.ok(*back_up)
+        assert "0.6 or older" in new.refused("cluster", "backups")
+        cluster.lead_with(new)
+        new.ok(*back_up)
+        assert "lacks the CA key" in new.ok("cluster", "backups")
+        assert "0.6 or older" in new.refused("cluster", "backups", "--max-age", "26h")
+        at_leisure(lambda: old.status()["digest"] == new.status()["digest"], "equal states")

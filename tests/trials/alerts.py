@@ -1,10 +1,10 @@
-"""From `nefia setup` to a mail about each kind of outage. It needs root, pebble and a loop device.
+"""From `nefia setup` to a mail about each kind of outage. It needs root and a loop device.
 
-    python -m tests.trials.alerts [--release NAME] [--patient]
+    python -m tests.trials.alerts [--release NAME] [--patient] [STEP ...]
 
 Three Debian machines run the shipped units. The mail server is aiosmtpd, with STARTTLS and a login.
 The chat and the heartbeat's monitor are the mocks of `tests.alerts.servers`. All machines' files
-are on one ext4, so that a freeze stalls their whole disks.
+are on one ext4, so that a freeze stalls their whole disks. It also runs pebble, tinyproxy and sshd.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import os
 import re
 import shutil
 import signal
-import ssl
 import subprocess
 import sys
 import time
@@ -24,15 +23,18 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.alerts.servers import HOOK, PASSWORD, PING, Mail, MailServer, WebServer
+from tests.alerts.proxy import PAGE, PROXY, block, start_proxy
+from tests.alerts.servers import HOOK, PASSWORD, PING, Mail, MailServer, WebServer, tls_of
 from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.nspawn import COMMAND_SECONDS, Machine
 from tests.end_to_end.test_stalled_disks import frozen
+from tests.manual.pages import program
 from tests.services.reactor.certificates import certified
+from tests.trials import nightly_backup
 from tests.trials.company import GATEWAY, NAME, SERVER, Company
 from tests.trials.first_hub import DIALOGUE, JOIN
 from tests.trials.hub import status_of
-from tests.trials.images import image_of_checkout, scratch
+from tests.trials.images import image_of_checkout, scratch, with_packages
 from tests.waiting import until
 
 DISK_BYTES = 2 << 30
@@ -42,6 +44,7 @@ PATIENCE_SECONDS = 240.0
 QUIET_SECONDS = 45.0
 """No further mail may come within this time. It covers the turns of all three servers."""
 SECRETS = (PASSWORD, HOOK, PING)
+CA_KEY = "etc/nefia/cluster-ca-key.pem"
 
 
 class Office(Company):
@@ -52,11 +55,12 @@ class Office(Company):
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
         self.files = certified(self.directory / "mail", SERVER)
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(self.files.cert, self.files.key)
+        tls = tls_of(self.files)
         there = stack.enter_context(ThreadPoolExecutor(1, initializer=self.remote.move_thread_here))
         self.mail = there.submit(lambda: stack.enter_context(MailServer(SERVER, tls))).result()
         self.web = there.submit(lambda: stack.enter_context(WebServer(SERVER))).result()
+        self.cloud = there.submit(lambda: stack.enter_context(WebServer(SERVER, tls))).result()
+        """A chat that only the proxy may reach."""
         self._read = 0
 
     def add(self, name: str, address: str = "") -> Machine:
@@ -183,6 +187,101 @@ def stall_disks(office: Office) -> None:
     assert status_of(office.settled())["term"] == term
 
 
+def go_through_proxy(office: Office) -> None:
+    """A server's test passes exactly if its real alert arrives. Alone, node-3 must send itself."""
+    first, second, third = sorted(office.machines, key=lambda each: each.name)
+    start_proxy(office, office.cloud.port)
+
+    def give_proxy(machine: Machine) -> None:
+        (drop_ins := machine.root / "etc/systemd/system/nefia.service.d").mkdir(exist_ok=True)
+        (drop_ins / "proxy.conf").write_text(program(PAGE, "proxy.conf"))
+        office.type(machine, "systemctl daemon-reload && systemctl restart nefia")
+
+    def has_chat_heard() -> bool:
+        return any("node-3 has no leader" in each for each in office.cloud.posts)
+
+    adding = f"echo {office.cloud.chat_url} | https_proxy={PROXY} nefia alerts add --name cloud"
+    assert "this shell's https_proxy" in office.type(first, adding, fails=True)
+    assert office.cloud.posts == []
+    for machine in (first, second):
+        give_proxy(machine)
+        office.settled()
+    office.lead_with(first)
+    assert "failed on node-3 for cloud" in office.type(first, adding, fails=True)
+    assert "failed on node-3 for cloud" in office.type(second, "nefia alerts test", fails=True)
+    for machine in (second, first):
+        office.type(machine, "systemctl stop nefia")
+    office.mails_until("node-3 has no leader", 10)
+    assert not has_chat_heard()
+
+    office.say("Now node-3 has the proxy, and the mail server's firewall refuses it.")
+    block(office, "mail", f"ip saddr {third.address} tcp dport {office.mail.port}")
+    give_proxy(third)
+    mails = len(office.mail.mails)
+    assert "node-1 is untested" in office.type(third, "nefia alerts test cloud")
+    office.type(third, "nefia alerts test email", fails=True)
+    until(has_chat_heard, "the alert comes through the proxy", PATIENCE_SECONDS)
+    time.sleep(10)
+    assert len(office.mail.mails) == mails
+    office.remote.run("nft", "delete table ip mail")
+    for machine in (first, second):
+        office.type(machine, "systemctl start nefia")
+    assert "untested" not in office.type(office.settled(), "nefia alerts test")
+    office.mails_until("test")
+
+
+def back_up_nightly(office: Office) -> None:
+    """It destroys the machines. A night takes 20 s here."""
+    holder, *others = sorted(office.machines, key=lambda each: each.name)
+    store = nightly_backup.Store(office)
+    for machine in (holder, *others):
+        store.equip(machine)
+        for command in (
+            nightly_backup.START_TIMER,
+            nightly_backup.RUN_ONCE,
+            nightly_backup.SET_AGE,
+        ):
+            office.type(machine, command)
+    assert nightly_backup.recorded(holder) == [("node-1", [])]
+
+    office.lead_with(leader := others[0])
+    office.type(leader, 'nefia backup /root/by-hand.age --recipient "$(cat /root/backup.pub)"')
+    assert nightly_backup.recorded(leader)[-1] == ("node-2", ["ca_key"])
+    office.type(leader, "nefia tunnel add after-the-move", shows=False)
+    for machine in office.machines:
+        timer = machine.root / "etc/systemd/system/nefia-backup.timer"
+        timer.write_text(timer.read_text().replace("03:30", "*:*:0/20\nAccuracySec=1s"))
+        office.type(machine, "systemctl daemon-reload && systemctl restart nefia-backup.timer")
+    until(
+        lambda: nightly_backup.recorded(leader)[-1] == ("node-1", []),
+        "the timer's backup",
+        PATIENCE_SECONDS,
+        pause=5,
+    )
+    office.type(leader, "nefia cluster status -o wide | grep Backup")
+
+    office.type(leader, nightly_backup.SET_AGE.replace("26h", "50s"))
+    store.lose_disk()
+    assert "[backup_overdue]" in office.mails_until("no complete backup", 0)[-1].text
+    office.type(leader, "nefia cluster backups && nefia cluster status --check")
+    store.repair()
+    office.mails_until("all clear", 0)
+
+    ca_key = (holder.root / CA_KEY).read_bytes()
+    for machine in [*office.machines]:
+        office.switch_off(machine)
+    new = office.add("node-1", "10.99.0.21")
+    shutil.copy(store.files()[-1], new.root / "nefia.age")
+    shutil.copy(store.key, new.root / "backup.key")
+    office.type(
+        new, f"nefia restore nefia.age --identity backup.key --addr {new.address}:9700 --yes"
+    )
+    office.type(new, "systemctl enable --now nefia")
+    assert (new.root / CA_KEY).read_bytes() == ca_key
+    assert "after-the-move" in office.type(office.leader(), "nefia tunnel list")
+    office.mails_until("no complete backup", 0)
+
+
 def look_for_secrets(office: Office) -> None:
     for machine in office.machines:
         journal = machine.run("journalctl", "--no-pager").stdout.encode()
@@ -192,6 +291,19 @@ def look_for_secrets(office: Office) -> None:
             assert not any(secret.encode() in each for each in (journal, *stored))
     told = [*office.web.posts, *(each.text for each in office.mail.mails)]
     assert not any(secret in text for secret in SECRETS for text in told)
+
+
+STEPS = {
+    step.__name__: step
+    for step in (
+        lose_leader,
+        lose_two,
+        stall_disks,
+        go_through_proxy,
+        look_for_secrets,
+        back_up_nightly,
+    )
+}
 
 
 @contextmanager
@@ -212,12 +324,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.trials.alerts")
     parser.add_argument("--release", default="bookworm", help="Debian's (default bookworm)")
     parser.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
+    parser.add_argument("steps", nargs="*", metavar="STEP", help=", ".join(STEPS))
     options = parser.parse_args()
     with scratch() as directory, own_disk(directory) as disk:
-        image = image_of_checkout(options.release, directory)
+        ssh = with_packages(options.release, "ssh", nightly_backup.INSTALL_SSH)
+        image = Path(f"{image_of_checkout(options.release, directory)}:{ssh}")
         with Office(disk, image) as office:
             office.is_patient = options.patient
-            for step in (set_up, lose_leader, lose_two, stall_disks, look_for_secrets):
+            for step in (set_up, *(STEPS[name] for name in options.steps or STEPS)):
                 office.say(f"== {step.__name__}")
                 step(office)
             office.say("All steps have passed.")

@@ -39,6 +39,7 @@ PACKAGES = (
     "docker.io,docker-cli,docker-compose,docker-buildx,ca-certificates,iproute2,iptables,nftables,"
     "procps,wireguard-tools,wireguard-go,iputils-ping,curl,tini"
 )
+ADD_SSH = "apt-get update && apt-get install --yes --no-install-recommends openssh-client"
 CHECKOUT = "/root/nefia"
 """Commands on a machine run in this directory."""
 BASE = "docker.io/library/debian:13-slim"
@@ -102,7 +103,9 @@ class DockerMachine(Opened):
         self._init = 0
 
     def open(self, stack: ExitStack) -> None:
-        stack.enter_context(layer(system("trixie", f"--include={PACKAGES}"), self.root))
+        base = system("trixie", f"--include={PACKAGES}")
+        ssh = cached_layer(base, "ssh", ADD_SSH.encode(), lambda root: run_in(root, ADD_SSH))
+        stack.enter_context(layer(Path(f"{ssh}:{base}"), self.root))
         for each in (self.disk, self.root / "var/lib/docker", self.checkout):
             each.mkdir(parents=True, exist_ok=True)
         (self.root / "etc/hostname").write_text(f"{self.name}\n")

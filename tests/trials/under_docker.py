@@ -2,8 +2,9 @@
 
     python -m tests.trials.under_docker [--patient] [--image FILE] [--old-image FILE] [SCENARIO ...]
 
-It needs root, mmdebstrap, pebble and conntrack. Each machine does other things too: it has a tunnel
-wg0, and a container whose port is not published. Each step must leave those as they were.
+It needs root, mmdebstrap, pebble, conntrack, tinyproxy and sshd. Each machine does other things
+too: it has a tunnel wg0, and a container whose port is not published. Each step must leave those
+as they were.
 """
 
 from __future__ import annotations
@@ -24,14 +25,17 @@ from pathlib import Path
 
 import nefia
 from nefia.tls.tunnel_keys import public_key_of
-from tests.alerts.servers import WebServer
+from tests.alerts import proxy
+from tests.alerts.servers import WebServer, tls_of
 from tests.end_to_end.tcp import connects
 from tests.hosts import Host
 from tests.hub.wg_easy import data
-from tests.manual.pages import blocks, prose
+from tests.manual.pages import blocks, program, prose
+from tests.services.reactor.certificates import certified
 from tests.trials import containers as page
+from tests.trials import nightly_backup
 from tests.trials.busy_hosts import Surroundings
-from tests.trials.company import NAME, SERVER
+from tests.trials.company import CA_IP, NAME, SERVER
 from tests.trials.containers import INSIDE, Containers, ask, at_leisure, go_through, set_up_hub
 from tests.trials.docker import DockerMachine, build_image
 from tests.trials.first_hub import DIALOGUE, answer_setup
@@ -94,6 +98,9 @@ class Machines(Containers):
         super().open(stack)
         with ThreadPoolExecutor(1, initializer=self.remote.move_thread_here) as there:
             self.chat = there.submit(stack.enter_context, WebServer(SERVER)).result()
+            self.private = certified(self.directory / "private", SERVER, strict=False)
+            cloud = WebServer(SERVER, tls_of(self.private))
+            self.cloud = there.submit(stack.enter_context, cloud).result()
 
     def connect(self, name: str, host: Host) -> None:
         super().connect(name, host)
@@ -297,6 +304,50 @@ def life(company: Machines) -> None:
     company.check("the last reboot", phase=Phase.REBOOTED)
 
 
+def nightly(company: Machines) -> None:
+    """The nightly backup, whose alert needs a proxy and a private CA. The hosts have no timers."""
+    first, second, _ = company.nodes
+    company.load_all()
+    store = nightly_backup.Store(company)
+    proxy.start_proxy(company, company.cloud.port)
+    for node in company.nodes:
+        shutil.copy(company.private.ca, node.root / "usr/local/share/ca-certificates/office.crt")
+        node.run("update-ca-certificates")
+        override = program(proxy.PAGE, "compose.override.yaml")
+        override = override.replace("localhost", f"localhost,{CA_IP}")
+        (node.checkout / "compose.override.yaml").write_text(override)
+        company.start(node)
+        store.equip(node, has_container=True)
+    set_up_hub(company)
+    adding = "docker exec -i nefia nefia alerts add"
+    company.type(first, f"echo {company.cloud.chat_url} | {adding}")
+    company.type(first, f"echo {company.cloud.ping_url} | {adding} --heartbeat")
+    assert len(company.cloud.posts) == 3
+
+    if company.settled() is first:
+        company.type(first, f"{INSIDE} nefia cluster transfer-leader --to {second.name}")
+    assert company.settled() is not first
+    for node in company.nodes:
+        company.type(node, nightly_backup.SCRIPT)
+    assert nightly_backup.recorded(second, INSIDE) == [("node-1", [])]
+    store.lose_disk()
+    company.type(first, nightly_backup.SCRIPT, fails=True)
+    assert nightly_backup.recorded(second, INSIDE).count(("node-1", [])) == 1
+    company.type(second, f"{INSIDE} {nightly_backup.SET_AGE.replace('26h', '20s')}")
+    at_leisure(lambda: "backup_overdue" in company.cloud.posts[-1].replace("\\", ""), "an alert")
+    company.say(company.cloud.posts[-1])
+    store.repair()
+
+    ca_key = (first.volume / "config/cluster-ca-key.pem").read_bytes()
+    for node in company.nodes:
+        company.type(node, "docker compose down --volumes", shows=False)
+    [file] = store.files()
+    shutil.copy(file, first.checkout / "nefia.age")
+    shutil.copy(store.key, first.checkout / "backup.key")
+    restore(company, first)
+    assert (first.volume / "config/cluster-ca-key.pem").read_bytes() == ca_key
+
+
 def from_last_release(company: Machines) -> None:
     company.load_all(company.old_image)
     for node in company.nodes:
@@ -375,6 +426,7 @@ def from_wg_easy(company: Machines) -> None:
 
 SCENARIOS: dict[str, Callable[[Machines], None]] = {
     "life": life,
+    "nightly": nightly,
     "upgrade": from_last_release,
     "wg-easy": from_wg_easy,
     "harm": harm_of_last_release,

@@ -5,7 +5,16 @@ from __future__ import annotations
 import click
 
 from nefia.cli import snapshot, watch
-from nefia.cli.cluster import bootstrap, conditions, join, membership, recover, status, switchover
+from nefia.cli.cluster import (
+    backups,
+    bootstrap,
+    conditions,
+    join,
+    membership,
+    recover,
+    status,
+    switchover,
+)
 from nefia.cli.framework import Group
 
 COMMANDS = (
@@ -16,6 +25,7 @@ COMMANDS = (
     membership.remove_peer,
     recover.recover,
     snapshot.take,
+    backups.backups,
     conditions.conditions,
     status.history,
     status.members,

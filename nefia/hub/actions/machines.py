@@ -14,7 +14,7 @@ from nefia.api.members import Changed, Member
 from nefia.api.portal import Reason, refusal
 from nefia.api.public import public, public_data
 from nefia.api.remarks import Cause, Coded
-from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable
+from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable, AlertRefused
 from nefia.api.remarks.causes import IsDrained, Requested
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.config.schema.portal import PortalConfig
@@ -24,7 +24,7 @@ from nefia.state.cluster.events import shown, what_happened
 from nefia.state.cluster.placement import BY_PORTAL
 from nefia.state.records import Event
 
-ALERT_FAULTS = {AlertChannelFails.code(), AlertChannelsUnreadable.code()}
+ALERT_FAULTS = {AlertChannelFails.code(), AlertChannelsUnreadable.code(), AlertRefused.code()}
 
 
 class MachineActions:
@@ -52,6 +52,8 @@ class MachineActions:
                 failovers=_last_failovers(events),
                 alert_channels=alert_channels,
                 do_alerts_fail=any(each.code in ALERT_FAULTS for each in conditions),
+                last_backup=node.backups.last(),
+                are_backups_watched=node.backups.max_age_ms() is not None,
             )
 
     def _machine(self, member: Member, obstacle: Cause | None, portal: PortalConfig) -> api.Machine:

@@ -1,0 +1,70 @@
+"""The recipe of docs/operate/nightly-backup.md, with OpenSSH, for the trials that follow it."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+from tests.end_to_end.nspawn import Machine
+from tests.end_to_end.ssh import SSHD, SSHD_PROGRAM
+from tests.manual.pages import blocks, commands, program
+from tests.trials.company import SERVER
+from tests.trials.hub import Hub
+from tests.waiting import until
+
+PAGE = "docs/operate/nightly-backup.md"
+SCRIPT = "/usr/local/sbin/nefia-backup"
+INSTALL_SSH = "apt-get install --yes --no-install-recommends openssh-client"
+MAKE_EXECUTABLE, START_TIMER, RUN_ONCE, SET_AGE = (
+    command for block in blocks(PAGE) for command, _ in commands(block)
+)
+
+
+class Store:
+    """The other machine, on the hub's remote host. One key serves SSH and the backups."""
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub = hub
+        self.key = hub.directory / "store-key"
+        self.directory = hub.directory / "store"
+        self.directory.mkdir()
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key], check=True)
+        settings = hub.directory / "sshd_config"
+        at_home = f'ForceCommand cd {self.directory} && eval "$SSH_ORIGINAL_COMMAND"\n'
+        settings.write_text(SSHD.format(server=SERVER, key=self.key) + at_home)
+        hub.remote.run("mkdir", "/run/sshd")
+        hub.remote.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
+        until(lambda: hub.remote.run("ss", "-Hltn", "sport = :22"), "sshd listens")
+
+    def equip(self, machine: Machine, *, has_container: bool = False) -> None:
+        """Write the keys and the page's files."""
+        public = self.key.with_suffix(".pub").read_text()
+        (machine.root / "root/backup.pub").write_text(public)
+        (ssh := machine.root / "root/.ssh").mkdir(0o700, exist_ok=True)
+        shutil.copy(self.key, ssh / "id_ed25519")
+        (ssh / "known_hosts").write_text(f"{SERVER} {public}")
+        script = program(PAGE, "nefia-backup").replace("backups@", "root@")
+        if has_container:
+            script = re.sub(r'inside="" +# With containers: ', "", script)
+        (machine.root / SCRIPT.lstrip("/")).write_text(script)
+        for unit in ("nefia-backup.service", "nefia-backup.timer"):
+            (machine.root / "etc/systemd/system" / unit).write_text(program(PAGE, unit))
+        self._hub.type(machine, MAKE_EXECUTABLE)
+
+    def files(self) -> list[Path]:
+        return sorted(self.directory.glob("*.age"))
+
+    def lose_disk(self) -> None:
+        self.directory.rename(self.directory.with_suffix(".lost"))
+
+    def repair(self) -> None:
+        self.directory.with_suffix(".lost").rename(self.directory)
+
+
+def recorded(machine: Machine, inside: str = "") -> list[tuple[str, list[str]]]:
+    """Return each backup's node, and what it lacks."""
+    listed = machine.run(*f"{inside} nefia cluster backups -o json".split()).stdout
+    return [(each["node_id"], each["lacks"]) for each in json.loads(listed)["backups"]]
