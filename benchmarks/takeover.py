@@ -55,6 +55,8 @@ def silences(site: Site, devices: Devices, fault: str) -> list[float]:
         devices.wire.forget()
         with FAULTS[fault](site) as began:
             found = [each - began for each in devices.await_back()]
+    if devices.wire.cookies:
+        print(f"The hub has sent {devices.wire.cookies} cookies.", file=sys.stderr)
     devices.await_server()
     return found
 

@@ -52,7 +52,7 @@ from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
-from nefia.hub.service import Tunnel
+from nefia.hub.service import Tunnel, attendance
 from nefia.hub.standby import stay_prepared
 from nefia.node.outages.attendance import Attendance
 from nefia.services.checks.eligibility import Condition
@@ -162,9 +162,8 @@ class HubServices:
         for each in later:
             await each.unblocks_next.wait()
 
-    async def _attendance(self, deadline: float) -> list[Attendance]:
-        counts = [await each.roll_call.attendance(deadline) for each in self._running()]
-        return [each for each in counts if each is not None]
+    async def _attendance(self, since: float, deadline: float) -> list[Attendance]:
+        return await attendance(self._running(), since, deadline)
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._replication.configure(services)

@@ -57,6 +57,7 @@ from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endp
 from nefia.hub.peers.free_addresses import FreeAddresses
 from nefia.hub.peers.probes import Probes
 from nefia.hub.peers.replicated_state import TunnelStore
+from nefia.node.outages.attendance import Attendance
 from nefia.services.interface import GuardedService, Service, Tenure
 
 POLL_SECONDS = 3.0
@@ -347,7 +348,7 @@ class Tunnel:
 
     async def peers_with_handshake(self) -> set[str]:
         with suppress(OSError):
-            handshakes = await self._with_timeout(self._device.has_handshake)
+            handshakes = await self._with_timeout(self._device.handshakes)
             return {key for key, has_one in handshakes.items() if has_one}
         return set()
 
@@ -362,7 +363,7 @@ class Tunnel:
     async def _send_keepalives(self, keys: Collection[str]) -> None:
         async with self._device_lock:
             # Somebody may have revoked a peer with `wg`, and a keepalive would add its key again.
-            present = await self._device.has_handshake()
+            present = await self._device.handshakes()
             await self._device.send_keepalives(present.keys() & keys)
 
     async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
@@ -761,6 +762,13 @@ class Tunnel:
 def tunnels_among(services: Iterable[Service]) -> dict[str, Tunnel]:
     """Return the tunnels by name."""
     return {each.config.name: each for each in services if isinstance(each, Tunnel)}
+
+
+async def attendance(tunnels: Iterable[Tunnel], since: float, deadline: float) -> list[Attendance]:
+    """Return the counts for an outage. A tunnel that was kept through it has called nobody."""
+    started = [each for each in tunnels if each.started_at >= since]
+    counts = [await each.roll_call.attendance(deadline) for each in started]
+    return [each for each in counts if each is not None]
 
 
 def _with_reloaded(in_force: TunnelFile, file: TunnelFile) -> TunnelFile:

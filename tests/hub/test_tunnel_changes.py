@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import socket
 import time
 
@@ -12,7 +13,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from nefia.hub.link import roll_call
 from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
-from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
+from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS, attendance
+from nefia.node.outages.attendance import Attendance
 from nefia.state.commands import RecordSightings
 from nefia.state.records import PeerSighting
 from tests.hub.test_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
@@ -267,3 +269,11 @@ async def test_a_peer_gets_its_keepalive_in_its_turn(inner, link, monkeypatch, w
     await tunnel.sync_peers()
     assert [link.has(each, "PersistentKeepalive") for each in (A, B, C)] == ["8", "8", "3"]
     assert link.has(C, "Endpoint") == "192.0.2.7:1"
+
+
+@simulated
+async def test_a_tunnel_that_was_kept_through_an_outage_gives_no_count(inner, link):
+    tunnel = await started(inner, link, connected_before(A))
+    await watch(tunnel, 10)
+    assert await attendance([tunnel], tunnel.started_at, math.inf) == [Attendance(1, 0, None)]
+    assert await attendance([tunnel], trio.current_time(), math.inf) == []

@@ -30,4 +30,7 @@ def test_a_hub_on_one_processor_sends_no_cookie_to_a_thousand_devices(tmp_path):
             devices.wire.forget()
             with faults.switchover(site):
                 devices.await_back()
+                record = site.record_of_move(site.hub())
+        print(record["detail"])
         assert devices.wire.cookies == 0
+        assert record["data"]["devices"]["connected"] == 1000

@@ -108,7 +108,7 @@ def test_devices_are_called_again_once_a_provider_has_moved_the_address(cloud):
 
     with faults.switchover(site):
         at_leisure(lambda: devices.handshake(devices.all[0]).session, "the device answers in vain")
-        time.sleep(8)  # The rounds are over, and WireGuard's own next call is 3 s away.
+        time.sleep(8)  # The last round was at 6 s, and WireGuard calls by itself at 11 s.
         moved = provider.finish_move(site)
         [back] = devices.await_back()
 

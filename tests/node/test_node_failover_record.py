@@ -230,7 +230,7 @@ async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(service
 
 
 async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
-    async def count(_deadline):
+    async def count(_since, _deadline):
         await trio.sleep(0.5)
         now = trio.current_time()
         return [Attendance(40, 40, now - 0.3), Attendance(8, 8, now), Attendance(1, 0, None)]
@@ -244,7 +244,7 @@ async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
 
 
 async def test_a_lapse_while_the_devices_are_counted_keeps_the_record(services):
-    async def count(_deadline):
+    async def count(_since, _deadline):
         await trio.sleep_forever()
 
     services.cluster.up["n2"].node.failovers.count_devices_with(count)

@@ -127,7 +127,7 @@ class Device:
         self._configured: Mapping[str, WireguardPeer] = {}
         """What wg was last told, by public key."""
         self._staged: set[str] = set()
-        """Staged peers with an endpoint. The next `set_peers` starts their handshakes."""
+        """Peers with an endpoint whose keepalive is off. The next `set_peers` calls them."""
         self._without_keepalive: set[str] = set()
         """Peers whose keepalive is held back until their endpoint is known."""
         self._uncalled: frozenset[str] = frozenset()
@@ -155,8 +155,11 @@ class Device:
         self.port = int(port) if port.isdecimal() else None
         return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
 
-    async def has_handshake(self) -> dict[str, bool]:
-        """Tell that of each peer on the link, by public key. It costs less than `read_peers`."""
+    async def handshakes(self) -> dict[str, bool]:
+        """Return whether each peer has had a handshake, by public key.
+
+        With many peers, this costs much less than `read_peers`.
+        """
         lines = (await self._show("latest-handshakes")).splitlines()
         return {line.partition("\t")[0]: not line.endswith("\t0") for line in lines}
 
@@ -242,6 +245,7 @@ class Device:
         The hub starts a handshake with each new peer that is in `sightings`, as soon as it is not
         in `uncalled`. All three mappings are by public key.
         """
+        # Their turn has come, but `send_keepalives` has not got to them.
         self._staged |= self._uncalled - uncalled
         self._uncalled = uncalled
 

@@ -39,7 +39,8 @@ LOOK_SECONDS = 0.05
 """The pause between two readings of the link, while answers arrive."""
 WINDOW = 200
 """The most calls that are under way. With 512 handshakes in its queue, the kernel assumes an attack
-and rejects each answer with a cookie."""
+and rejects each answer with a cookie. wireguard-go does so at 128, but it makes its calls one by
+one, and reads the answers meanwhile."""
 REPEAT_BATCH = 50
 """The most calls that are repeated at once. Each takes the kernel's network lock for a while."""
 ADDRESS_SECONDS = 30.0
@@ -47,7 +48,10 @@ ADDRESS_SECONDS = 30.0
 
 
 class Link(Protocol):
-    """The hub's link. Peers are named by public key. A method that fails does nothing."""
+    """The hub's link. Peers are named by public key.
+
+    No method raises. If wg fails, the tunnel's regular correction of its peers finishes the job.
+    """
 
     async def peers_with_handshake(self) -> set[str]: ...
 
@@ -82,32 +86,25 @@ class RollCall:
         """When the hub has last made a call or seen a new answer."""
         self._last_answer_at: float | None = None
         """When the hub has last seen a new answer of a connected device."""
-        self._has_address = trio.Event()
+        self._are_services_ready = trio.Event()
+        self._starts_over = trio.Event()
+        """Set if the hub's address seems to have just arrived. That ends the present rounds."""
         self._is_counted = trio.Event()
+        """Set once the failover's record need not wait any longer."""
         self._is_abandoned = False
         self._is_over = False
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
-        """Call the devices. If this is cancelled, it can be run again.
-
-        A service that starts after the tunnel may be what brings the hub's address here, as in a
-        cloud. Until `await_later_services` returns, the answers may thus go to the old hub.
-        """
-
-        async def await_address() -> None:
-            await await_later_services()
-            self._has_address.set()
-
+        """Call the devices. If this is cancelled, it can be run again."""
         if self._is_over:
             return
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(await_address)
-            self._active_at = self._clock.now()
-            if self._connected:
+        self._active_at = self._clock.now()
+        if self._connected:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._follow_later_services, await_later_services)
                 await self._bring_back()
-            await self._call(self._others)
-            self._is_over = True
-            nursery.cancel_scope.cancel()
+        await self._call(self._others)
+        self._is_over = True
 
     def abandon(self) -> None:
         """Note that the tunnel stops. An unfinished count would say nothing about the devices."""
@@ -126,60 +123,72 @@ class RollCall:
         connected = len(self._connected)
         return Attendance(connected, connected - len(self._missing()), self._last_answer_at)
 
+    async def _follow_later_services(self, await_them: Callable[[], Awaitable[None]]) -> None:
+        """A service that starts after the tunnel may bring the hub's address here, as in a cloud.
+
+        The answers have then gone to the old hub. But most such services have nothing to do with
+        the address, so the rounds do not wait for them.
+        """
+        began = self._clock.now()
+        await await_them()
+        were_late = self._clock.now() - began > LOOK_SECONDS
+        are_most_missing = 2 * len(self._missing()) > len(self._connected)
+        if were_late and are_most_missing:
+            self._starts_over.set()
+        self._are_services_ready.set()
+
     async def _bring_back(self) -> None:
-        await self._look()
-        has_address = self._has_address.is_set()
         await self._save_calls_for_address()
         await self._call(self._connected)
-        if not has_address:
-            await self._rounds_without_address()
-        await self._rounds(cut_short=trio.Event())
+        await self._rounds()
+        while self.uncalled and not self._are_services_ready.is_set():
+            await self._listen(QUIET_SECONDS)
+        await self._are_services_ready.wait()
+        if self._starts_over.is_set():
+            self._starts_over = trio.Event()
+            await self._await_quiet()
+            await self._repeat_calls(self._clock.now() + ROUNDS_SECONDS)
+            await self._rounds()
         self._is_counted.set()
 
     async def _save_calls_for_address(self) -> None:
         """A first call costs much less than a repeated call, so do not spend them all in vain."""
         if self.uncalled.isdisjoint(self._connected):
             return
-        deadline = self._clock.now() + ADDRESS_SECONDS
-        while not (self._answered or self._has_address.is_set()) and self._clock.now() < deadline:
-            await self._look()
+        with self._clock.deadline_scope(self._clock.now() + ADDRESS_SECONDS):
+            while not (self._answered or self._are_services_ready.is_set()):
+                await self._look()
 
-    async def _rounds_without_address(self) -> None:
-        """The later services may have nothing to do with the address, so nothing waits for them."""
-        await self._rounds(cut_short=self._has_address)
-        if not self._has_address.is_set():
-            await self._call(self._others)
-            await self._has_address.wait()
-        await self._await_quiet()
-        await self._repeat_calls(self._clock.now() + ROUNDS_SECONDS)
-
-    async def _rounds(self, cut_short: trio.Event) -> None:
+    async def _rounds(self) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
         for calls_made, pause in enumerate(PAUSES_SECONDS, 1):
-            await self._listen(pause, cut_short)
-            if cut_short.is_set():
-                return
+            await self._listen(pause)
             await self._await_quiet()
+            if self._starts_over.is_set():
+                return
             # If nobody answers, the network may still be learning the hub's new place.
-            if calls_made >= COUNTED_CALLS and self._answered and self._has_address.is_set():
+            if calls_made >= COUNTED_CALLS and self._answered and self._are_services_ready.is_set():
                 self._is_counted.set()
             await self._link.send_keepalives(self._answered)
             await self._repeat_calls(deadline)
-        await self._listen(LAST_PAUSE_SECONDS, cut_short)
+        await self._listen(LAST_PAUSE_SECONDS)
         await self._link.send_keepalives(self._answered)
 
     async def _call(self, keys: Sequence[str]) -> None:
         """Make the first call to each of these peers that has not had it."""
-        while waiting := [key for key in keys if key in self.uncalled]:
-            batch = waiting[: await self._await_room()]
-            self.uncalled = self.uncalled.difference(batch)
-            await self._link.send_keepalives(batch)
-            self._note_calls(batch)
+        while not self.uncalled.isdisjoint(keys):
+            await self._call_batch(keys, await self._await_room())
+
+    async def _call_batch(self, keys: Sequence[str], most: int) -> None:
+        batch = [key for key in keys if key in self.uncalled][:most]
+        self.uncalled = self.uncalled.difference(batch)
+        await self._link.send_keepalives(batch)
+        self._note_calls(batch)
 
     async def _repeat_calls(self, deadline: float) -> None:
         missing = self._missing()
         for first in range(0, len(missing), REPEAT_BATCH):
-            if self._clock.now() > deadline:
+            if self._clock.now() > deadline or self._starts_over.is_set():
                 return
             await self._await_room()
             batch = missing[first : first + REPEAT_BATCH]
@@ -200,14 +209,16 @@ class RollCall:
         while self._under_way():
             await self._look()
 
-    async def _listen(self, seconds: float, cut_short: trio.Event) -> None:
-        """Let the calls stand for this long, and note the answers."""
+    async def _listen(self, seconds: float) -> None:
+        """Let the calls stand for this long. While the hub is idle, it calls the other peers."""
         deadline = self._clock.now() + seconds
-        while self._clock.now() < deadline and not cut_short.is_set():
+        while self._clock.now() < deadline and not self._starts_over.is_set():
+            if self.uncalled and not self._under_way():
+                await self._call_batch(self._others, WINDOW)
             pause = LOOK_SECONDS if self._under_way() else QUIET_SECONDS
             with self._clock.deadline_scope(min(self._clock.now() + pause, deadline)):
-                await cut_short.wait()
-            if self._missing():
+                await self._starts_over.wait()
+            if self._missing() or self._under_way():
                 await self._read()
 
     async def _look(self) -> None:

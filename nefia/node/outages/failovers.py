@@ -51,8 +51,9 @@ the kernel's average lags behind a queue that grows."""
 CONGESTION_LEVEL = 7
 """The members below this feature level do not know `LinkCongested`."""
 
-CountDevices: TypeAlias = Callable[[float], Awaitable[Sequence[Attendance]]]
-"""Returns the count of each tunnel that had connected devices, at the latest at the given time."""
+CountDevices: TypeAlias = Callable[[float, float], Awaitable[Sequence[Attendance]]]
+"""Takes a time and a deadline. Returns the count of each tunnel that has started since that time,
+and had connected devices."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -268,10 +269,11 @@ class FailoverRecorder:
             failover = with_congestion(failover, queues, self._replica.raft.options.leader_lease)
         if self._count_devices is None:
             return failover
-        self._waiting = {term: failover}
-        tunnels = await self._count_devices(self._clock.now() + DEVICES_SECONDS)
-        self._waiting = {}
         down_since = None if failover.downtime_ms is None else until - failover.downtime_ms / 1000
+        since = -math.inf if down_since is None else down_since
+        self._waiting = {term: failover}
+        tunnels = await self._count_devices(since, self._clock.now() + DEVICES_SECONDS)
+        self._waiting = {}
         return replace(failover, devices=devices_back(tunnels, down_since))
 
     async def _write(self, failover: Failover) -> None:

@@ -197,6 +197,14 @@ async def test_devices_that_were_not_connected_are_called_once_and_last():
     await Hub(connected, others).run()
     assert {len(each.calls) for each in others} == {1}
     assert min(each.calls[0] for each in others) > last_of(connected)
+    assert max(each.calls[0] for each in others) < 1
+
+
+@simulated
+async def test_a_later_service_cancels_no_call_if_most_devices_have_answered():
+    far = Device(round_trip=0.7)
+    await Hub([Device(), Device(), far]).run(ready_at=1)
+    assert len(far.calls) == 2
 
 
 @pytest.mark.parametrize("moved_at", [0.5, 1.3, 3, 20])
@@ -204,7 +212,8 @@ async def test_devices_that_were_not_connected_are_called_once_and_last():
 @simulated
 async def test_devices_return_as_soon_as_a_later_service_has_moved_the_address(count, moved_at):
     devices = [Device() for _ in range(count)]
-    await Hub(devices, address_at=moved_at).run(ready_at=moved_at)
+    others = [away() for _ in range(1000)]
+    await Hub(devices, others, address_at=moved_at).run(ready_at=moved_at)
     assert last_of(devices) < moved_at + 0.3
     assert all(len(each.calls) == 1 for each in devices[WINDOW:])
 
