@@ -139,7 +139,9 @@ def site(workdir):
         ExitStack() as stack,
     ):
         on_client.submit(stack.enter_context, chat).result()
-        channels = Channels(channels=(Channel("chat", "Mattermost", chat.chat_url),))
+        channels = Channels(
+            cluster="shop", channels=(Channel("chat", "Mattermost", chat.chat_url),)
+        )
         (workdir / "alerts.json").touch(0o600)
         (workdir / "alerts.json").write_bytes(channels.encode())
         database = Database(lan, workdir, on_client)
