@@ -95,7 +95,8 @@ class DevicesBack(Struct, frozen=True):
     """The devices that were connected to the old hub, as far as the cluster knew. A device that
     has left in the last few minutes counts too."""
     answered: Size
-    """How many of them have completed a handshake with the new hub while it called them."""
+    """How many of them have completed a handshake with the new hub before the event was
+    recorded, which waits about 3 s for them. Others may have returned later."""
     within_ms: Size | None = None
     """The time from the start of the downtime to the last answer. Null if no device has answered,
     or if the downtime is unknown."""

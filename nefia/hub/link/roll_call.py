@@ -29,8 +29,8 @@ PAUSES_SECONDS = (0.4, 0.8, 1.6, 3.2)
 """How long the calls stand before each round. A round trip of 700 ms fits into the second pause."""
 LAST_PAUSE_SECONDS = 1.0
 """The answers to the last calls get this long to be counted and confirmed."""
-COUNTED_CALLS = 3
-"""A device that misses this many calls is taken for away, and the failover is recorded."""
+COUNTED_ROUNDS = 3
+"""A device that misses this many rounds is taken for away, and the failover is recorded."""
 ROUNDS_SECONDS = 10.0
 """Thousands of devices that are away make the rounds long. No call is repeated after this time."""
 QUIET_SECONDS = 0.2
@@ -161,16 +161,17 @@ class RollCall:
 
     async def _rounds(self) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
-        for calls_made, pause in enumerate(PAUSES_SECONDS, 1):
+        for number, pause in enumerate(PAUSES_SECONDS, 1):
             await self._listen(pause)
             await self._await_quiet()
             if self._starts_over.is_set():
                 return
-            # If nobody answers, the network may still be learning the hub's new place.
-            if calls_made >= COUNTED_CALLS and self._answered and self._are_services_ready.is_set():
-                self._is_counted.set()
             await self._link.send_keepalives(self._answered)
             await self._repeat_calls(deadline)
+            # If nobody answers, the network may still be learning the hub's new place.
+            if number == COUNTED_ROUNDS and self._answered and self._are_services_ready.is_set():
+                await self._await_quiet()
+                self._is_counted.set()
         await self._listen(LAST_PAUSE_SECONDS)
         await self._link.send_keepalives(self._answered)
 

@@ -145,6 +145,12 @@ async def test_a_device_that_is_away_delays_the_record_by_three_seconds():
 
 
 @simulated
+async def test_a_device_that_answers_the_third_round_is_counted():
+    attendance, _ = await Hub([Device(), Device(lost=Counter(call=3))]).counted()
+    assert attendance.answered == 2
+
+
+@simulated
 async def test_nobody_counts_as_away_before_the_address_has_come():
     attendance, _ = await Hub([Device()], address_at=20).counted(ready_at=20)
     assert attendance.answered == 1
