@@ -47,6 +47,20 @@ WORKER_MUTANTS = (
         f"{JOB_TESTS}::test_an_outage_ends_a_wait_that_has_begun",
     ),
     _mutant(
+        "a failed service waits for a job",
+        "nefia/node/placement/leader_placement.py",
+        "wait.cut_short(failure)",
+        "pass",
+        f"{JOB_TESTS}::test_a_service_that_fails_for_good_moves_although_a_job_runs",
+    ),
+    _mutant(
+        "the workers stay paused after a switchover has failed",
+        "nefia/node/job_wait.py",
+        "self._workers.resume()",
+        "pass",
+        f"{JOB_TESTS}::test_the_services_stay_if_the_successor_is_gone_after_the_wait",
+    ),
+    _mutant(
         "an orphan leaves its attempt",
         "nefia/base/keeper.py",
         "    become_subreaper()\n",

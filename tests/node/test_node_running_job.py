@@ -78,7 +78,7 @@ OUTAGES = {
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("outage", ["cable", "ip"])
+@pytest.mark.parametrize("outage", ["cable", "ip", "db"])
 async def test_a_move_for_a_failed_check_interrupts_all_workers(nodes, nursery, outage):
     other = evolve(WORKER, name="other")
     site = await Site(nodes, nursery, IP, TUNNEL, DATABASE, WORKER, other).form()
@@ -226,6 +226,33 @@ async def test_no_restart_is_promised_once_the_stop_has_begun(nodes, nursery):
         await nodes.ask("n1", "service_restart", name="app")
 
 
+async def test_a_service_that_fails_for_good_moves_although_a_job_runs(nodes, nursery):
+    site = await Site(nodes, nursery, IP, APP, WORKER).form()
+    site.break_for_good("app")
+    await trio.sleep(2)
+    assert site.running_on() == {"ip": "n2", "app": "n2", "job": "n2"}
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("move", PLANNED_MOVES)
+async def test_a_service_that_fails_for_good_ends_the_wait(nodes, nursery, move):
+    site, call = await waiting(nodes, nursery, move)
+    site.break_for_good("app")
+    await trio.sleep(2)
+    assert site.running_on() == dict.fromkeys(("ip", "app", "job"), nodes.leader)
+    assert call is None or call.result
+
+
+@pytest.mark.release
+async def test_a_check_that_fails_everywhere_does_not_end_the_wait(nodes, nursery):
+    site, _ = await waiting(nodes, nursery, "drain")
+    for name in ("n3", "n2", "n1"):
+        site.services.failing[name].add("db")
+        await trio.sleep(0.5)
+    await nodes.new_leader("n1")
+    assert not site.on_n1["job"].interruptions
+
+
 async def test_the_wait_is_no_downtime(nodes, nursery):
     site, call = await waiting(nodes, nursery)
     await trio.sleep(JOB_SECONDS + 1)
@@ -240,6 +267,23 @@ async def test_the_services_stay_if_the_successor_is_gone_after_the_wait(nodes, 
     await nodes.until(lambda: call.over)
     assert not call.error.changed
     await nodes.until(lambda: site.on_n1["job"].takes_tasks)
+    assert len(site.on_n1["ip"].tenures) == 1
+
+
+@pytest.mark.release
+async def test_a_drain_finds_another_successor_after_the_wait(nodes, nursery):
+    site, _ = await waiting(nodes, nursery, "drain")
+    nodes.crash("n2")
+    await trio.sleep(JOB_SECONDS)
+    assert site.running_on() == {"ip": "n3", "app": "n3", "job": "n3"}
+
+
+@pytest.mark.release
+async def test_a_drain_that_is_lifted_during_the_wait_moves_nothing(nodes, nursery):
+    site, _ = await waiting(nodes, nursery, "drain")
+    await nodes.ask("n1", "resume", id="n1")
+    await trio.sleep(JOB_SECONDS + 1)
+    assert site.on_n1["job"].takes_tasks
     assert len(site.on_n1["ip"].tenures) == 1
 
 

@@ -14,6 +14,7 @@ from tests.simulation.availability.schedule import Availability
 from tests.simulation.history import to_lines
 from tests.simulation.hostile_client import HostileSimulation
 from tests.simulation.hostile_member import LyingMember
+from tests.simulation.long_jobs import LongJobs
 from tests.simulation.report import Report
 
 SIMULATORS: dict[str, Callable[..., Report]] = {
@@ -21,6 +22,7 @@ SIMULATORS: dict[str, Callable[..., Report]] = {
     "hostile": hostile.simulate_hostile,
     "daemon": daemon_simulator.simulate,
     "availability": partial(daemon_simulator.simulate, of=Availability),
+    "jobs": partial(daemon_simulator.simulate, of=LongJobs),
     "provisioning": provisioning.simulate,
     "hostile-clients": partial(daemon_simulator.simulate, of=HostileSimulation),
     "hostile-member": partial(daemon_simulator.simulate, of=LyingMember),
