@@ -13,6 +13,7 @@ import click
 import msgspec
 
 from nefia.admin.client import AdminClient
+from nefia.admin.elsewhere import recorded_elsewhere
 from nefia.admin.why import (
     LeaderServices,
     Sentence,
@@ -22,6 +23,7 @@ from nefia.admin.why import (
     services_in,
 )
 from nefia.api.cluster import TOPICS, GetHistory, GetMembers, GetStatus, ServiceList
+from nefia.api.conditions import Condition, GetConditions
 from nefia.api.history import HistoryEvent
 from nefia.api.legacy.status import remarks_of
 from nefia.api.members import Members
@@ -116,13 +118,26 @@ def _short(value: object) -> str:
 def why(setup: Setup) -> None:
     """Explain the state of the cluster: what is down, who leads, and what to do.
 
-    It needs only the local daemon, so it also works when the cluster has no leader.
+    It needs only the local daemon, so it also works when the cluster has no leader. It ends with
+    the warnings that the leader has recorded and this node does not see itself.
     """
     status = setup.call(GetStatus())
     sentences = explanation(status, fetch_leader_services(setup, status))
+    sentences += recorded_elsewhere(status, _fetch_conditions(setup, status))
     texts = [each.text for each in sentences]
     result = {"why": texts, "evidence": status.evidence, "remarks": remarks_of(status)}
     show(result, *(with_code(each.text, each.code) for each in sentences))
+
+
+def _fetch_conditions(setup: Setup, status: Status) -> list[Condition]:
+    """Ask the leader, which knows what is over. Failing that, read this node's own history."""
+    if status.leader_id is not None:
+        with suppress(NefiaError):
+            return setup.call(GetConditions(), timeout=LEADER_SECONDS).conditions
+    try:
+        return setup.call(GetConditions(), consistency="local", timeout=LEADER_SECONDS).conditions
+    except NefiaError:
+        return []  # The daemon is older than 0.6.0, or has no state yet.
 
 
 def with_code(text: str, code: str) -> str:

@@ -94,7 +94,9 @@ class ClusterActions:
     @performs(GetConditions)
     async def conditions(self, request: GetConditions) -> Conditions:
         machine = await self._context.machine(request)
-        return Conditions([each.shown() for each in open_conditions(machine.history_after(0))])
+        gone = self._context.node.survey_conditions().gone
+        known = open_conditions(machine.history_after(0))
+        return Conditions([each.shown(is_gone=each.key in gone) for each in known])
 
     # Members.
 

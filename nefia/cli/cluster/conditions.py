@@ -26,6 +26,8 @@ def conditions(setup: Setup) -> None:
         line(f"{each.node_id or 'cluster'}: {each.level}: {each.message}")
         line(f"  code: {each.code}")
         line(f"  since: {each.since}")
+        if each.is_gone:
+            line("  now: over, but it stays listed for a while in case it returns")
         if each.remedy:
             line(f"  what to do: {each.remedy}")
     if not answer.result.conditions:
