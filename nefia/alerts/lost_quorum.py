@@ -3,10 +3,15 @@
 Every server watches for itself, and needs neither its disk nor a running node for that. Servers
 that still reach each other take turns, and ask each other first, so that one message goes out.
 Servers that are cut off from each other each send their own.
+
+A server cannot tell a lost quorum from its own broken cable until it is back. If the history then
+shows that the others have worked on, it leaves the all-clear to their leader, and waits longer
+before it reports the next loss.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -18,16 +23,24 @@ from attrs import define, field
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.message import ALERTS_LEVEL, Message
+from nefia.alerts.news import has_returned_before, is_return
 from nefia.alerts.servers import other_servers
 from nefia.alerts.situation import situation_of
+from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.monitors.stalled_disks import stalled_disks_warning
 from nefia.node.node import Node
+from nefia.state.cluster.conditions import open_conditions
+from nefia.state.records import Event
 
 LOST_SECONDS = 60.0
+DOUBTED_SECONDS = 300.0
+"""It replaces `LOST_SECONDS` on a server that is probably just cut off from a working cluster."""
+DOUBT_SECONDS = 3600.0
+"""For how long a server that was cut off expects the same again."""
 BACK_SECONDS = 20.0
 """The loss is over once the cluster has worked for this long. By then the leader has recorded the
 ends of the conditions that were a part of it."""
@@ -52,11 +65,15 @@ HAS_TOLD = Call(220, ToldWanted, bool, level=ALERTS_LEVEL, max_bytes=256, witnes
 @define
 class _Loss:
     since: float
+    last_line: int
+    """The number of the newest line in this server's history when the loss was noticed."""
     unreported: set[str]
     """The channels that, as far as this server knows, no server has told."""
     is_over: trio.Event = field(factory=trio.Event)
     told: set[str] = field(factory=set)
     """The channels to which this server has sent its message."""
+    needs_all_clear: bool = False
+    """Another server has relied on that message, or it may have arrived after the leader's."""
 
 
 class LostQuorum:
@@ -70,20 +87,26 @@ class LostQuorum:
         self._channels = channels
         self._node = node
         self._commit_index = 0
-        self._was_lost = False
-        """The result of the last check. A loss outlasts it by `BACK_SECONDS`."""
+        self._lost_since: float | None = None
+        """Since when all checks have found the quorum lost. A loss outlasts short returns."""
+        self._cut_off_at = -math.inf
+        """The end of the last loss during which the others have worked on."""
         self._loss: _Loss | None = None
 
     def attach(self, node: Node) -> None:
         node.calls.serve(HAS_TOLD, self._has_told)
 
     def _has_told(self, peer: str, asked: ToldWanted) -> bool:
-        return self._loss is not None and asked.channel in self._loss.told
+        if self._loss is None or asked.channel not in self._loss.told:
+            return False
+        self._loss.needs_all_clear = True
+        return True
 
     async def until_over(self) -> bool:
         """Wait while there is a loss. Return True if there was one, and all channels were told."""
         if (loss := self._loss) is None:
             return False
+        loss.needs_all_clear = True  # The leader leaves out what that all-clear says.
         await loss.is_over.wait()
         return not loss.unreported
 
@@ -93,10 +116,13 @@ class LostQuorum:
                 await self._until_lasting(LOST_SECONDS, is_lost=True)
                 since = self._clock.now() - LOST_SECONDS
                 channels = (await self._channels.refresh()).for_messages
-                self._loss = loss = _Loss(since, {each.name for each in channels})
+                last_line = max((line.number for line in self._history()), default=0)
+                self._loss = loss = _Loss(since, last_line, {each.name for each in channels})
                 for channel in channels:
                     nursery.start_soon(self._report, channel, loss)
                 await self._until_lasting(BACK_SECONDS, is_lost=False)
+                if self._was_cut_off(loss):
+                    self._cut_off_at = self._clock.now()
                 self._loss = None
                 loss.is_over.set()
 
@@ -108,11 +134,17 @@ class LostQuorum:
                 since = None
                 await self._channels.changed.wait()
             await tick(self._clock, CHECK_SECONDS)
-            self._was_lost = self._is_lost()
-            if self._was_lost != is_lost:
+            if self._check() != is_lost:
                 since = None
             elif since is None:
                 since = self._clock.now()
+
+    def _check(self) -> bool:
+        if not self._is_lost():
+            self._lost_since = None
+        elif self._lost_since is None:
+            self._lost_since = self._clock.now()
+        return self._lost_since is not None
 
     def _is_lost(self) -> bool:
         try:
@@ -134,6 +166,8 @@ class LostQuorum:
     async def _report(self, channel: Channel, loss: _Loss) -> None:
         """Tell one channel of the loss, and then of its end."""
         pause = TURN_SECONDS * self._turn()
+        if self._is_probably_cut_off():
+            pause += DOUBTED_SECONDS - LOST_SECONDS
         while channel.name not in loss.told:
             with self._clock.deadline_scope(self._clock.now() + pause):
                 await loss.is_over.wait()
@@ -143,11 +177,17 @@ class LostQuorum:
             if await self._has_another_told(channel):
                 loss.unreported.discard(channel.name)
                 return
-            if self._was_lost and await self._send(channel, self._message(loss)):
+            if (message := self._message()) and await self._send(channel, message):
                 loss.unreported.discard(channel.name)
                 loss.told.add(channel.name)
+                if not self._check():
+                    loss.needs_all_clear = True
             pause = RETRY_SECONDS
         await loss.is_over.wait()
+        if loss.needs_all_clear or not self._does_leader_tell(loss):
+            await self._report_end(channel, loss)
+
+    async def _report_end(self, channel: Channel, loss: _Loss) -> None:
         lasted = self._clock.now() - loss.since - BACK_SECONDS
         for _ in range(ALL_CLEAR_ATTEMPTS):
             if self._loss is not None:
@@ -158,8 +198,13 @@ class LostQuorum:
                     return
             await sleep(self._clock, RETRY_SECONDS)
 
-    def _message(self, loss: _Loss) -> Message:
-        cluster, seconds = self._channels.now.cluster, self._clock.now() - loss.since
+    def _message(self) -> Message | None:
+        """Return None if the quorum is back, or has only just been lost again."""
+        self._check()
+        seconds = 0.0 if self._lost_since is None else self._clock.now() - self._lost_since
+        if seconds < CHECK_SECONDS:
+            return None
+        cluster = self._channels.now.cluster
         try:
             return wording.quorum_lost(cluster, self._node().status(), seconds)
         except NefiaError:
@@ -172,6 +217,41 @@ class LostQuorum:
             _log.warning("alert_not_sent", channel=channel.name, reason=error.message)
             return False
         return True
+
+    # A server that was only cut off.
+
+    def _history(self) -> list[Event]:
+        try:
+            return self._node().machine.history_after(0)
+        except NefiaError:
+            return []
+
+    def _own_returns(self, loss: _Loss) -> list[Event]:
+        lines = (each for each in self._history() if each.number > loss.last_line)
+        return [each for each in lines if each.node_id == self._node_id and is_return(each)]
+
+    def _was_cut_off(self, loss: _Loss) -> bool:
+        """Only a leader with a majority can have recorded that this server was unreachable."""
+        held_open = {each.key for each in open_conditions(self._history())}
+        is_open = (MemberUnreachable.code(), self._node_id) in held_open
+        return is_open or bool(self._own_returns(loss))
+
+    def _does_leader_tell(self, loss: _Loss) -> bool:
+        """Return whether the leader has told of this server's return, and not held that back."""
+        returns = self._own_returns(loss)
+        return bool(returns) and not has_returned_before(returns[-1], self._history())
+
+    def _is_probably_cut_off(self) -> bool:
+        """It was so a short while ago, or somebody is working on this machine."""
+        try:
+            node = self._node()
+        except NefiaError:
+            return False
+        is_again = self._clock.now() < self._cut_off_at + DOUBT_SECONDS
+        is_drained = self._node_id in node.member_health.placement.drained
+        return node.leader_id is None and (is_again or is_drained)
+
+    # Taking turns.
 
     def _turn(self) -> int:
         """Return how many servers come before this one. A leader knows the most, so it is first."""

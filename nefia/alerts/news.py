@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nefia.alerts.wording import News, Trouble
-from nefia.api.history import ConditionBegan, ConditionKey, Failover
+from attrs import frozen
+
+from nefia.alerts.trouble import Trouble
+from nefia.api.history import ConditionBegan, ConditionEnded, ConditionKey, Failover
 from nefia.api.remarks import Cause, causes
+from nefia.api.remarks.faults import MemberUnreachable
 from nefia.state.cluster.conditions import change_of
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
@@ -19,6 +22,30 @@ _PLANNED = (
     causes.LacksRole,
 )
 """The causes of the switchovers that an operator has asked for, or has configured."""
+PLANNED_PAUSE_MS = 60_000
+"""A switchover that has kept the services down for longer has not gone as planned."""
+FLAPPING_MS = 3600_000
+"""A machine flaps if it returns twice within this time."""
+STEADY_MS = 300_000
+"""The news of a flapping machine waits until nothing has been added to it for this long."""
+
+
+@frozen(kw_only=True)
+class News:
+    """What has happened since the last message."""
+
+    utc_ms: int
+    """When it was recorded. A machine's lines may have waited (`may_wait`), so others go first."""
+    failovers: Sequence[Failover] = ()
+    begun: Sequence[Trouble] = ()
+    ended: Sequence[Trouble] = ()
+    passed: Sequence[Trouble] = ()
+    """These have both begun and ended."""
+
+    @property
+    def unproven(self) -> list[Trouble]:
+        """Those that may have ended only because no client tries any more."""
+        return [each for each in (*self.ended, *self.passed) if each.kind.needs_traffic]
 
 
 def news_in(lines: Sequence[Event], *, is_after_loss: bool = False) -> News | None:
@@ -36,7 +63,7 @@ def news_in(lines: Sequence[Event], *, is_after_loss: bool = False) -> News | No
         if isinstance(what := what_happened(line), Failover):
             failovers.append(what)
         elif change := change_of(line):
-            trouble = Trouble(line.node_id, change.condition)
+            trouble = Trouble(line.node_id, change.condition, change.subject)
             if isinstance(change, ConditionBegan):
                 ended.pop(change.key, None)
                 passed.pop(change.key, None)
@@ -51,7 +78,7 @@ def news_in(lines: Sequence[Event], *, is_after_loss: bool = False) -> News | No
     if not (failovers or begun or ended or passed):
         return None
     return News(
-        utc_ms=lines[0].utc_ms,
+        utc_ms=next((it for it in lines if not _is_of_machine(it)), lines[-1]).utc_ms,
         failovers=failovers,
         begun=[*begun.values()],
         ended=[*ended.values()],
@@ -61,10 +88,46 @@ def news_in(lines: Sequence[Event], *, is_after_loss: bool = False) -> News | No
 
 def is_alerting(line: Event) -> bool:
     if isinstance(what := what_happened(line), Failover):
-        return bool(what.down) or not all(map(_is_planned, what.causes))
+        is_long = what.downtime_ms is None or what.downtime_ms > PLANNED_PAUSE_MS
+        return bool(what.down) or is_long or not all(map(_is_planned, what.causes))
     change = change_of(line)
     return change is not None and change.alerts
 
 
 def _is_planned(cause: Cause) -> bool:
     return isinstance(cause, causes.BySwitchover) and isinstance(cause.cause, _PLANNED)
+
+
+def may_wait(unread: Sequence[Event], history: Sequence[Event], now_ms: int) -> bool:
+    """Return whether all the news is that flapping machines have returned, and perhaps left again.
+
+    The last message has said that they are down, so nobody relies on them meanwhile.
+    """
+    lines = [*filter(is_alerting, unread)]
+    if not all(map(_is_of_machine, lines)) or now_ms >= lines[-1].time_ms + STEADY_MS:
+        return False
+    first_lines = {line.node_id: line for line in reversed(lines)}
+    return all(is_return(it) and has_returned_before(it, history) for it in first_lines.values())
+
+
+def waited_ms(unread: Sequence[Event], now_ms: int) -> int:
+    """Return the age of the news, apart from the lines that may have waited on purpose."""
+    times_ms = (it.time_ms for it in unread if is_alerting(it) and not _is_of_machine(it))
+    return now_ms - next(times_ms, now_ms)
+
+
+def is_return(line: Event) -> bool:
+    """Return whether the line ends an alert about a dead machine."""
+    change = change_of(line)
+    return isinstance(change, ConditionEnded) and change.alerts and _is_of_machine(line)
+
+
+def has_returned_before(line: Event, history: Sequence[Event]) -> bool:
+    since_ms = line.time_ms - FLAPPING_MS
+    recent = (each for each in history if each.number < line.number and each.time_ms > since_ms)
+    return any(each.node_id == line.node_id and is_return(each) for each in recent)
+
+
+def _is_of_machine(line: Event) -> bool:
+    change = change_of(line)
+    return change is not None and change.condition.code == MemberUnreachable.code()

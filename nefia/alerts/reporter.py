@@ -17,18 +17,15 @@ import trio
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.courier import Courier
+from nefia.alerts.last_word import LastWord
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.message import Message
-from nefia.alerts.news import is_alerting, news_in
-from nefia.alerts.situation import situation_of
-from nefia.alerts.wording import News, Situation, is_vital
-from nefia.api.remarks.faults import MemberUnreachable
+from nefia.alerts.news import News, is_alerting, may_wait, news_in, waited_ms
+from nefia.alerts.situation import Situation, situation_of
 from nefia.base.clock import LogThrottle, NodeClock, Stopwatches, sleep
 from nefia.base.errors import NefiaError, ServiceFailed
-from nefia.node.cluster import followers
 from nefia.node.conditions.member_faults import SILENT_TIMEOUTS
 from nefia.node.node import Node
-from nefia.state.cluster.conditions import open_conditions
 from nefia.state.cluster.service_lease import OWN_PREFIX
 from nefia.state.commands import Remember
 from nefia.state.records import Event, unless_refused
@@ -62,6 +59,7 @@ class Reporter:
         self._channels = channels
         self._courier = courier
         self._log_throttle = LogThrottle(clock)
+        self._last_word = LastWord(node, clock, MEMORY)
         self._cursor = 0
 
     async def run(self) -> None:
@@ -71,7 +69,7 @@ class Reporter:
             nursery.start_soon(self._courier.run)
             nursery.start_soon(self._follow_channels)
             while True:
-                await self._until_news()
+                await self._persist(self._until_news)
                 await self._persist(self._report)
 
     async def _persist(self, step: Callable[[], Awaitable[None]]) -> None:
@@ -107,6 +105,8 @@ class Reporter:
 
     async def _store_cursor(self) -> None:
         value = str(self._cursor) if self._channels.now.for_messages else ""
+        if not value:
+            await self._last_word.forget()
         unless_refused(await self._node.replica.change(Remember(MEMORY, CURSOR, value)))
 
     # The history.
@@ -115,33 +115,48 @@ class Reporter:
         return self._node.machine.history_after(self._cursor)
 
     async def _until_news(self) -> None:
-        while not any(map(is_alerting, lines := self._unread())):
-            self._cursor = lines[-1].number if lines else self._cursor
-            await self._node.replica.applier.applied.wait()
+        """Raises NefiaError."""
+        while True:
+            applied = self._node.replica.applier.applied
+            lines = self._unread()
+            is_waiting = any(map(is_alerting, lines))
+            if not is_waiting:
+                self._cursor = lines[-1].number if lines else self._cursor
+            elif not may_wait(lines, self._node.machine.history_after(0), self._now_ms):
+                return
+            if self._channels.now.for_messages and self._last_word.may_change():
+                if await self._last_word.is_outdated():
+                    return
+            elif not is_waiting:
+                await applied.wait()
             await sleep(self._clock, LOOK_SECONDS)
+
+    @property
+    def _now_ms(self) -> int:
+        return self._node.replica.cluster_ms(self._clock.now())
 
     async def _until_settled(self) -> None:
         watches = Stopwatches(self._clock)
         seconds = SILENT_TIMEOUTS * self._node.options.heartbeat_timeout + MAX_WAIT_SECONDS
-        with self._clock.deadline_scope(self._clock.now() + seconds):
-            while (
-                watches.held("news", sum(map(is_alerting, self._unread()))) < QUIET_SECONDS
-                or self._is_moving()
-            ):
+        # Otherwise a lead that keeps moving would put the message off again and again.
+        seconds -= waited_ms(self._unread(), self._now_ms) / 1000
+        with self._clock.deadline_scope(self._clock.now() + max(seconds, QUIET_SECONDS)):
+            while count := sum(map(is_alerting, self._unread())):
+                if watches.held("news", count) >= QUIET_SECONDS and not await self._is_moving():
+                    return
                 await sleep(self._clock, LOOK_SECONDS)
 
-    def _is_moving(self) -> bool:
+    async def _is_moving(self) -> bool:
         """Return whether more of the same fault is about to be recorded."""
-        node = self._node
-        known = open_conditions(node.machine.history_after(0))
-        dead = {it.node_id for it in known if it.condition.code == MemberUnreachable.code()}
-        alive = followers.answering(node.replica.raft, self._clock.now())
-        stalled = node.member_health.stalled
-        is_starting = any(
-            is_vital(each) and each.wanted and each.state != "running" and not each.error
-            for each in node.services.status()
+        situation = await situation_of(self._node)
+        news = news_in(self._unread()) or News(utc_ms=0)
+        if any(each.key in situation.gone for each in news.begun):
+            return True
+        ended = {each.key for each in (*news.ended, *news.passed)}
+        return self._node.failovers.is_pending or any(
+            each.is_dead_machine or situation.hits_clients(each) or each.key in ended
+            for each in situation.unrecorded
         )
-        return is_starting or bool(node.configuration.ids - alive - stalled - dead)
 
     async def _report(self) -> None:
         """Raises NefiaError."""
@@ -157,10 +172,17 @@ class Reporter:
         lines = self._unread()
         if news := news_in(lines, is_after_loss=is_after_loss):
             # The term is a part of the key, because `recover` may reuse a line's number.
-            key = f"{self._node.cluster_id}-{lines[-1].term}-{lines[-1].number}"
-            await self._courier.post(_worded(situation, news), key)
+            await self._tell(situation, news, f"{lines[-1].term}-{lines[-1].number}")
+            await self._last_word.note(situation, is_correction=False)
+        elif news := self._last_word.correction(situation):
+            index = self._node.machine.applied_index
+            await self._tell(situation, news, f"{self._node.term}-entry-{index}")
+            await self._last_word.note(situation, is_correction=True)
         self._cursor = lines[-1].number if lines else self._cursor
         await self._store_cursor()
+
+    async def _tell(self, situation: Situation, news: News, key: str) -> None:
+        await self._courier.post(_worded(situation, news), f"{self._node.cluster_id}-{key}")
 
 
 def _worded(situation: Situation, news: News) -> Message:

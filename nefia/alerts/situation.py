@@ -1,24 +1,196 @@
-"""Collects what every message begins with: whether clients are served, and what is still wrong."""
+"""Finds out what holds at the moment of a message: whether clients are served, and what's wrong."""
 
 from __future__ import annotations
 
-from nefia.alerts.wording import Situation, Trouble
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
+
+from attrs import field, frozen
+
+from nefia.alerts.trouble import Trouble
+from nefia.api.history import ConditionKey, DevicesBack, Failover
+from nefia.api.members import Members
+from nefia.api.remarks.causes import LacksRole
+from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
+from nefia.api.services import ServiceStatus
+from nefia.config.schema.services import KINDS
 from nefia.node.node import Node
 from nefia.state.cluster.conditions import open_conditions
+from nefia.state.cluster.events import what_happened
+from nefia.state.records import Event
+
+RECENT_MOVE_MS = 300_000
+"""For this long, devices that have not followed a move are a reason for doubt. By then the hub's
+watch has either raised a condition, or has taken them for switched off."""
 
 
-async def situation_of(node: Node, cluster: str) -> Situation:
-    """A follower asks the leader. Raises NefiaError if none answers."""
+class Clients(Enum):
+    SERVED = auto()
+    UNPROVEN = auto()
+    """There was a doubt, which has only faded. No client has shown that it is served."""
+    IN_DOUBT = auto()
+    """Devices are silent, the leader lacks a role, or an open outage cannot be checked yet."""
+    PARTLY_SERVED = auto()
+    """The clients get no answer from one network or name server."""
+    NOT_SERVED = auto()
+    """A vital service does not run, or is known to be of no use."""
+
+    @property
+    def is_bad(self) -> bool:
+        return self not in (Clients.SERVED, Clients.UNPROVEN)
+
+
+@frozen(kw_only=True)
+class Situation:
+    """The cluster at the moment of a message. Ignored warnings are left out."""
+
+    cluster: str
+    leader: str
+    services: Sequence[ServiceStatus]
+    """Those of the leader."""
+    is_last_majority: bool = False
+    """A voter is missing, and the cluster would not survive the loss of another."""
+    open: Sequence[Trouble] = ()
+    """What the history leaves open. See `Survey` for the next two fields."""
+    holding: Mapping[ConditionKey, Trouble] = field(factory=dict)
+    gone: Collection[ConditionKey] = ()
+    drained: Collection[str] = ()
+    missing_devices: DevicesBack | None = None
+    """The count so far, if most devices have not followed the move to this leader."""
+    is_move_recent: bool = False
+    lacked_role: LacksRole | None = None
+    """The leader lacks a role that a service follows. That is a fault only after a grace period."""
+
+    @property
+    def down(self) -> list[ServiceStatus]:
+        """The services that do not run.
+
+        That leaves out a portal that is only slow to start, and workers whose jobs are finishing.
+        """
+        down = (it for it in self.services if it.state != "running" and not it.awaits_jobs)
+        return [each for each in down if is_vital(each) or each.error]
+
+    @property
+    def unrecorded(self) -> list[Trouble]:
+        """What holds, but has not lasted yet."""
+        recorded = {each.key for each in self.open}
+        return [each for key, each in self.holding.items() if key not in recorded]
+
+    @property
+    def open_outages(self) -> list[Trouble]:
+        return [*filter(self.hits_clients, self.open)]
+
+    def hits_clients(self, trouble: Trouble) -> bool:
+        """A standby's conditions do not, since only the leader serves clients."""
+        if service := self._service_of(trouble):
+            return is_vital(service)
+        return trouble.is_outage and trouble.node_id in ("", self.leader)
+
+    def stopped_service(self, trouble: Trouble) -> str:
+        """Return the service whose fault has ended only because an operator has stopped it."""
+        service = self._service_of(trouble)
+        return service.name if service and not service.wanted else ""
+
+    def _service_of(self, trouble: Trouble) -> ServiceStatus | None:
+        fault = trouble.condition.read(ServiceDown)
+        return next((it for it in self.services if fault and it.name == fault.service), None)
+
+    @property
+    def clients(self) -> Clients:
+        outages = [each.kind for each in self.holding.values() if self.hits_clients(each)]
+        certain = [each for each in outages if each.is_certain]
+        if any(map(is_vital, self.down)) or any(not each.is_partial for each in certain):
+            return Clients.NOT_SERVED
+        if certain:
+            return Clients.PARTLY_SERVED
+        recorded = [each for each in self.open_outages if each.kind is not ServiceDown]
+        if outages or self.lacked_role or any(each.key not in self.gone for each in recorded):
+            return Clients.IN_DOUBT
+        if self.missing_devices:
+            return Clients.IN_DOUBT if self.is_move_recent else Clients.UNPROVEN
+        if any(each.kind.needs_traffic for each in recorded):
+            return Clients.UNPROVEN
+        return Clients.SERVED
+
+    @property
+    def is_clear(self) -> bool:
+        is_down = any(each.wanted for each in self.down)
+        is_missing = self.is_last_majority or any(it.is_dead_machine for it in self.unrecorded)
+        return not (self.open or is_down or is_missing or self.clients.is_bad)
+
+
+def is_vital(service: ServiceStatus) -> bool:
+    """Clients are served without the portal. A kind that is unknown here is an embedded one."""
+    return service.kind not in KINDS or KINDS[service.kind].is_vital
+
+
+def is_serving(node: Node) -> bool:
+    """Return whether the leader may call the heartbeat. Only a certain, whole outage stops that."""
+    services = node.services
+    if not (services.has_tenure and services.has_no_failure):
+        return False
+    if any(is_vital(each) and not each.wanted for each in services.status()):
+        return False
+    own = [Trouble(node.node_id, it) for it in node.conditions.current() if it.level != "ignored"]
+    return not any(it.is_outage and it.kind.is_certain and not it.kind.is_partial for it in own)
+
+
+async def situation_of(node: Node, cluster: str = "") -> Situation:
+    """A follower asks the leader, and learns only of the members and the services.
+
+    Raises NefiaError if no leader answers.
+    """
+    machine = await node.replica.applier.consistent_machine()
+    history = machine.history_after(0)
     members = await node.list_members()
     if members.source != node.leader_id:
         raise node.replica.not_leader()
     voters = [each for each in members.members if each.voter]
     working = [each for each in voters if each.reachable and not each.disk_stalled]
-    known = open_conditions((await node.replica.applier.consistent_machine()).history_after(0))
+    known = [it for it in open_conditions(history) if it.condition.level != "ignored"]
+    holding, gone = _present(node, members)
+    moves = [it for it in history if it.kind == Failover.kind() and it.term == node.term]
+    now_ms = node.replica.cluster_ms(node.history.clock.now())
+    cause = next((each.cause for each in members.members if each.id == members.source), None)
     return Situation(
         cluster=cluster,
         leader=members.source,
         services=members.services,
         is_last_majority=len(working) < len(voters) and len(working) - 1 <= len(voters) // 2,
-        open=[Trouble(it.node_id, it.condition) for it in known if it.condition.level != "ignored"],
+        open=[Trouble(each.node_id, each.condition, each.subject) for each in known],
+        holding=holding,
+        gone=gone,
+        drained=node.member_health.placement.drained,
+        missing_devices=_missing_devices(moves[-1], members.services) if moves else None,
+        is_move_recent=bool(moves) and now_ms < moves[-1].time_ms + RECENT_MOVE_MS,
+        lacked_role=cause.read(LacksRole) if cause else None,
     )
+
+
+def _present(node: Node, members: Members) -> tuple[dict[ConditionKey, Trouble], set[ConditionKey]]:
+    """Return what is known to hold, and what is known to be gone."""
+    survey = node.survey_conditions()
+    holding = {
+        key: Trouble(each.node_id, each.condition, each.subject)
+        for key, each in survey.holding.items()
+        if each.condition.level != "ignored"
+    }
+    gone = {*survey.gone}
+    for member in members.members:
+        dead = Trouble(member.id, MemberUnreachable(member.id).coded(), (member.id,))
+        if member.reachable or member.disk_stalled:
+            gone.add(dead.key)
+        else:
+            holding.setdefault(dead.key, dead)
+    return holding, gone
+
+
+def _missing_devices(move: Event, services: Sequence[ServiceStatus]) -> DevicesBack | None:
+    """A few devices are always away. Those that have connected since the record count too."""
+    failover = what_happened(move)
+    if not isinstance(failover, Failover) or failover.devices is None:
+        return None
+    connected_now = sum(each.detail.connected_count or 0 for each in services if each.detail)
+    answered = max(failover.devices.answered, connected_now)
+    expected = failover.devices.connected
+    return DevicesBack(expected, answered) if 2 * answered < expected else None

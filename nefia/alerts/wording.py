@@ -1,287 +1,312 @@
 """Words the messages, for somebody who reads them on a phone while doing something else.
 
 The title names the cluster and what has happened. The body says first whether clients are served,
-and then what is wrong on which machine, and what to do. Every condition is worded again from its
-public data, so that no message holds a program's output.
+and then what is wrong on which machine, and what to do.
+
+The news comes from the history, which lags. So the present tense is used only for what the
+`Situation` confirms.
 """
 
 from __future__ import annotations
 
-import ipaddress
-import re
-import textwrap
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
-from attrs import frozen
-
-from nefia.alerts.message import MAX_BODY_CHARACTERS, Message, Tone
+from nefia.alerts.message import MAX_BODY_CHARACTERS, MAX_TITLE_CHARACTERS, Message, Tone
+from nefia.alerts.news import News
+from nefia.alerts.situation import Clients, Situation, is_vital
+from nefia.alerts.trouble import Trouble, safe
 from nefia.api.history import Failover
-from nefia.api.public import HIDDEN, public, public_data
-from nefia.api.remarks import Coded, Remark, kind_of
-from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
+from nefia.api.public import public_data
+from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import DisksStalled
-from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.text import format_duration, format_second, printable
-from nefia.config.schema.services import KINDS
 
-MAX_HEADLINE_CHARACTERS = 80
-MAX_SENTENCE_CHARACTERS = 500
 MAX_LIST_CHARACTERS = 200
-FOOTER_CHARACTERS = 2 * MAX_LIST_CHARACTERS + 150
-"""The room for the lists of what has not fitted and of what is still wrong, and for the time."""
-LEFT_OUT = "[...]"
+LONG_PAUSE_SECONDS = 10.0
+"""After a pause this long, the outage is the news, and not the move."""
 SEE_DETAILS = "For the details, run nefia cluster conditions."
-PUBLIC_ADDRESS = "(a public address)"
+LAST_MAJORITY = "If another machine fails, the cluster stops."
 
-_ADDRESS = re.compile(
-    r"(?<![\w.])\d{1,3}(\.\d{1,3}){3}|(?<![\w:])[23][0-9a-f]{3}(:[0-9a-f]{0,4}){2,7}", re.IGNORECASE
-)
-"""Matches IPv4 addresses, and the IPv6 addresses of the internet."""
-_HIDDEN_REASON = re.compile(
-    rf"([:;]|, since|, because) {re.escape(HIDDEN)}(?=$| ?[.;)])| \({re.escape(HIDDEN)}\)"
-)
-_INTERNAL = [
-    ipaddress.ip_network(each)
-    for each in (
-        *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8"),
-        *("169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"),
-    )
-]
+_BUT = {
+    Clients.IN_DOUBT: ", but clients may not be served",
+    Clients.PARTLY_SERVED: ", but some clients are not served",
+    Clients.NOT_SERVED: ", but clients are not fully served",
+}
 
 
-@frozen
-class Trouble:
-    """A condition, and the member that it concerns, or "" for the whole cluster."""
+class _Item(NamedTuple):
+    """The words for one condition in the news."""
 
-    node_id: str
-    condition: Coded
-
-    @property
-    def kind(self) -> type[Remark]:
-        """A code that only a later version knows declares nothing."""
-        return kind_of(self.condition.code) or Remark
-
-    @property
-    def is_dead_machine(self) -> bool:
-        return self.condition.code == MemberUnreachable.code()
-
-    @property
-    def is_outage(self) -> bool:
-        """Whether a service that is down is an outage depends on the service: see `is_vital`."""
-        return self.kind.is_outage and self.kind is not ServiceDown
-
-
-@frozen(kw_only=True)
-class Situation:
-    """The cluster at the moment of a message."""
-
-    cluster: str
-    leader: str
-    services: Sequence[ServiceStatus]
-    """Those of the leader."""
-    is_last_majority: bool
-    """A voter is missing, and the cluster would not survive the loss of another."""
-    open: Sequence[Trouble]
-
-
-@frozen(kw_only=True)
-class News:
-    """What has happened since the last message."""
-
-    utc_ms: int
-    """When the first of it was recorded."""
-    failovers: Sequence[Failover] = ()
-    begun: Sequence[Trouble] = ()
-    ended: Sequence[Trouble] = ()
-    passed: Sequence[Trouble] = ()
-    """These have both begun and ended."""
-
-    @property
-    def unproven(self) -> list[Trouble]:
-        """Those that may have ended only because no client tries any more."""
-        return [each for each in (*self.ended, *self.passed) if each.kind.needs_traffic]
+    headline: str
+    paragraph: str
 
 
 def report(situation: Situation, news: News) -> Message:
     """Return the one message for all of the news."""
-    begun = sorted(news.begun, key=lambda each: (not each.is_outage, not each.is_dead_machine))
-    opening = [
-        _service(situation, is_unproven=bool(news.unproven)),
-        *map(_move, news.failovers[-2:]),
-    ]
-    if situation.is_last_majority and not _is_outage(situation):
-        opening.append("If another machine fails, the cluster stops.")
+    begun = sorted(news.begun, key=lambda each: _rank(situation, each))
     items = [
-        *((each, _beginning(each)) for each in begun),
-        *((each, _passing(each)) for each in news.passed),
-        *((each, _end(each)) for each in news.ended),
+        *(_beginning(situation, each) for each in begun),
+        *(_end(situation, each, was_told=True) for each in news.ended),
+        *(_end(situation, each, was_told=False) for each in news.passed),
     ]
-    paragraphs = [" ".join(opening)]
+    opening = [_service(situation, is_unproven=bool(news.unproven)), *_moves(news.failovers)]
+    if situation.is_last_majority and situation.clients is not Clients.NOT_SERVED:
+        opening.append(LAST_MAJORITY)
+    head = [" ".join(opening)]
     if news.failovers and not begun:
         old = news.failovers[-1].old
-        paragraphs.append(f"To find the cause, run nefia cluster history, and read {old}'s log.")
-    room = MAX_BODY_CHARACTERS - FOOTER_CHARACTERS
-    while items and sum(map(len, paragraphs)) + len(items[0][1]) <= room:
-        paragraphs.append(items.pop(0)[1])
-    if items:
-        paragraphs.append(f"{len(items)} more: {_briefly([each for each, _ in items])}.")
-    told = {(each.node_id, each.condition.code) for each in begun}
-    if older := [it for it in situation.open if (it.node_id, it.condition.code) not in told]:
-        paragraphs.append(f"Still wrong: {_briefly(older)}.")
+        head.append(f"To find the cause, run nefia cluster history, and read {old}'s log.")
+    told = {each.key for each in (*begun, *news.ended, *news.passed)}
+    foot = [*_lists(situation, [each for each in situation.open if each.key not in told])]
     closing = f"This was at {format_second(news.utc_ms / 1000)}."
-    paragraphs.append(f"{closing} {SEE_DETAILS}" if begun or older else closing)
-    title = f"{situation.cluster}: {_headline(situation, news, begun)}"
-    return Message(title, "\n\n".join(paragraphs), _tone(situation, news))
+    foot.append(f"{closing} {SEE_DETAILS}" if situation.open else closing)
+    room = MAX_BODY_CHARACTERS - len("\n\n".join(head + foot))
+    body = "\n\n".join([*head, *_fitting(items, room), *foot])
+    title = _title(situation.cluster, _headline(situation, news, items))
+    return Message(title, body, _tone(situation, is_bad_news=bool(begun or news.failovers)))
 
 
 def unworded(cluster: str) -> Message:
     """Stands in for a `report` that has failed."""
     body = f"A bug keeps nefia from saying what it is. {SEE_DETAILS}"
-    return Message(f"{cluster}: something has happened", body, "warning")
+    return Message(_title(cluster, "something has happened"), body, "warning")
 
 
-def _headline(situation: Situation, news: News, begun: Sequence[Trouble]) -> str:
-    if begun:
-        more = f" (and {len(begun) - 1} more)" if len(begun) > 1 else ""
-        return _name(begun[0]) + more
+def _rank(situation: Situation, trouble: Trouble) -> tuple[bool, ...]:
+    """What holds comes first, and of that an outage, and then a dead machine."""
+    holds = trouble.key in situation.holding
+    return not holds, not situation.hits_clients(trouble), not trouble.is_dead_machine
+
+
+def _fitting(items: Sequence[_Item], room: int) -> Iterator[str]:
+    """Yield the paragraphs that fit, and then a list of the others."""
+    room -= MAX_LIST_CHARACTERS + len("\n\n999 more: ....")
+    for number, item in enumerate(items):
+        room -= len(f"\n\n{item.paragraph}")
+        if room < 0:
+            rest = items[number:]
+            yield f"{len(rest)} more: {_listed(each.headline for each in rest)}."
+            return
+        yield item.paragraph
+
+
+# The title.
+
+
+def _title(cluster: str, headline: str) -> str:
+    """If both do not fit, the cluster's name gives way."""
+    room = MAX_TITLE_CHARACTERS - len(f"...: {headline}")
+    return f"{printable(cluster, max(room, 0))}: {headline}"
+
+
+def _headline(situation: Situation, news: News, items: Sequence[_Item]) -> str:
+    longest = max(news.failovers, key=_pause_seconds, default=None)
+    was_outage = longest is not None and _pause_seconds(longest) >= LONG_PAUSE_SECONDS
+    if longest and was_outage and not situation.clients.is_bad:
+        return f"the services were down for {_pause(longest)}"
+    if news.begun:
+        more = f" (and {len(news.begun) - 1} more)" if len(news.begun) > 1 else ""
+        return items[0].headline + more
+    return _change(situation, news, items) + _BUT.get(situation.clients, "")
+
+
+def _change(situation: Situation, news: News, items: Sequence[_Item]) -> str:
+    """Return the headline of news that has no beginning."""
     if news.failovers:
-        old, new = news.failovers[0].old, news.failovers[-1].new
+        old = news.failovers[0].old
+        new = news.failovers[-1].new
         return f"failover to {new}" if old != new else f"the services were interrupted on {new}"
     if news.unproven:
-        return f"no longer seen: {_name(news.unproven[0])}"
-    if _is_clear(situation):
+        return _end(situation, news.unproven[0], was_told=True).headline
+    has_relapsed = any(each.key in situation.holding for each in (*news.ended, *news.passed))
+    if situation.is_clear and not has_relapsed:
         return "all clear"
-    first = [*news.ended, *news.passed][0]
-    return f"{first.node_id} is back" if first.is_dead_machine else f"over: {_name(first)}"
+    return items[0].headline if items else "clients are served again"
 
 
-def _tone(situation: Situation, news: News) -> Tone:
-    if _is_outage(situation):
+def _tone(situation: Situation, *, is_bad_news: bool) -> Tone:
+    if situation.clients.is_bad:
         return "failure"
-    return "warning" if news.begun or news.failovers else "success"
+    return "warning" if is_bad_news else "success"
 
 
-def is_vital(service: ServiceStatus) -> bool:
-    """Clients are served without the portal. A kind that is unknown here is an embedded one."""
-    return service.kind not in KINDS or KINDS[service.kind].is_vital
-
-
-def _down(situation: Situation) -> list[ServiceStatus]:
-    """Return the services that do not run.
-
-    That leaves out a portal that is only slow to start, and workers whose jobs are finishing.
-    """
-    down = (it for it in situation.services if it.state != "running" and not it.awaits_jobs)
-    return [each for each in down if is_vital(each) or each.error]
-
-
-def _outages(situation: Situation) -> list[Trouble]:
-    """A dead member's conditions stay open, but only the leader serves clients."""
-    return [it for it in situation.open if it.is_outage and it.node_id in ("", situation.leader)]
-
-
-def _is_outage(situation: Situation) -> bool:
-    return bool(_outages(situation)) or any(map(is_vital, _down(situation)))
-
-
-def _is_clear(situation: Situation) -> bool:
-    is_down = any(each.wanted for each in _down(situation))
-    return not (situation.open or is_down or situation.is_last_majority)
+# Whether clients are served.
 
 
 def _service(situation: Situation, *, is_unproven: bool = False) -> str:
-    """Say whether clients are served. See `News.unproven`."""
-    leader, down = situation.leader, _down(situation)
-    names = ", ".join(each.name for each in down)
-    if any(map(is_vital, down)):
-        if all(each.state != "running" for each in situation.services):
-            return f"Clients are NOT served: no service runs on the leader {leader}."
-        return f"Clients are NOT fully served. Not running on the leader {leader}: {names}."
-    if outages := _outages(situation):
-        if all(each.kind.is_partial for each in outages):
-            return f"Some clients are not served, although {leader} leads."
-        return f"Clients are NOT served, although {leader} leads."
-    if is_unproven:
+    """See `News.unproven`."""
+    leader = situation.leader
+    clients = situation.clients
+    if clients is Clients.NOT_SERVED:
+        return _not_served(situation)
+    if clients is Clients.PARTLY_SERVED:
+        return f"Some clients are not served, although {leader} leads."
+    if clients is Clients.IN_DOUBT:
+        return _in_doubt(situation)
+    if clients is Clients.UNPROVEN or is_unproven:
         return f"{leader} leads, and no client is seen to fail."
-    if down:
-        return f"Clients are served by {leader}, but {names} does not run."
+    if situation.down:
+        return f"Clients are served by {leader}, but {_down(situation)} does not run."
     return f"Clients are served by {leader}." if situation.services else f"{leader} leads."
 
 
+def _in_doubt(situation: Situation) -> str:
+    said = f"Clients may NOT be served, although the services run on {situation.leader}"
+    if role := situation.lacked_role:
+        return f"{said}: it lacks the role that {role.service} follows."
+    if situation.missing_devices and situation.is_move_recent:
+        return f"{said}: so far, {situation.missing_devices}."
+    return f"{said}."
+
+
+def _not_served(situation: Situation) -> str:
+    leader = situation.leader
+    if not any(map(is_vital, situation.down)):
+        return f"Clients are NOT served, although {leader} leads."
+    does_any_run = any(each.state == "running" for each in situation.services)
+    verdict = "NOT fully served" if does_any_run else "NOT served"
+    return f"Clients are {verdict}. Not running on the leader {leader}: {_down(situation)}."
+
+
+def _down(situation: Situation) -> str:
+    names = (it.name if it.wanted else f"{it.name} (stopped on purpose)" for it in situation.down)
+    return _listed(names)
+
+
+# Failovers.
+
+
+def _moves(failovers: Sequence[Failover]) -> Iterator[str]:
+    """Word the last failover, and the worst of those before it."""
+    if earlier := failovers[:-1]:
+        yield _move(max(earlier, key=_pause_seconds))
+    yield from map(_move, failovers[-1:])
+
+
 def _move(failover: Failover) -> str:
-    causes = ", then ".join(_safe(str(public_data(each))) for each in failover.causes)
-    moved = f"The services moved from {failover.old} to {failover.new} ({causes})"
+    causes = ", then ".join(safe(str(public_data(each))) for each in failover.causes)
+    said = f"The services moved from {failover.old} to {failover.new} ({causes})"
     if failover.old == failover.new:
-        moved = f"The services were interrupted on {failover.new} ({causes})"
-    if failover.down or failover.downtime_ms is None:
-        return f"{moved}."
-    return f"{moved}; they paused for {_duration(failover.downtime_ms / 1000)}."
+        said = f"The services were interrupted on {failover.new} ({causes})"
+    if failover.downtime_ms is None:
+        said += "; they were down for an unknown time, as after a power failure of all machines"
+    elif not failover.down:
+        said += f"; they paused for {_pause(failover)}"
+    return f"{said}. Then {failover.devices}." if failover.devices else f"{said}."
 
 
-def _beginning(trouble: Trouble) -> str:
-    remedy = trouble.kind.remedy.replace("`", "")
-    return f"{_sentence(trouble)}. {remedy or 'Run nefia cluster why.'} [{trouble.condition.code}]"
+def _pause_seconds(failover: Failover) -> float:
+    return math.inf if failover.downtime_ms is None else failover.downtime_ms / 1000
 
 
-def _passing(trouble: Trouble) -> str:
-    if trouble.kind.needs_traffic:
-        return _end(trouble)
-    return f"For a short time only: {_sentence(trouble)}. [{trouble.condition.code}]"
+def _pause(failover: Failover) -> str:
+    if failover.downtime_ms is None:
+        return "an unknown time"
+    duration = _duration(failover.downtime_ms / 1000)
+    return f"more than {duration}" if failover.down else duration
 
 
-def _end(trouble: Trouble) -> str:
+# Conditions.
+
+
+def _beginning(situation: Situation, trouble: Trouble) -> _Item:
+    trouble = situation.holding.get(trouble.key, trouble)
     if trouble.is_dead_machine:
-        return f"{trouble.node_id} is back."
-    if trouble.kind.needs_traffic:
-        return (
-            f"No longer seen: {_sentence(trouble)}. Either it works again, or nobody has tried "
-            f"since. To find out, run nefia tunnel test. [{trouble.condition.code}]"
+        return _machine(situation, trouble)
+    if stopped := situation.stopped_service(trouble):
+        return _stopped(stopped)
+    remedy = trouble.kind.remedy.replace("`", "") or "Run nefia cluster why."
+    headline = trouble.headline()
+    paragraph = f"{trouble.sentence()}. {remedy} [{trouble.condition.code}]"
+    if trouble.key in situation.holding:
+        return _Item(headline, paragraph)
+    if trouble.key in situation.gone:
+        return _Item(f"over for now: {headline}", f"Over for now: {paragraph}")
+    return _Item(f"last known: {headline}", f"Last known: {paragraph}")
+
+
+def _machine(situation: Situation, trouble: Trouble) -> _Item:
+    node = trouble.node_id
+    if trouble.key not in situation.holding:
+        now = "answers for now" if trouble.key in situation.gone else "is no member any more"
+        return _Item(f"{node} was away", f"{node} was away, and {now}.")
+    fault = trouble.condition.read(MemberUnreachable)
+    if node in situation.drained:
+        said = (
+            f"{node} is off for maintenance. When you are done, switch it on, and end the "
+            f"maintenance in the portal or with nefia cluster resume {node}."
         )
-    return f"No longer true: {_sentence(trouble)}. [{trouble.condition.code}]"
+    elif fault and fault.is_stopped:
+        said = f"{node} is down: its daemon was stopped. Start the daemon, or the machine."
+    else:
+        said = f"{node} is down, or cut off from {situation.leader}. {MemberUnreachable.remedy}"
+    return _Item(_brief(situation, trouble), f"{said} [{trouble.condition.code}]")
 
 
-def _name(trouble: Trouble) -> str:
-    """Return the sentence's first clause, for a title."""
-    clause = re.split(r"; |\. ", _sentence(trouble))[0]
-    # A number or an address that is cut short would read as another one.
-    return textwrap.shorten(clause, MAX_HEADLINE_CHARACTERS, placeholder="...")
-
-
-def _sentence(trouble: Trouble) -> str:
-    if trouble.is_dead_machine:
-        return f"{trouble.node_id} is down"
-    said = public(trouble.condition).message
-    if said == HIDDEN:  # Only a later version knows its code, or its data have not fitted.
-        said = trouble.condition.code
-    said = printable(_safe(said), MAX_SENTENCE_CHARACTERS).removesuffix(".")
-    is_named = trouble.node_id in re.split(r"[\s,;:']", said)
-    return said if is_named or not trouble.node_id else f"{trouble.node_id}: {said}"
-
-
-def _briefly(troubles: Sequence[Trouble]) -> str:
-    names = (
-        f"{each.node_id} is down"
-        if each.is_dead_machine
-        else " on ".join(filter(None, (each.condition.code, each.node_id)))
-        for each in troubles
+def _stopped(service: str) -> _Item:
+    return _Item(
+        f"{service} is now stopped on purpose",
+        f"The service {service} had failed, and an operator has stopped it. To start it again, "
+        f"run nefia service start {service}.",
     )
+
+
+def _end(situation: Situation, trouble: Trouble, *, was_told: bool) -> _Item:
+    """`was_told` is False if its beginning is in the same news."""
+    if trouble.key in situation.holding:
+        again = _beginning(situation, trouble)
+        return _Item(f"again: {again.headline}", f"Again, after a pause: {again.paragraph}")
+    if stopped := situation.stopped_service(trouble):
+        return _stopped(stopped)
+    if trouble.is_dead_machine:
+        node = trouble.node_id
+        said = f"{node} is back." if was_told else f"{node} was away, and is back."
+        return _Item(f"{node} is back", said)
+    code = trouble.condition.code
+    if trouble.kind.needs_traffic:
+        return _Item(
+            f"no longer seen: {trouble.headline()}",
+            f"No longer seen: {trouble.sentence()}. Either it works again, or nobody has tried "
+            f"since. To find out, run nefia tunnel test. [{code}]",
+        )
+    label = "No longer true" if was_told else "It came and went"
+    return _Item(f"over: {trouble.headline()}", f"{label}: {trouble.sentence()}. [{code}]")
+
+
+def _lists(situation: Situation, troubles: Sequence[Trouble]) -> Iterator[str]:
+    """List the open conditions that are no news, by what is known of them now."""
+    holding: list[str] = []
+    gone: list[str] = []
+    unchecked: list[str] = []
+    for each in troubles:
+        if each.key in situation.holding:
+            holding.append(_brief(situation, each))
+        elif each.key not in situation.gone:
+            unchecked.append(_brief(situation, each))
+        elif not situation.stopped_service(each):
+            gone.append(_brief(situation, each))
+    if holding:
+        yield f"Still wrong: {_listed(holding)}."
+    if gone:
+        yield f"Over for now, but it may return: {_listed(gone)}."
+    if unchecked:
+        yield f"Last known, and not checked since: {_listed(unchecked)}."
+
+
+def _brief(situation: Situation, trouble: Trouble) -> str:
+    node = trouble.node_id
+    if not trouble.is_dead_machine:
+        return " on ".join(filter(None, (trouble.condition.code, node)))
+    if trouble.key not in situation.holding:
+        return f"{node} was away"
+    return f"{node} is off for maintenance" if node in situation.drained else f"{node} is down"
+
+
+def _listed(names: Iterable[str]) -> str:
     return printable(", ".join(dict.fromkeys(names)), MAX_LIST_CHARACTERS)
-
-
-def _safe(text: str) -> str:
-    """Tidy a public text, and hide all public addresses: any might tell where somebody lives."""
-
-    def hidden(found: re.Match[str]) -> str:
-        try:
-            address = ipaddress.ip_address(found[0])
-        except ValueError:
-            return PUBLIC_ADDRESS if "::" in found[0] or found[0].count(":") > 5 else found[0]
-        return found[0] if any(address in each for each in _INTERNAL) else PUBLIC_ADDRESS
-
-    # A hidden reason goes with its punctuation. A hidden name leaves a gap in its sentence.
-    text = _HIDDEN_REASON.sub("", text).replace(HIDDEN, LEFT_OUT)
-    return _ADDRESS.sub(hidden, text)
 
 
 def _duration(seconds: float) -> str:
@@ -304,7 +329,7 @@ def quorum_lost(cluster: str, status: Status, seconds: float) -> Message:
     for stalled in status.find(DisksStalled):
         sentences.append(f"The disk has stalled on {', '.join(stalled.nodes)}: check that storage.")
     sentences.append(f"For more, run nefia cluster why on {status.node_id}.")
-    return Message(f"{cluster}: {headline}", " ".join(sentences), "failure")
+    return Message(_title(cluster, headline), " ".join(sentences), "failure")
 
 
 def _without_leader(status: Status, seconds: float) -> Iterator[str]:
@@ -331,7 +356,7 @@ def node_failed(cluster: str, node_id: str, seconds: float) -> Message:
         f"{_duration(seconds)}, because it cannot use its data directory. Check its disk and its "
         "free space, and run nefia cluster status there."
     )
-    return Message(f"{cluster}: the disk of {node_id} fails", body, "failure")
+    return Message(_title(cluster, f"the disk of {node_id} fails"), body, "failure")
 
 
 def quorum_back(situation: Situation, node_id: str, seconds: float) -> Message:
@@ -341,8 +366,7 @@ def quorum_back(situation: Situation, node_id: str, seconds: float) -> Message:
         "that has a leader and stores changes."
     )
     if situation.is_last_majority:
-        body += " If another machine fails, the cluster stops."
-    if situation.open:
-        body += f"\n\nStill wrong: {_briefly(situation.open)}."
-    headline = "all clear" if _is_clear(situation) else f"{node_id} has a working leader again"
-    return Message(f"{situation.cluster}: {headline}", body, "success")
+        body += f" {LAST_MAJORITY}"
+    body = "\n\n".join([body, *_lists(situation, situation.open)])
+    headline = "all clear" if situation.is_clear else f"{node_id} has a working leader again"
+    return Message(_title(situation.cluster, headline), body, _tone(situation, is_bad_news=False))

@@ -6,19 +6,22 @@ import re
 from random import Random
 
 import pytest
+from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.alerts import wording
 from nefia.alerts.message import MAX_BODY_CHARACTERS, Message
-from nefia.alerts.wording import News, Situation, Trouble
-from nefia.api.history import Failover
+from nefia.alerts.news import News
+from nefia.alerts.situation import Situation
+from nefia.alerts.trouble import LEFT_OUT, Trouble
+from nefia.api.history import DevicesBack, Failover
 from nefia.api.remarks import Coded, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
-from nefia.api.remarks.answers import NetworkSilent
+from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.api.remarks.ports import PortDiverted
-from nefia.api.services import GatewayWithoutNat, ServiceStatus
-from tests.node.conditions import rounds
+from nefia.api.services import EndpointsUnresolved, GatewayWithoutNat, ServiceStatus
+from tests.node.conditions import ALERTING, example, rounds
 
 DEAD = Trouble("node-1", MemberUnreachable("node-1", "10.99.0.1:9700").coded())
 
@@ -29,15 +32,18 @@ def service(kind: str, state: str = "running", error: str = "") -> ServiceStatus
     )
 
 
-def told(*services: ServiceStatus, older: tuple[Trouble, ...] = (), **news) -> Message:
+def told(*services: ServiceStatus, older: tuple[Trouble, ...] = (), now=None, **news) -> Message:
+    """All open conditions hold, unless `now` changes the situation."""
+    troubles = [*older, *news.get("begun", ())]
     situation = Situation(
         cluster="office",
         leader="node-2",
         services=services or [service("wireguard")],
         is_last_majority=DEAD in news.get("begun", ()),
-        open=[*older, *news.get("begun", ())],
+        open=troubles,
+        holding={each.key: each for each in troubles},
     )
-    return wording.report(situation, News(utc_ms=0, **news)).inert()
+    return wording.report(evolve(situation, **now or {}), News(utc_ms=0, **news)).inert()
 
 
 def test_a_failover_and_its_dead_machine() -> None:
@@ -46,7 +52,8 @@ def test_a_failover_and_its_dead_machine() -> None:
         "office: node-1 is down",
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
-        f"node-1 is down. {MemberUnreachable.remedy.replace('`', '')} [member_unreachable]\n\n"
+        f"node-1 is down, or cut off from node-2. {MemberUnreachable.remedy} "
+        "[member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )
@@ -86,7 +93,10 @@ def test_a_silent_network_hits_some_clients_and_its_end_proves_nothing() -> None
 
 def test_all_clear_is_said_only_if_nothing_is_wrong() -> None:
     assert told(ended=[DEAD]).title == "office: all clear"
-    assert told(service("wireguard", "waiting"), ended=[DEAD]).title == "office: node-1 is back"
+    stopped = replace(service("wireguard", "stopped"), wanted=False)
+    for tunnel in (service("wireguard", "waiting"), stopped):
+        title = told(tunnel, ended=[DEAD]).title
+        assert title == "office: node-1 is back, but clients are not fully served"
     message = told(older=(Trouble("node-3", Coded("low_disk", "warning", "")),), ended=[DEAD])
     assert message.title == "office: node-1 is back"
     assert "Still wrong: low_disk on node-3." in message.body
@@ -125,7 +135,9 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
         began, ended = told(begun=[trouble]), told(ended=[trouble])
         assert kind.remedy.replace("`", "")[:30] in began.body
         assert f"[{condition.code}]" in began.body
-        assert ("NOT served" in began.body) == (trouble.is_outage and not kind.is_partial)
+        is_whole = trouble.is_outage and not kind.is_partial
+        assert ("NOT served" in began.body) == (is_whole and kind.is_certain)
+        assert ("may NOT be served" in began.body) == (not kind.is_certain)
         assert (ended.title == "office: all clear") != kind.needs_traffic
 
 
@@ -138,10 +150,11 @@ def test_a_hidden_text_leaves_no_broken_sentence() -> None:
 
 
 def test_a_storm_is_one_message_that_counts_the_rest() -> None:
-    begun = [Trouble("", AlertChannelFails(f"chat-{n}", "x" * 400).coded()) for n in range(100)]
+    names = [f"chat-{number}" for number in range(100)]
+    begun = [Trouble("", AlertChannelFails(it, "x" * 400).coded(), (it,)) for it in names]
     message = told(begun=begun)
     assert message.title.endswith("(and 99 more)")
-    assert "99 more: alert_channel_fails." in message.body
+    assert f"{100 - message.body.count('[alert_channel_fails]')} more: " in message.body
     assert message.body.endswith("run nefia cluster conditions.")
 
 
@@ -169,6 +182,64 @@ def test_clients_count_as_served_while_a_worker_lets_its_jobs_finish():
     assert told(service("wireguard"), worker, ended=[DEAD]).body.startswith("Clients are served")
 
 
-def test_a_title_is_cut_between_words():
-    diverted = Trouble("node-2", PortDiverted("portal", "TCP", 443, "172.17.0.2:80").coded())
-    assert told(begun=[diverted]).title.endswith(" DNAT sends it to...")
+def test_each_condition_has_a_whole_title_and_a_sentence_that_says_something():
+    """If this fails, give the class a `headline`, or declare its field as `Public`."""
+    lacking = []
+    for code, kind in ALERTING.items():
+        trouble = Trouble("node-1" if kind.scope == "node" else "", example(kind, "office").coded())
+        is_only_code = trouble.headline().removeprefix("node-1: ") == code.replace("_", " ")
+        if is_only_code or trouble.sentence().removeprefix("node-1: ").startswith(LEFT_OUT):
+            lacking.append(code)
+    assert lacking == []
+
+
+def test_long_names_do_not_push_the_point_out_of_a_title():
+    down = Trouble("", ServiceDown("s" * 100, "waiting", "node-2").coded())
+    assert told(begun=[down], now={"cluster": "c" * 200}).title.endswith("ccc...: service down")
+
+
+def test_an_end_that_is_held_back_is_not_the_present():
+    no_nat = Trouble("node-2", GatewayWithoutNat("wg0", "").coded())
+    now = {"holding": {}, "gone": {DEAD.key, no_nat.key}}
+    body = told(older=(DEAD,), begun=[no_nat], now=now).body
+    assert body.startswith("Clients are served by node-2.\n\nOver for now: node-2: wg0")
+    assert "Over for now, but it may return: node-1 was away." in body
+
+
+def test_a_new_leader_does_not_judge_an_outage_that_it_has_not_checked():
+    silent = Trouble("", NetworkSilent("wg0", "10.1.0.0/24", "").coded())
+    body = told(older=(silent,), ended=[DEAD], now={"holding": {}}).body
+    assert body.startswith("Clients may NOT be served")
+    assert "Last known, and not checked since: tunnel_network_silent." in body
+
+
+@pytest.mark.parametrize(
+    ("now", "why"),
+    [
+        ({"missing_devices": DevicesBack(3, 0), "is_move_recent": True}, "so far, 0 of 3 devices"),
+        ({"lacked_role": causes.LacksRole("db")}, "it lacks the role that db follows"),
+    ],
+)
+def test_running_services_do_not_prove_that_a_failover_has_worked(now, why):
+    message = told(failovers=[Failover("node-1", "node-2", (causes.NoHeartbeat(),), 900)], now=now)
+    assert message.title == "office: failover to node-2, but clients may not be served"
+    assert f"although the services run on node-2: {why}" in message.body
+
+
+@pytest.mark.parametrize(("downtime_ms", "pause"), [(80_000, "1m20s"), (None, "an unknown time")])
+def test_a_long_outage_is_the_point_whatever_follows_it(downtime_ms, pause):
+    quick = Failover("node-1", "node-2", (causes.NoHeartbeat(),), 900)
+    message = told(failovers=[replace(quick, downtime_ms=downtime_ms), quick, quick], begun=[DEAD])
+    assert message.title == f"office: the services were down for {pause}"
+    assert pause in message.body
+
+
+def test_silent_devices_may_also_be_switched_off():
+    silent = Trouble("", DevicesSilent("wg0", "node-2", devices=3, after_move=False).coded())
+    assert "switched off together" in told(begun=[silent]).body
+
+
+def test_the_host_name_of_a_peer_is_not_sent():
+    [warning] = EndpointsUnresolved.of("wg0", ["ann.dyndns.example:51820"])
+    body = told(begun=[Trouble("", warning.coded())]).body
+    assert "wg0: the endpoint [...] cannot be resolved" in body

@@ -64,3 +64,12 @@ async def quiet_cluster(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) 
     nodes = Cluster(nursery, settings=evolve(SETTINGS, options=options, transport_timeout=100.0))
     await nodes.form("n1", "n2", "n3")
     return nodes
+
+
+@pytest.fixture
+async def alone(nursery: trio.Nursery) -> Cluster:
+    """One node, which makes long waits cheap."""
+    options = Options(heartbeat_timeout=60.0, election_timeout=60.0, leader_lease=30.0)
+    nodes = Cluster(nursery, settings=evolve(SETTINGS, options=options))
+    await nodes.form("n1")
+    return nodes

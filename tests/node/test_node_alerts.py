@@ -11,8 +11,11 @@ from attrs import evolve
 from nefia.alerts import courier, wording
 from nefia.alerts.message import ALERTS_QUEUE, Message
 from nefia.alerts.reporter import MEMORY
+from nefia.alerts.situation import is_serving
 from nefia.api.remarks.alerts import AlertChannelFails
+from nefia.api.remarks.answers import DevicesSilent, HandshakesUnanswered, NetworkSilent
 from nefia.api.remarks.node import LowDisk
+from nefia.api.remarks.ports import PortDiverted
 from nefia.base.errors import NefiaError
 from nefia.raft.timing import Options
 from nefia.state.records import TaskState
@@ -361,6 +364,22 @@ async def test_a_failing_heartbeat_is_a_warning(nodes: Cluster) -> None:
     phone.broken.clear()
     await trio.sleep(100)
     assert phone.titles() == [
-        "the alert channel monitor keeps failing: the server does not answer",
+        "the alert channel monitor keeps failing",
         "all clear",
     ]
+
+
+async def test_only_a_certain_outage_of_all_clients_stops_the_heartbeat(alone: Cluster) -> None:
+    node = alone.up["n1"].node
+    held = reporting(alone.up["n1"])
+    for warning, goes_on in (
+        (DevicesSilent("wg0", "n1", devices=3, after_move=False), True),
+        (NetworkSilent("wg0", "10.1.0.0/24", why=""), True),
+        (PortDiverted("portal", "TCP", 443, "172.17.0.2"), True),
+        (PortDiverted("wg0", "UDP", 51820, "172.17.0.2"), False),
+        (HandshakesUnanswered("wg0", 51820, why=""), False),
+    ):
+        held[:] = [warning]
+        assert is_serving(node) == goes_on, warning
+    node.conditions.ignored = [HandshakesUnanswered.code()]
+    assert is_serving(node)

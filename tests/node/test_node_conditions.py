@@ -21,7 +21,6 @@ from nefia.api.remarks.tasks import TasksDead
 from nefia.api.services import FencingFailed
 from nefia.node.conditions import recorder
 from nefia.node.conditions.finding import Finding, fitted
-from nefia.raft.timing import Options
 from nefia.services.reactor.cluster_events import event_of, is_news
 from nefia.state.cluster.events import decode_detail, encode_detail
 from nefia.state.limits import MAX_EVENTS
@@ -34,15 +33,6 @@ OF_CLUSTER = RecheckOverdue("2h")
 LASTED = 18
 """By then a condition has been recorded as begun, or as ended."""
 FULL, ROOMY = DiskSpace(1, 2**30), DiskSpace(2**30, 2**30)
-
-
-@pytest.fixture
-async def alone(nursery: trio.Nursery) -> Cluster:
-    """One node, which makes long waits cheap."""
-    options = Options(heartbeat_timeout=60.0, election_timeout=60.0, leader_lease=30.0)
-    nodes = Cluster(nursery, settings=evolve(SETTINGS, options=options))
-    await nodes.form("n1")
-    return nodes
 
 
 async def listed(cluster: Cluster, name: str) -> list[tuple[str, str, str]]:

@@ -1,0 +1,104 @@
+"""Corrects the last message when it has become wrong, and the history brings no next one.
+
+* A message has said that clients are not served, for a reason that never became a condition. The
+  devices were slow to follow a move, or an operator had stopped a service.
+* A message has said that a flapping condition is over for now. Its end is held back, so it is still
+  open, and its return is not recorded.
+
+Corrections cannot follow the flapping: no good news is sent while an outage is open, and each
+return is told once for each message that the history has caused.
+"""
+
+from __future__ import annotations
+
+import math
+from hashlib import blake2b
+
+from nefia.alerts.news import News
+from nefia.alerts.situation import Clients, Situation, situation_of
+from nefia.alerts.trouble import Trouble
+from nefia.api.history import ConditionKey
+from nefia.base.clock import NodeClock, Stopwatches
+from nefia.node.conditions.finding import declaration_of
+from nefia.node.node import Node
+from nefia.state.cluster.conditions import OpenConditions
+from nefia.state.commands import Remember
+from nefia.state.records import unless_refused
+
+UNSERVED = "unserved"
+"""This key is in the replicated state if the last message's verdict `is_bad`."""
+PAUSED = "paused"
+"""This key holds a digest of each open condition that was gone at the last message."""
+MAX_PAUSED = 16
+LOOK_SECONDS = 5.0
+OUTDATED_SECONDS = 15.0
+"""The last message is corrected once it has been wrong for this long."""
+
+
+class LastWord:
+    """For the leader. `memory` is the place of its keys. The async methods raise NefiaError."""
+
+    def __init__(self, node: Node, clock: NodeClock, memory: str) -> None:
+        self._node = node
+        self._clock = clock
+        self._memory = memory
+        self._open = OpenConditions()
+        self._watches = Stopwatches(clock)
+        self._looked_at = -math.inf
+
+    def _stored(self, key: str) -> str:
+        return self._node.machine.service_lease.remembered(self._memory).get(key, "")
+
+    async def _store(self, key: str, value: str) -> None:
+        if value != self._stored(key):
+            unless_refused(await self._node.replica.change(Remember(self._memory, key, value)))
+
+    def _was_paused(self, key: ConditionKey) -> bool:
+        return _digest(key) in self._stored(PAUSED).split()
+
+    async def note(self, situation: Situation, *, is_correction: bool) -> None:
+        """Remember what a message has just said."""
+        self._watches = Stopwatches(self._clock)
+        paused = [each.key for each in situation.open if each.key in situation.gone]
+        if is_correction:
+            paused = [*filter(self._was_paused, paused)]
+        await self._store(PAUSED, " ".join(map(_digest, paused[:MAX_PAUSED])))
+        await self._store(UNSERVED, "yes" if situation.clients.is_bad else "")
+
+    async def forget(self) -> None:
+        for key in (PAUSED, UNSERVED):
+            await self._store(key, "")
+
+    def may_change(self) -> bool:
+        """Return False if no correction can become due without a new line in the history."""
+        self._open.read(self._node.machine.history_after(self._open.newest))
+        return bool(self._stored(UNSERVED)) or any(
+            self._was_paused(key) or declaration_of(each.condition).is_outage
+            for key, each in self._open.by_key.items()
+        )
+
+    async def is_outdated(self) -> bool:
+        if self._clock.now() < self._looked_at + LOOK_SECONDS:
+            return False
+        self._looked_at = self._clock.now()
+        is_wrong = self.correction(await situation_of(self._node)) is not None
+        return self._watches.held("wrong", is_wrong and self._node.term) >= OUTDATED_SECONDS
+
+    def correction(self, situation: Situation) -> News | None:
+        utc_ms = self._node.history.utc_ms()
+        outages = situation.open_outages
+        was_bad = bool(self._stored(UNSERVED))
+
+        def was_denied(trouble: Trouble) -> bool:
+            return self._was_paused(trouble.key) or (trouble in outages and not was_bad)
+
+        holding = (each for each in situation.open if each.key in situation.holding)
+        if returned := [*filter(was_denied, holding)]:
+            return News(utc_ms=utc_ms, begun=returned)
+        if was_bad and situation.clients is Clients.SERVED and not outages:
+            return News(utc_ms=utc_ms)
+        return None
+
+
+def _digest(key: ConditionKey) -> str:
+    return blake2b(" ".join(key).encode(), digest_size=4).hexdigest()
