@@ -15,7 +15,7 @@ from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, S
 from nefia.base.text import format_address, ip_of
 from nefia.config.tunnel.client_routes import endpoint_host, is_private
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.actions.name_servers import reach_of
+from nefia.hub.actions.name_servers import of_files, reach_of
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers.address_reuse import reusable_addresses
 from nefia.hub.peers.known_peer import KnownPeer
@@ -122,14 +122,7 @@ class Probing:
     @performs(api.NameServerCheck)
     async def check_name_servers(self, request: api.NameServerCheck) -> api.DroppedNameServers:
         await self._hubs.context.machine(request)
-        reach = await reach_of(self._hubs, request.service)
-
-        def find() -> list[str]:
-            directory = reach.directory
-            peers = [directory.require(request.device)] if request.device else directory.peers
-            return [*reach.dropped_name_servers(peers)]
-
-        return api.DroppedNameServers(await self._hubs.in_thread(find))
+        return await of_files(self._hubs, request.service, request.device)
 
 
 async def _put_on_link(

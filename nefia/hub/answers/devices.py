@@ -14,9 +14,9 @@ from typing import NamedTuple
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.guard.linux.netlink import packed
 from nefia.hub.access import verdict
-from nefia.hub.access.layout import DNS_PORT
 from nefia.hub.access.member_ports import MemberPorts, is_member_port
 from nefia.hub.access.restriction import Restriction
+from nefia.hub.access.targets import DNS_PORT
 from nefia.hub.answers.table import Question
 
 _PROTOCOLS: dict[int, str] = {socket.IPPROTO_TCP: "tcp", socket.IPPROTO_UDP: "udp"}
