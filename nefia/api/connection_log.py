@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Annotated, Self, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from nefia.api.access import Tunnel
 from nefia.api.action import Change, Read, ReadResult
@@ -98,6 +98,8 @@ class LogSettings(Struct):
     """True if the log has used its share of the state, and so deletes its oldest entries early."""
     reaches_back_to: str | None = None
     """When the oldest entry ended. Earlier connections are not in the log. Null if it is empty."""
+    changed: bool | UnsetType = UNSET
+    """Present after a request to change the retention. False if it was so already."""
 
 
 class Erased(Struct):

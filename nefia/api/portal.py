@@ -359,6 +359,8 @@ class Device(Struct, kw_only=True):
     """Its person signs in at a provider, which need not be the portal's present one."""
     is_lost: bool = False
     """It was reported lost, and has got no new key since."""
+    person_name: str | None = None
+    """The name of its person."""
 
 
 class OwnDevices(Struct):

@@ -68,6 +68,7 @@ ROUTES = (
     ("/device/connection", signed(devices.connection), READ),
     ("/device/disable", signed(devices.disable), CHANGE),
     ("/device/enable", signed(devices.enable), CHANGE),
+    ("/device/renew", signed(devices.renew), CHANGE),
     ("/device/rotate", signed(devices.rotate), FORM),
     ("/device/reissue", signed(reissue.reissue), FORM),
     ("/device/remove", signed(devices.remove), FORM),

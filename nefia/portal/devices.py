@@ -12,11 +12,13 @@ from starlette.responses import JSONResponse, Response
 from nefia.api import portal as api
 from nefia.api.access import described
 from nefia.api.people import LOST, Person, PortalAssign, PortalPeople, PortalPerson
-from nefia.base.errors import NefiaError, NotFound
+from nefia.api.values import Duration
+from nefia.base.errors import InvalidArgument, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import handout, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
+RENEWAL_DAYS = ("1", "7", "30", "90", "365")
 FILTERS: dict[str, dict[str, Any]] = {
     "connected": {"connected": True},
     "never_used": {"never_used": True},
@@ -160,6 +162,7 @@ async def device(visit: Visit) -> Response:
         form=form,
         wrong=wrong,
         groups=groups,
+        renewals=RENEWAL_DAYS,
     )
 
 
@@ -184,6 +187,14 @@ async def _save(visit: Visit) -> Response:
         is_own_group=True,
     )
     return _done(visit, await visit.site.ask(request), "saved")
+
+
+async def renew(visit: Visit) -> Response:
+    if visit.form["days"] not in RENEWAL_DAYS:
+        raise InvalidArgument("the form offers no such number of days")
+    expires = Duration(f"{24 * int(visit.form['days'])}h")
+    renewed = await visit.site.ask(api.PortalSet(visit.secret, _name(visit), expires=expires))
+    return _done(visit, renewed, "renewed")
 
 
 async def rename(visit: Visit) -> Response:

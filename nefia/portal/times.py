@@ -34,8 +34,11 @@ class Times:
         local = self._local(instant)
         return f"{local.day} {local:%b %Y}"
 
+    def hour(self, instant: str) -> str:
+        return f"{self._local(instant):%H:%M %Z}"
+
     def minute(self, instant: str) -> str:
-        return f"{self.day(instant)}, {self._local(instant):%H:%M %Z}"
+        return f"{self.day(instant)}, {self.hour(instant)}"
 
     def for_input(self, instant: str | None) -> str:
         """Return the instant's day as a form's date field has it."""

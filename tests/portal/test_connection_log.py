@@ -202,3 +202,8 @@ async def test_only_administrators_see_the_page(web):
     person = await admin.follow(await admin.open("/people"), "Anna")
     assert len((await admin.follow(person, "When this person was connected")).rows) == 2
     assert (await admin.open("/connections?from=Tuesday")).status == 400
+
+
+async def test_keeping_the_log_again_reports_no_change(office):
+    for retention, changed in (("24h", True), ("24h", False), ("48h", True)):
+        assert (await office.ask("tunnel_log_keep", retention=retention))["changed"] is changed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import trio
+from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import connection_log as api
@@ -82,7 +83,7 @@ class ConnectionLogActions:
         await self._node.replica.read()
         await self._delete_overdue()
         if self._log.retention_ms == retention_ms:
-            return self._settings()
+            return replace(self._settings(), changed=False)
         level = self._node.replica.feature_level
         if level < SetLogRetention.level:
             raise NewerFormat(
@@ -101,7 +102,7 @@ class ConnectionLogActions:
         except NefiaError as error:
             error.changed = True
             raise
-        return self._settings()
+        return replace(self._settings(), changed=True)
 
     async def _delete_overdue(self) -> None:
         """Each change deletes some. Left to itself, the leader would take its time."""

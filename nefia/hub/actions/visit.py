@@ -24,7 +24,7 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
 from nefia.hub.hubs import Hubs, hub_of, is_connected
 from nefia.hub.peers import locks, peer_settings
-from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.lost_keys import is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.service import Tunnel
@@ -119,6 +119,7 @@ class Visit:
             own_expires_at=self.grants.instant(own_expires_ms) if own_expires_ms else None,
             signs_in=profile.identity is not None and not profile.identity.is_local,
             is_lost=is_lost_key(peer.public_key),
+            person_name=person_name(profile, self.rules.tunnels.people.records) or None,
         )
 
     def changed(self, result: PeerResult) -> Changed:

@@ -106,6 +106,8 @@ def keep(setup: Setup, retention: Duration) -> None:
     answer = setup.answer(api.LogKeep(retention))
     if not show_data(answer):
         line(_described(answer.result))
+        if answer.result.changed is False:
+            note("Nothing was changed.")
 
 
 @log.command()
