@@ -195,8 +195,9 @@ def _check_parts(name: str, declared: Any, value: object, error: Exception) -> N
         for place in places:
             _value(f"{name}[{place}]", get_args(declared)[0], value[place])
     elif isinstance(value, dict) and get_origin(declared) is dict:
+        of_values = get_args(declared)[1]
         for label, text in value.items():
-            _value(f"{name}.{_value(name, str, label)[:MAX_SHOWN_CHARACTERS]}", str, text)
+            _value(f"{name}.{_value(name, str, label)[:MAX_SHOWN_CHARACTERS]}", of_values, text)
     elif isinstance(value, dict) and isinstance(declared, type) and issubclass(declared, Params):
         try:
             checked(declared, value)

@@ -56,13 +56,21 @@ def is_name(text: str) -> bool:
     return text not in (*NAMED_TARGETS, NONE) and re.fullmatch(_NAME, text) is not None
 
 
-def check_name(text: str) -> None:
+def checked_group(text: str) -> str:
+    if not re.fullmatch(PEER_NAME, text):
+        hint = "write 1 to 40 letters, digits and ._@- that begin with a letter or digit"
+        raise InvalidArgument(f"{quoted(text)} is not a group's name", hint=hint)
+    return text
+
+
+def checked_name(text: str) -> str:
     if not is_name(text):
         raise InvalidArgument(
             f"{quoted(text)} cannot be a name",
             hint="use up to 40 letters, digits, _ and -, beginning with a letter; any, none, hub, "
             "peers and internet are taken",
         )
+    return text
 
 
 def is_network(target: str) -> bool:
@@ -196,6 +204,8 @@ class AccessRules(ReadResult):
     """The same as it was written. Null from a leader before 0.7.0."""
     warnings: tuple[str, ...] = ()
     """Likely mistakes in the policy. After a change, `effect` has them instead."""
+    is_editable: bool | UnsetType = UNSET
+    """Present for the portal: whether its administrators may change the rules."""
 
 
 class AccessResult(Struct):
@@ -319,7 +329,7 @@ class AccessName(Change[AccessResult]):
     dry_run: DryRun = False
 
     def check(self) -> Self:
-        check_name(self.name)
+        checked_name(self.name)
         self.networks = tuple(map(checked_network, self.networks))
         return self
 

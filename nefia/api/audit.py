@@ -1,4 +1,4 @@
-"""What the portal's administrators may read, but not change: the access rules and the history."""
+"""The access rules and the history, for the portal's administrators."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from nefia.api.access import AccessRules
+from nefia.api.access import MAX_GROUP_RULES, AccessRules, Targets
+from nefia.api.access_answers import Effect, Reachers
+from nefia.api.access_policy import WrittenRule
+from nefia.api.action import Params
 from nefia.api.history import HistoryEvent
 from nefia.api.portal import SmallPageLimit, WithSecret
-from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, NextCursor
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, NextCursor
 
 
 class PortalAccess(WithSecret[AccessRules]):
@@ -17,6 +20,64 @@ class PortalAccess(WithSecret[AccessRules]):
 
     action = "portal_access"
     reads_only = True
+
+
+class PortalAccessWho(WithSecret[Reachers]):
+    """Like `tunnel_access_who`. For administrators."""
+
+    action = "portal_access_who"
+    reads_only = True
+
+    to: Name
+    """An address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
+    ports: Targets = ()
+    """Such as `443/tcp`. Reaching one of them counts. By default any port does."""
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class PolicyEdit(Params):
+    """A change of the access policy. What is left out stays as it is."""
+
+    remove: Annotated[tuple[WrittenRule, ...], Meta(max_length=1)] = ()
+    """A rule to remove, exactly as the policy has it."""
+    allow: Annotated[tuple[WrittenRule, ...], Meta(max_length=MAX_GROUP_RULES)] = ()
+    """Rules to add, as by `tunnel_access_allow`."""
+    names: Annotated[dict[str, tuple[str, ...]], Meta(max_length=1)] = {}  # noqa: RUF012
+    """A name, with all of its networks from now on. Without any, the name is deleted."""
+    includes: Annotated[dict[str, tuple[str, ...]], Meta(max_length=1)] = {}  # noqa: RUF012
+    """A group, with all groups that it includes from now on."""
+    default: str = ""
+    """`any`, `none` or `group:NAME`. The first rule needs it."""
+
+
+class AccessPreview(Struct, kw_only=True):
+    """What a change of the access policy does, or has done."""
+
+    effect: Effect
+    """Who gains and loses what."""
+    digest: str
+    """Identifies the policies before and after the change."""
+    restricts: bool
+    """The change switches the rules on."""
+    changed: bool
+    """The change was made."""
+    in_effect: bool
+    """If false, the change is committed, but the hub is down or has not applied it yet."""
+
+
+class PortalChangeAccess(WithSecret[AccessPreview]):
+    """Preview or make a change of the access policy. For administrators, if the portal has
+    `edit_access`. It cannot switch the rules off, weaken an expectation, or open the members' ports
+    or a link-local address."""
+
+    action = "portal_change_access"
+
+    edit: PolicyEdit
+    """The change."""
+    confirmed: str = ""
+    """The `digest` of the preview. Without it, or if the policy has changed since, the answer is a
+    new preview."""
 
 
 class EventPage(Struct):

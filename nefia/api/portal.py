@@ -110,6 +110,8 @@ Reason: TypeAlias = Literal[
     "other_drained",
     "indispensable",
     "drained_by_operator",
+    "editing_off",
+    "bad_policy",
 ]
 
 _NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
@@ -164,6 +166,11 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
         errors.Permission,
         "An operator has begun this maintenance, and ends it with nefia cluster resume.",
     ),
+    "editing_off": (
+        errors.Permission,
+        "The rules cannot be changed here. An operator can set the portal's edit_access: true.",
+    ),
+    "bad_policy": (errors.InvalidArgument, "This does not fit the access rules."),
 }
 
 

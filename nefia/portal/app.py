@@ -16,6 +16,7 @@ from nefia.admin.typed_client import TRANSIENT
 from nefia.api.grants import INVITATION_PATH, LOGIN_PATH
 from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat, Overloaded
 from nefia.portal import (
+    access,
     assign_many,
     audit,
     connection_log,
@@ -86,7 +87,12 @@ ROUTES = (
     ("/machines/hub", signed(machines.hub), READ),
     ("/machine/maintain", signed(machines.begin_maintenance), FORM),
     ("/machine/resume", signed(machines.end_maintenance), FORM),
-    ("/access", signed(audit.access), READ),
+    ("/access", signed(access.overview), READ),
+    ("/access/who", signed(access.who), READ),
+    ("/access/rule", signed(access.rule), FORM),
+    ("/access/name", signed(access.name), FORM),
+    ("/access/includes", signed(access.includes), FORM),
+    ("/access/default", signed(access.default), FORM),
     ("/name-servers", signed(name_servers.name_servers), FORM),
     ("/history", signed(audit.history), READ),
     ("/invitations/many", signed(invite_many.invite_many), FORM),

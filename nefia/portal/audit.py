@@ -1,16 +1,12 @@
-"""The read-only pages: the access rules, and who has changed what."""
+"""The page that shows who has changed what."""
 
 from __future__ import annotations
 
 from starlette.responses import Response
 
-from nefia.api.audit import PortalAccess, PortalHistory
+from nefia.api.audit import PortalHistory
 from nefia.api.values import MAX_EVENTS
 from nefia.portal.visit import PAGE_ROWS, Visit
-
-
-async def access(visit: Visit) -> Response:
-    return visit.page("access", access=await visit.site.ask(PortalAccess(visit.secret)))
 
 
 async def history(visit: Visit) -> Response:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from attrs import define
 
 from nefia.api import access
+from nefia.api.access_policy import WrittenRule
 from nefia.api.machines import Machine
 from nefia.api.people import LOST, Person, PersonDevice
 from nefia.api.portal import REFUSALS, Device
@@ -106,6 +107,16 @@ def refusal(reason: str) -> str:
     return _OF_FORMS.get(reason) or next(v[1] for k, v in REFUSALS.items() if k == reason)
 
 
+def in_full(error: NefiaError) -> str:
+    """Return an error's message and its hint as sentences."""
+    clauses = filter(None, (error.message, error.hint))
+    return " ".join(sentence(capital(each)) for each in clauses)
+
+
+def capital(text: str) -> str:
+    return text[:1].upper() + text[1:]
+
+
 @contextmanager
 def mistakes() -> Iterator[dict[str, str]]:
     """Catch what calls for showing the form again, and yield it as the text for each field."""
@@ -119,6 +130,8 @@ def mistakes() -> Iterator[dict[str, str]]:
         if not reason or reason in _NOT_OF_FORMS:
             raise
         field, text = _OF_FIELDS.get(reason) or ("", refusal(reason))
+        if reason == "bad_policy":
+            text = in_full(error)
         if free_name := error.details.get("free_name"):
             text = f"{text.removesuffix('.')}, such as {free_name}."
         wrong[field] = text
@@ -172,8 +185,20 @@ def why(person: Person, device: PersonDevice, default: str | None) -> str:
     return f"Its group {device.group} {_GROUP_SOURCES[device.group_from]}, and {rules}."
 
 
+def places(targets: Iterable[str]) -> str:
+    return ", ".join(map(access.in_short, targets))
+
+
+def written(rule: WrittenRule) -> str:
+    """Return what a rule opens, such as `office except payroll (443/tcp)`."""
+    text = access.in_short(rule.to)
+    if rule.excluded:
+        text += f" except {places(rule.excluded)}"
+    return f"{text} ({rule.ports})" if rule.ports else text
+
+
 def addresses(networks: tuple[str, ...]) -> list[str]:
-    return [each.removesuffix("/128" if ":" in each else "/32") for each in networks]
+    return [*map(access.in_short, networks)]
 
 
 def count(number: int, noun: str) -> str:

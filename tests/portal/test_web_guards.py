@@ -8,6 +8,7 @@ from http.cookies import SimpleCookie
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.api.portal import PortalMe, PortalSignOut
 from nefia.base.errors import NoDaemon, OutcomeUnknown, Overloaded
@@ -90,6 +91,7 @@ async def test_a_form_cannot_redirect_elsewhere(web):
 
 
 async def test_all_pages_have_the_headers_and_need_nothing_that_they_forbid(web):
+    web.office.portal = evolve(web.office.portal, edit_access=True)
     await web.office.tunnel("add", name="tablet", public_key=new_key())
     admin, _ = await signed_in(web)
     browser, form = await web.invited()

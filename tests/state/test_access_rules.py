@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.api.access import MAX_GROUP_RULES, MAX_RULES, Rule
 from nefia.base.errors import DataDamaged
-from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess
+from nefia.cli.snapshot_rights import differences
+from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess, SetAccess
 from nefia.state.machine import Machine
-from nefia.state.records import AccessRule, TunnelAccess
+from nefia.state.records import AccessPolicy, AccessRule, Denial, NamedNetworks, TunnelAccess
 from nefia.state.restore import steps
+from nefia.state.tunnels.rights import TunnelRights
 from nefia.state.tunnels.validation import MAX_RESTRICTED_TUNNELS
 from tests.state.state_driver import Driver
 from tests.state.test_peer_profiles import restore
+from tests.state.wire_records import POLICY
 
 WEB = AllowAccess("wg0", "guests", ("10.1.0.0/16", "hub"), ("443/tcp", "icmp"))
 
@@ -98,3 +102,34 @@ def test_the_rules_are_bounded() -> None:
     for number in range(1, MAX_RESTRICTED_TUNNELS):
         driver.do(AllowAccess(f"wg{number}"))
     assert driver.refused(AllowAccess("more")) == "too_large"
+
+
+def test_a_policy_replaces_only_the_one_against_which_it_was_judged() -> None:
+    driver = Driver()
+    command = SetAccess("wg0", POLICY, replaces=AccessPolicy().digest)
+    assert driver.do(replace(command, by="0" * 64)) == Denial("signed_out")
+    driver.do(WEB)
+    assert driver.refused(command) == "conflict"
+    driver.do(replace(command, replaces=stored(driver).policy.digest))
+    assert stored(driver).policy == POLICY
+
+
+def test_a_restore_carries_a_whole_policy_and_no_expectation_stops_it() -> None:
+    driver = Driver()
+    driver.do(AllowAccess("wg0", "staff", ("any",)))
+    open_to_staff = list(driver.machine.snapshot_records())
+    driver.do(SetAccess("wg0", POLICY, replaces=stored(driver).policy.digest))
+    with_exception = list(driver.machine.snapshot_records())
+    assert max(each.needed_level for each in steps("r", with_exception, 1, 7)) == 8
+    restore(driver, open_to_staff)
+    assert stored(driver).shown_for("staff") == (Rule("any"),)
+    restore(driver, with_exception)
+    assert stored(driver).policy == POLICY
+
+
+def test_a_restore_compares_what_names_and_included_groups_stand_for() -> None:
+    then = TunnelAccess.of("wg0", POLICY)
+    now = replace(then, names=(NamedNetworks("payroll", ("10.1.0.21/32",)),), expectations=())
+    said = "\n".join(differences([then], [TunnelRights(now)], saved_ms=0))
+    assert "the group finance has since gained any except 10.1.0.21/32" in said
+    assert "expectation removed: staff must not reach payroll on 22/tcp" in said

@@ -336,6 +336,12 @@ class PortalConfig(ServiceBase):
         "Lets its administrators [drain one machine at a time](../guides/portal-machines.md), "
         "while the others can serve.",
     )
+    edit_access: bool = setting(
+        BOOLEAN,
+        False,
+        "Lets its administrators "
+        "[change the access rules](../guides/access-policy.md#in-the-portal).",
+    )
 
     @property
     def has_tls(self) -> bool:

@@ -151,8 +151,9 @@ def stored_rules(
 
 
 def stored_name(name: str, networks: Iterable[str]) -> NamedNetworks:
-    api.check_name(name)
-    return NamedNetworks(spelled(name), _sorted(map(api.checked_network, networks)))
+    return NamedNetworks(
+        spelled(api.checked_name(name)), _sorted(map(api.checked_network, networks))
+    )
 
 
 def stored_expectation(expected: Expected) -> Expectation:

@@ -1,4 +1,4 @@
-"""Shows the access rules and the history to the portal's administrators."""
+"""Serves the access rules and the history to the portal's administrators."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import audit as api
-from nefia.api.access import AccessRules, AccessShow
+from nefia.api.access import AccessRules, AccessShow, AccessWho
+from nefia.api.access_answers import Reachers
 from nefia.api.history import Drained, HistoryEvent, Undrained
 from nefia.config.tunnel.peer_names import composed
+from nefia.hub.actions import portal_rules
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.state.cluster.events import shown
@@ -30,7 +32,21 @@ class Audit:
     @performs(api.PortalAccess)
     async def portal_access(self, request: api.PortalAccess) -> AccessRules:
         async with self._gate.visit(request, admin=True) as visit:
-            return await self._rules.show(AccessShow(visit.grant.service))
+            rules = await self._rules.show(AccessShow(visit.grant.service))
+            return replace(rules, is_editable=visit.portal.edit_access)
+
+    @performs(api.PortalAccessWho)
+    async def portal_access_who(self, request: api.PortalAccessWho) -> Reachers:
+        async with self._gate.visit(request, admin=True) as visit:
+            service = visit.grant.service
+            asked = AccessWho(request.to, request.ports, service, request.limit, request.cursor)
+            with portal_rules.shown_to_visitor():
+                return await self._rules.who(asked.check())
+
+    @performs(api.PortalChangeAccess)
+    async def portal_change_access(self, request: api.PortalChangeAccess) -> api.AccessPreview:
+        async with self._gate.visit(request, admin=True) as visit:
+            return await portal_rules.change(self._rules, visit, request)
 
     @performs(api.PortalHistory)
     async def portal_history(self, request: api.PortalHistory) -> api.EventPage:

@@ -229,7 +229,7 @@ def _check_names(policy: AccessPolicy) -> None:
         raise InvalidArgument("A name is defined twice.")
     count = 0
     for each in policy.names:
-        access.check_name(each.name)
+        access.checked_name(each.name)
         if not each.networks:
             raise InvalidArgument(f"The name {each.name} has no address.", entry=str(each))
         tunnel_validation.check_networks(each.name, each.networks, access.MAX_GROUP_RULES)

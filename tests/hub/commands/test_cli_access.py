@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nefia.base.errors import Conflict
 from tests.cli.fake_daemon import FakeDaemon, run
 
 
@@ -45,3 +46,52 @@ def test_a_terminal_asks_before_the_first_rule_cuts_a_group_off(
         said = " ".join(run("tunnel", "access", *command, stdin=answer).stderr.split())
     assert (f"until they get rules too: {cut_off}" in said) == bool(cut_off)
     assert (fake.requests[-1].action in changes) == is_sent
+
+
+RULE = "default: none\nrules:\n- group: staff\n  to: hub\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "line", "cause"),
+    [
+        ("", 1, "is empty"),
+        ("---\n# nothing\n", 1, "is empty"),
+        ("rules: []", 1, "default: is missing"),
+        (RULE + "  exept: 10.0.0.1", 5, "the keys here are group, to, except, ports"),
+        (RULE + "  except:", 5, "has no value"),
+        (RULE + "  ports: []", 5, "empty list"),
+        (RULE + "  ports:\n  - 22/tcp\n  - 443", 7, "names no protocol"),
+        (RULE + "  ports: 22/tcp, 80/tcp", 5, "in brackets"),
+        (RULE + "  to: any", 5, "appears twice"),
+        (RULE + "\tports: tcp", 5, "tab"),
+        (RULE + "- {group: a, to: payrol}", 5, "nor a defined name"),
+        (RULE + "names:\n  a.b: 10.0.0.1", 6, "cannot be a name"),
+        (RULE + "names:\n  a: []", 6, "has no address"),
+        (RULE + "includes:\n  a: b\n  b: c\n  c: a", 6, "include each other"),
+        (RULE + "expectations:\n- group: a", 6, "expects nothing"),
+        (RULE + "expectations:\n- {group: a, reaches: peers}", 6, "cannot be about peers"),
+        (RULE.replace("none", "unrestricted"), 3, "only names"),
+    ],
+)
+def test_a_mistake_in_a_file_names_its_line_and_is_not_sent(tmp_path, text, line, cause):
+    file = tmp_path / "access.yaml"
+    file.write_text(text)
+    with FakeDaemon(tmp_path) as fake:
+        result = run("tunnel", "access", "apply", str(file))
+    assert f"access.yaml:{line}: " in result.stderr
+    assert cause in result.stderr
+    assert not fake.requests
+
+
+def test_an_expectation_that_the_daemon_finds_broken_gets_its_line(tmp_path):
+    file = tmp_path / "access.yaml"
+    file.write_text(RULE + "expectations:\n- {group: staff, does_not_reach: hub}")
+    broken = Conflict("this would break it", entry="staff must not reach hub")
+    with FakeDaemon(tmp_path, tunnel_access_apply=broken):
+        assert "access.yaml:6: this would" in run("tunnel", "access", "apply", str(file)).stderr
+
+
+def test_an_empty_exception_does_not_open_the_whole_target():
+    assert (
+        "--except is empty" in run("tunnel", "access", "allow", "a", "any", "--except", "").stderr
+    )

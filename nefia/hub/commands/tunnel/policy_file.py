@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from itertools import product
 from pathlib import Path
@@ -13,7 +12,7 @@ from attrs import field, frozen
 from nefia.api import access as api
 from nefia.api.access_policy import Expected, Policy, WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError
-from nefia.base.text import PEER_NAME, InvalidValue, printable, quoted
+from nefia.base.text import InvalidValue, printable
 from nefia.config.parsing.reader import Values, read_other
 from nefia.config.report import Report
 from nefia.config.schema.keys import AnyKind, Items, Kind, Pairs, Scalar, described, shown
@@ -41,15 +40,8 @@ def _kind(description: str, check: Callable[[str], str], most: int = api.MAX_GRO
     return Kind(description, convert, most=most)
 
 
-def _group(text: str) -> str:
-    if not re.fullmatch(PEER_NAME, text):
-        hint = "write 1 to 40 letters, digits and ._@- that begin with a letter or digit"
-        raise InvalidArgument(f"{quoted(text)} is not a group's name", hint=hint)
-    return text
-
-
 def _group_or_none(text: str) -> str:
-    return "" if text == api.NO_GROUP else _group(text)
+    return "" if text == api.NO_GROUP else api.checked_group(text)
 
 
 def _default(text: str) -> str:
@@ -68,7 +60,7 @@ _PORTS = _kind("ports, such as 443/tcp", api.checked_ports)
 
 @frozen
 class _RuleKeys:
-    group: object = _key(_kind("group", _group, most=1), is_required=True)
+    group: object = _key(_kind("group", api.checked_group, most=1), is_required=True)
     to: object = _key(_TARGETS, is_required=True)
     except_: object = _key(_kind("address, network or name", api.checked_exception))
     ports: object = _key(_PORTS)
@@ -90,7 +82,7 @@ class _FileKeys:
     names: object = _key(
         Pairs(_kind("address or network", api.checked_network), api.MAX_NAMED_NETWORKS)
     )
-    includes: object = _key(Pairs(_kind("group", _group), api.MAX_INCLUSIONS))
+    includes: object = _key(Pairs(_kind("group", api.checked_group), api.MAX_INCLUSIONS))
     rules: object = _key(Items(_RuleKeys, api.MAX_RULES))
     expectations: object = _key(Items(_ExpectationKeys, api.MAX_EXPECTATIONS))
 
@@ -145,7 +137,7 @@ class PolicyFile:
         for group, included in values.get("includes", ()):
             key = f"includes.{printable(group)}"
             try:
-                _group(group)
+                api.checked_group(group)
             except InvalidArgument as error:
                 self._report.add(key, _in_one_line(error))
             for each in _as_tuple(included):

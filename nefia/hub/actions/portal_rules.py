@@ -1,0 +1,67 @@
+"""Lets the portal's administrators change the access policy, once they have seen the effect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from msgspec.structs import replace
+
+from nefia.api.audit import AccessPreview, PolicyEdit, PortalChangeAccess
+from nefia.api.portal import refusal
+from nefia.base.errors import Conflict, InvalidArgument, NotFound, Permission, TooLarge
+from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.access import edits
+from nefia.hub.actions.name_servers import survey_of
+from nefia.hub.actions.rule_admin import RuleAdmin, needs_policies
+from nefia.hub.actions.visit import Visit
+from nefia.state.commands import SetAccess
+from nefia.state.records import AccessPolicy
+
+
+async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) -> AccessPreview:
+    if not visit.portal.edit_access:
+        raise refusal("editing_off")
+    if visit.hubs.node.replica.feature_level < SetAccess.level:
+        raise needs_policies()
+    async with rules.changing:
+        survey = await survey_of(visit.hubs, visit.grant.service)
+        with shown_to_visitor():
+            plan = await rules.plan(survey, partial(_edited, request.edit), is_from_portal=True)
+            preview = AccessPreview(
+                effect=plan.effect,
+                digest=plan.before.digest + plan.after.digest,
+                restricts=plan.after.is_restricted and not plan.before.is_restricted,
+                changed=False,
+                in_effect=True,
+            )
+            if request.confirmed != preview.digest or plan.after == plan.before:
+                return preview
+            command = SetAccess(plan.service, plan.after, plan.before.digest, by=visit.grant.hash)
+            return replace(preview, changed=True, in_effect=await rules.commit(plan, command))
+
+
+@contextmanager
+def shown_to_visitor() -> Iterator[None]:
+    """Let the portal show these refusals, which quote only the policy and the request."""
+    try:
+        yield
+    except (Conflict, InvalidArgument, NotFound, Permission, TooLarge) as error:
+        raise type(error)(error.message, hint=error.hint, reason="bad_policy") from None
+
+
+def _edited(edit: PolicyEdit, policy: AccessPolicy) -> AccessPolicy:
+    removed = [*map(edits.stored_rule, edit.remove)]
+    for rule in removed:
+        if rule not in policy.rules:
+            raise NotFound(f"this rule was changed or removed meanwhile: {rule}")
+    policy = edits.allow(edits.remove(policy, removed), map(edits.stored_rule, edit.allow))
+    for name, networks in edit.names.items():
+        if networks:
+            policy = edits.set_name(policy, edits.stored_name(name, networks))
+        else:
+            policy = edits.unname(policy, edits.spelled(name))
+    for group, included in edit.includes.items():
+        policy = edits.set_included(policy, as_stored(group), map(as_stored, included))
+    return replace(policy, default=edits.spelled(edit.default) or policy.default)

@@ -1,0 +1,165 @@
+"""The pages that show the access rules, say who reaches a target, and change the rules.
+
+A form is sent twice. The first answer shows the effect, and carries the form's fields on with the
+digest of that preview. The daemon makes the change only while that digest still fits.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from itertools import product
+from typing import Any
+
+from starlette.responses import Response
+
+from nefia.api import access as api
+from nefia.api.access_policy import Policy, WrittenRule
+from nefia.api.audit import PolicyEdit, PortalAccess, PortalAccessWho, PortalChangeAccess
+from nefia.api.portal import refusal
+from nefia.base.errors import InvalidArgument
+from nefia.portal import words
+from nefia.portal.site import Form
+from nefia.portal.visit import PAGE_ROWS, Visit
+
+_STEP_FIELDS = ("csrf", "confirmed", "back")
+
+
+async def overview(visit: Visit) -> Response:
+    access = await visit.site.ask(PortalAccess(visit.secret))
+    assert access.policy is not None
+    rules_of = defaultdict(list)
+    for each in access.policy.rules:
+        rules_of[each.group].append(each)
+    return visit.page("access", access=access, policy=access.policy, rules_of=rules_of)
+
+
+async def who(visit: Visit) -> Response:
+    if not visit.me.is_admin:
+        raise refusal("not_allowed")
+    form = Form(to=visit.query("to"), ports=visit.query("ports"))
+    with words.mistakes() as wrong:
+        if form["to"]:
+            to = _value(form, "to", api.checked_target)
+            ports = _values(form, "ports", api.checked_ports)
+            asked = PortalAccessWho(visit.secret, to, ports, PAGE_ROWS, visit.query("cursor"))
+            found = await visit.site.ask(asked)
+            return visit.page("access_who", form=form, found=found, pages=visit.pages(found.cursor))
+    return visit.page("access_who", form=form, found=None, wrong=wrong)
+
+
+async def rule(visit: Visit) -> Response:
+    """Add a rule, or change or remove the rule that the address describes."""
+    policy = await _editable_policy(visit)
+    stored = Form({each: visit.query(each) for each in ("group", "to", "ports", "except")})
+    old: tuple[WrittenRule, ...] = ()
+    if stored["to"]:
+        old = (
+            WrittenRule(stored["group"], stored["to"], stored["ports"], _split(stored["except"])),
+        )
+
+    def edit(form: Form) -> PolicyEdit:
+        if form["remove"]:
+            return PolicyEdit(remove=old)
+        return PolicyEdit(remove=old, allow=_rules_in(form), default=form["default"])
+
+    return await _editor(visit, "access_rule", stored, edit, policy=policy, exists=bool(old))
+
+
+def _rules_in(form: Form) -> tuple[WrittenRule, ...]:
+    group = _value(form, "group", api.checked_group)
+    targets = _values(form, "to", api.checked_target, is_required=True)
+    excluded = _values(form, "except", api.checked_exception)
+    pairs = [*product(targets, _values(form, "ports", api.checked_ports) or ("",))]
+    if len(pairs) > api.MAX_GROUP_RULES:
+        limit = f"A group may have {api.MAX_GROUP_RULES} rules, one for each target and port."
+        raise words.Invalid("to", limit)
+    return tuple([WrittenRule(group, to, ports, excluded) for to, ports in pairs])
+
+
+async def name(visit: Visit) -> Response:
+    policy = await _editable_policy(visit)
+    old = visit.query("name")
+    stored = Form(networks=words.places(policy.names.get(old, ())))
+
+    def edit(form: Form) -> PolicyEdit:
+        if form["remove"]:
+            return PolicyEdit(names={old: ()})
+        chosen = old or _value(form, "name", api.checked_name)
+        networks = _values(form, "networks", api.checked_network, is_required=True)
+        return PolicyEdit(names={chosen: networks})
+
+    return await _editor(visit, "access_name", stored, edit, old=old)
+
+
+async def includes(visit: Visit) -> Response:
+    policy = await _editable_policy(visit)
+    old = visit.query("group")
+    stored = Form(group=old, included=", ".join(policy.includes.get(old, ())))
+
+    def edit(form: Form) -> PolicyEdit:
+        group = _value(form, "group", api.checked_group)
+        return PolicyEdit(includes={group: _values(form, "included", api.checked_group)})
+
+    return await _editor(visit, "access_includes", stored, edit)
+
+
+async def default(visit: Visit) -> Response:
+    stored = Form(default=(await _editable_policy(visit)).default)
+    return await _editor(
+        visit, "access_default", stored, lambda it: PolicyEdit(default=it["default"])
+    )
+
+
+async def _editable_policy(visit: Visit) -> Policy:
+    access = await visit.site.ask(PortalAccess(visit.secret))
+    if not access.is_editable:
+        raise refusal("editing_off")
+    assert access.policy is not None
+    return access.policy
+
+
+async def _editor(
+    visit: Visit, template: str, stored: Form, edit: Callable[[Form], PolicyEdit], **values: Any
+) -> Response:
+    with words.mistakes() as wrong:
+        if visit.submitted and not visit.form["back"]:
+            return await _preview_or_change(visit, edit(visit.form))
+    form = visit.form if visit.submitted and not visit.form["remove"] else stored
+    return visit.page(template, form=form, wrong=wrong, groups=await visit.groups(), **values)
+
+
+async def _preview_or_change(visit: Visit, edit: PolicyEdit) -> Response:
+    preview = await visit.site.ask(PortalChangeAccess(visit.secret, edit, visit.form["confirmed"]))
+    if preview.changed:
+        return visit.done("/access", "The access rules were changed.", in_effect=preview.in_effect)
+    fields = {key: value for key, value in visit.form.items() if key not in _STEP_FIELDS}
+    return visit.page("access_preview", preview=preview, fields=fields)
+
+
+# The fields. Each raises Invalid.
+
+
+def _split(text: str) -> tuple[str, ...]:
+    return tuple(text.replace(",", " ").split())
+
+
+def _values(
+    form: Form, field: str, check: Callable[[str], str], *, is_required: bool = False
+) -> tuple[str, ...]:
+    typed = _split(form[field])
+    if is_required and not typed:
+        raise words.Invalid(field, "Fill in this field.")
+    if len(typed) > api.MAX_GROUP_RULES:
+        raise words.Invalid(field, f"Enter at most {api.MAX_GROUP_RULES}.")
+    try:
+        return tuple(map(check, typed))
+    except InvalidArgument as error:
+        raise words.Invalid(field, words.in_full(error)) from None
+
+
+def _value(form: Form, field: str, check: Callable[[str], str]) -> str:
+    first, *more = _values(form, field, check, is_required=True)
+    if more:
+        raise words.Invalid(field, "Enter only one, without spaces or commas.")
+    return first

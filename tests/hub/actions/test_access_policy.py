@@ -1,0 +1,168 @@
+"""Names, exceptions, included groups and expectations, through the admin API."""
+
+from __future__ import annotations
+
+from unittest.mock import AsyncMock
+
+import pytest
+from attrs import evolve
+
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound, TooLarge
+from nefia.hub.actions.rule_admin import RuleAdmin
+from tests.hub.actions.office import Office, new_key
+
+POLICY = {
+    "default": "none",
+    "names": {"office": ["10.99.0.0/24"], "payroll": ["10.99.0.20/32"]},
+    "includes": {"finance": ["staff"]},
+    "rules": [
+        {"group": "finance", "to": "payroll", "ports": "443/tcp"},
+        {"group": "staff", "to": "office", "excluded": ["payroll"]},
+    ],
+    "expectations": [
+        {"group": "finance", "to": "payroll", "reaches": True},
+        {"group": "staff", "to": "payroll", "reaches": False},
+    ],
+}
+
+
+@pytest.fixture(autouse=True)
+def _without_nftables(monkeypatch):
+    monkeypatch.setattr(RuleAdmin, "_require_ready", AsyncMock())
+
+
+def told(result: dict) -> list[str]:
+    differences = result["effect"]["differences"]
+    return [f"{each['group']} {each['change']} {each['what']['text']}" for each in differences]
+
+
+async def stored(office: Office) -> dict:
+    return (await office.tunnel("access"))["policy"]
+
+
+async def test_commands_keep_staff_from_payroll_and_let_finance_in(office):
+    for name, networks in POLICY["names"].items():
+        named = await office.tunnel("access_name", name=name, networks=networks)
+        assert named["access"]["default"] is None, "a name restricts nobody"
+    await office.tunnel("access_allow", group="staff", to=["office", "10.0.0.0/8"])
+    result = await office.tunnel("access_allow", group="staff", to=["office"], excluded=["payroll"])
+    assert told(result) == []
+    [warning] = result["effect"]["warnings"]
+    assert "still reaches payroll by another rule: staff may reach 10.0.0.0/8" in warning
+    await office.tunnel("access_revoke", group="staff", to=["10.0.0.0/8"])
+    result = await office.tunnel("access_include", group="finance", included=["staff"])
+    assert told(result) == ["finance gains 10.99.0.0/24 (office) except 10.99.0.20 (payroll)"]
+    result = await office.tunnel("access_allow", group="finance", to=["payroll"], ports=["443/tcp"])
+    assert result["effect"]["warnings"] == []
+    assert await stored(office) | {"expectations": POLICY["expectations"]} == POLICY
+
+    moved = await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
+    assert "finance loses 10.99.0.21 (payroll) on all ports but 443/tcp" in told(moved)
+    more = await office.tunnel("access_allow", group="staff", to=["office"], excluded=["10.99.0.5"])
+    assert told(more) == ["finance loses 10.99.0.5", "staff loses 10.99.0.5"]
+    await office.tunnel("access_revoke", group="finance")
+    found = await office.tunnel("access_who", to="office")
+    assert [each["members"]["group"] for each in found["groups"]] == ["staff"]
+
+
+async def test_only_the_first_real_apply_changes_anything(office):
+    preview = await office.tunnel("access_apply", policy=POLICY, dry_run=True)
+    assert not preview["changed"]
+    assert await stored(office) == {"default": "unrestricted"}
+    first = await office.tunnel("access_apply", policy=POLICY, request_id="first")
+    assert first["changed"]
+    assert first["effect"] == preview["effect"]
+    events = await office.history()
+    assert not (await office.tunnel("access_apply", policy=POLICY))["changed"]
+    assert await office.history() == events
+
+    await office.tunnel("access_uninclude", group="finance", included=["staff"])
+    await office.tunnel("access_apply", policy=POLICY, request_id="first")
+    assert "includes" not in await stored(office), "a late retry undoes nothing"
+    with pytest.raises(NefiaError, match="request"):
+        await office.tunnel("access_off", request_id="first")
+
+
+async def test_a_refused_change_changes_nothing(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    many = [f"10.{number}.0.0/16" for number in range(200)]
+    for command, asked, error, cause in (
+        ("off", {}, Conflict, "staff must not reach payroll"),
+        ("allow", {"group": "staff", "to": ["office"]}, Conflict, "staff must not reach payroll"),
+        ("revoke", {"group": "finance"}, Conflict, "finance must reach payroll"),
+        ("include", {"group": "staff", "included": ["finance"]}, InvalidArgument, "each other"),
+        ("include", {"group": "a", "included": ["a"]}, InvalidArgument, "itself"),
+        ("uninclude", {"group": "staff", "included": ["a"]}, NotFound, "does not include"),
+        ("allow", {"group": "a", "to": ["any"], "excluded": ["pay"]}, InvalidArgument, "defined"),
+        ("unname", {"name": "payroll"}, Conflict, "in use"),
+        ("name", {"name": "hub", "networks": ["::1"]}, InvalidArgument, "cannot be a name"),
+        ("name", {"name": "office", "networks": many}, TooLarge, "finance would have more than"),
+    ):
+        with pytest.raises(error, match=cause):
+            await office.tunnel(f"access_{command}", **asked)
+    assert await stored(office) == POLICY
+
+
+async def test_an_expectation_that_a_device_has_broken_blocks_no_other_change(office):
+    policy = {
+        "default": "none",
+        "rules": [{"group": "staff", "to": "group:servers", "ports": "22/tcp"}],
+        "expectations": [{"group": "staff", "to": "10.77.0.9", "reaches": False}],
+    }
+    await office.tunnel("access_apply", policy=policy)
+    server = {"public_key": new_key(), "allowed_ips": ["10.77.0.9/32"], "group": "servers"}
+    await office.tunnel("add", name="server", **server)
+    result = await office.tunnel("access_allow", group="staff", to=["hub"])
+    assert "no longer holds" in result["effect"]["warnings"][0]
+    with pytest.raises(Conflict):
+        await office.tunnel("access_allow", group="staff", to=["peers"])
+
+
+async def test_who_lists_the_active_devices_page_by_page(office):
+    await office.tunnel("access_apply", policy=POLICY | {"default": "group:finance"})
+    for name in ("Fred", "Leaver"):
+        await (await office.invite(name, group="finance")).use()
+    await office.ask("person_suspend", who="Leaver")
+    first = await office.tunnel("access_who", to="payroll", limit=2)
+    fred, branch = first["devices"]
+    assert fred["person_name"] == "Fred"
+    assert branch["allowed_ips"] == ["10.77.0.3/32", "192.168.7.0/24"]
+    assert first["kept_out"] == ["staff"]
+    [way] = first["groups"][-1]["ways"]
+    assert way["text"] == "finance may reach payroll on 443/tcp, and the default is group:finance"
+    last = await office.tunnel("access_who", to="payroll", cursor=first["cursor"])
+    assert [each["name"] for each in last["devices"]] == ["printer"]
+    assert last["cursor"] is None
+
+
+async def test_a_route_that_no_rule_opens_is_named(office):
+    await office.tunnel("defaults", client={"routes": ["10.99.0.0/24", "10.98.0.0/24"]})
+    own = {"routes": ["10.99.0.20/32"]}
+    await office.tunnel("add", name="pc", public_key=new_key(), group="staff", client=own)
+    warnings = (await office.tunnel("access_apply", policy=POLICY))["effect"]["warnings"]
+    assert warnings == [
+        "The devices' files have a route to 10.98.0.0/24, which no rule opens.",
+        "No rule opens 10.99.0.20/32 to the group staff, but it is a route of pc.",
+    ]
+    assert (await office.tunnel("name_server_check", device="pc"))["routes"] == warnings
+
+
+async def test_an_older_member_never_gets_a_rule_without_its_exception(unformed):
+    office = unformed
+    office.cluster.settings = evolve(office.cluster.settings, features=7)
+    await office.cluster.form("n1")
+    for command, asked in (
+        ("allow", {"group": "staff", "to": ["any"], "excluded": ["10.99.0.20"]}),
+        ("name", {"name": "payroll", "networks": ["10.99.0.20"]}),
+        ("apply", {"policy": POLICY}),
+    ):
+        with pytest.raises(NewerFormat, match="older"):
+            await office.tunnel(f"access_{command}", **asked)
+    for command, asked in (
+        ("allow", {"group": "staff", "to": ["hub", "peers"], "ports": ["tcp", "icmp"]}),
+        ("revoke", {"group": "staff", "ports": ["tcp"]}),
+        ("default", {"default": "any"}),
+        ("off", {}),
+    ):
+        result = await office.tunnel(f"access_{command}", **asked)
+        assert result["access"]["policy"] == await stored(office)

@@ -1,0 +1,127 @@
+"""Administrators ask who reaches what, and change the rules within the portal's limits."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+from attrs import evolve
+
+from nefia.base.errors import NefiaError
+from nefia.hub.actions.rule_admin import RuleAdmin
+from tests.hub.actions.office import PORTAL, refused
+from tests.portal.web import *  # noqa: F403
+
+POLICY = {
+    "default": "none",
+    "names": {"office": ["10.99.0.0/24"], "payroll": ["10.99.0.20"], "wiki": ["10.99.0.30"]},
+    "rules": [
+        {"group": "office", "to": "office"},
+        {"group": "contractors", "to": "wiki"},
+        {"group": "ops", "to": "10.1.0.0/24", "ports": "9700/tcp", "excluded": ["10.1.0.2"]},
+        {"group": "cloud", "to": "169.254.77.7"},
+    ],
+    "expectations": [
+        {"group": "contractors", "to": "payroll", "reaches": False},
+        {"group": "", "to": "payroll", "reaches": False},
+        {"group": "office", "to": "10.99.0.30", "reaches": True},
+    ],
+}
+
+
+@pytest.fixture
+async def admin(web, monkeypatch):
+    monkeypatch.setattr(RuleAdmin, "_require_ready", AsyncMock())
+    web.office.portal = evolve(PORTAL, edit_access=True)
+    await (await web.office.sign_in("anna")).add_device("phone")
+    await web.office.tunnel("access_apply", policy=POLICY)
+    return await web.admin()
+
+
+async def preview_of_exception(admin):
+    form = await admin.follow(await admin.open("/access"), "Change office: office")
+    return await admin.press(form, "Show the effect", **{"except": "payroll"})
+
+
+async def test_a_change_is_previewed_confirmed_and_recorded(web, admin):
+    preview = await preview_of_exception(admin)
+    assert "of 1 person (Anna) Loses 10.99.0.20 (payroll)" in preview.text
+    assert "Because office may reach office." in (await admin.open("/access/who?to=payroll")).text
+    assert (await admin.press(preview, "Back")).one(id="except").attrs["value"] == "payroll"
+
+    rules = await admin.press(preview, "Confirm")
+    assert "Nobody reaches it" in (await admin.follow(rules, "payroll")).text
+    what, by = (await web.office.history())[-1]
+    assert what == "the group office of wg0 may reach office except payroll"
+    assert by.startswith("desk (portal")
+    assert "changed or removed meanwhile" in (await admin.press(preview, "Confirm")).text
+
+
+async def test_a_preview_of_another_policy_is_shown_again(web, admin):
+    preview = await preview_of_exception(admin)
+    await web.office.tunnel("access_include", group="finance", included=["office"])
+    again = await admin.press(preview, "Confirm")
+    assert "your change was not made" in again.text
+    assert "finance No device Loses 10.99.0.20" in again.text
+    assert "were changed" in (await admin.press(again, "Confirm")).text
+
+
+async def test_each_form_makes_its_change(web, admin):
+    await web.office.tunnel("access_apply", policy={"default": "none"})
+    await web.office.tunnel("access_off")
+    for link, button, typed in (
+        ("Add name", "Show the effect", {"name": "Büro", "networks": "10.2.0.0/24, fd02::/64"}),
+        ("Add rule", "Show the effect", {"group": "a", "to": "Büro hub", "default": "any"}),
+        ("Include a group", "Show the effect", {"group": "b", "included": "a"}),
+        ("Change the default", "Show the effect", {"default": "group:b"}),
+        ("Change a: Büro", "Remove this rule", {}),
+        ("Change the name Büro", "Remove this name", {}),
+    ):
+        form = await admin.follow(await admin.open("/access"), link)
+        await admin.press(await admin.press(form, button, **typed), "Confirm")
+    assert (await web.office.tunnel("access"))["policy"] == {
+        "default": "group:b",
+        "includes": {"b": ["a"]},
+        "rules": [{"group": "a", "to": "hub"}],
+    }
+
+
+async def test_a_mistake_shows_the_form_again(admin):
+    form = await admin.open("/access/rule")
+    for field, text in {"group": "<b>", "to": "10.0.0.1/8", "except": "hub", "ports": "22"}.items():
+        page = await admin.press(
+            form, "Show the effect", **{"group": "a", "to": "hub", field: text}
+        )
+        assert f'"{text}"' in page.wrong[field]
+    assert "nor a defined name" in (await admin.open("/access/who?to=payrol")).text
+
+
+async def test_the_daemon_refuses_what_the_portal_may_not_do(web, admin):
+    thief = await web.office.admin()
+    ops = POLICY["rules"][2]
+    for edit, cause in (
+        ({"default": "unrestricted"}, "off"),
+        ({"allow": [{"group": "a", "to": "any", "ports": "9700-9700/udp"}]}, "port 9700"),
+        ({"allow": [ops | {"excluded": []}]}, "port 9700"),
+        ({"includes": {"office": ["ops"]}}, "port 9700"),
+        ({"default": "group:cloud"}, "link-local"),
+        ({"names": {"wiki": ["169.254.77.7"]}}, "link-local"),
+        ({"names": {"payroll": ["10.99.0.21"]}}, "weaken"),
+        ({"names": {"payroll": []}}, "in use"),
+        ({"names": {"wiki": ["10.99.0.16/28"]}}, "contractors must not reach"),
+        ({"includes": {"contractors": ["office"]}}, "contractors must not reach"),
+        ({"default": "any"}, "without a group must not reach"),
+        ({"remove": POLICY["rules"][:1]}, "office must reach"),
+    ):
+        with pytest.raises(NefiaError, match=cause):
+            await thief("change_access", edit=edit)
+    await web.office.tunnel("access_apply", policy={"default": "none"})
+    with pytest.raises(NefiaError, match="cannot switch the rules off"):
+        await thief("change_access", edit={"default": "unrestricted"})
+
+
+async def test_only_administrators_edit_and_only_if_root_has_enabled_it(web, admin):
+    with refused("not_allowed"):
+        await (await web.office.sign_in("anna"))("change_access", edit={})
+    web.office.portal = PORTAL
+    with refused("editing_off"):
+        await (await web.office.admin())("change_access", edit={})
+    assert not (await admin.open("/access")).named("a", "Add rule")
