@@ -1,4 +1,4 @@
-"""What access rules cost a forwarded packet, with 100 and with 10,000 peers.
+"""What access rules cost a forwarded packet, by the number of peers and of rules.
 
 python -m benchmarks.access_rules [--rounds 15] [--peers 100 10000]
 
@@ -21,18 +21,28 @@ from tests.hub.access.access_network import SERVER, AccessNetwork, restriction
 
 PACKETS = 20_000
 SENDER = "10.77.0.11"
-GROUPS = 10
-RULES = [f"g{n} {SERVER}/32 {port}/udp" for n in range(GROUPS) for port in range(5, 10)]
+GROUPS = 5
+OTHERS = range(1, 200)
+MORE_RULES = {
+    "1 rule": [],
+    "200 rules for other hosts": [f"10.1.{n}.2/32 9/udp" for n in OTHERS],
+    "200 rules for other ports": [f"{SERVER}/32 {9 + 2 * n}/udp" for n in OTHERS],
+    "200 mixed rules": [f"10.1.{n}.2/32 {f'{n % 20}/udp' if n % 20 else ''}" for n in OTHERS],
+}
+"""What each group has before the rule that the packets match."""
+MEMBERS = [(f"10.1.0.{n}", 9700) for n in (1, 3, 4)]
 
 
-def load(network: AccessNetwork, peers: int) -> None:
+def load(network: AccessNetwork, peers: int, more: str) -> None:
+    of_group = [*MORE_RULES[more], f"{SERVER}/32 9/udp"]
+    rules = [f"g{n} {each}" for n in range(GROUPS) for each in of_group]
     groups = {f"{ip_address(SENDER) + n}/32": f"g{n % GROUPS}" for n in range(peers)}
     began = time.perf_counter()
-    network.put(restriction(groups, *RULES))
+    network.put(restriction(groups, *rules), *MEMBERS)
     loaded = time.perf_counter()
-    network.put(restriction(groups | {f"{SENDER}/32": "g1"}, *RULES))
+    network.put(restriction(groups | {f"{SENDER}/32": "g1"}, *rules), *MEMBERS)
     first, changed = 1000 * (loaded - began), 1000 * (time.perf_counter() - loaded)
-    print(f"{peers} peers: {first:.0f} ms to load, {changed:.0f} ms to change one")
+    print(f"{peers} peers, {more}: {first:.0f} ms to load, {changed:.0f} ms to change one")
     assert not network.passes(SENDER, SERVER, "10/udp")
 
 
@@ -52,12 +62,15 @@ def main() -> None:
     options = parser.parse_args()
     with ExitStack() as stack:
         hubs = {}
-        for peers in (0, *options.peers):
+        fewest, *larger = options.peers
+        cases = [(fewest, more) for more in MORE_RULES]
+        cases += [(peers, "200 mixed rules") for peers in larger]
+        for peers, more in ((0, ""), *cases):
             network = stack.enter_context(AccessNetwork())
             if peers:
-                load(network, peers)
+                load(network, peers, more)
             sender, _ = udp_pair(network, network.peers, network.server, (SERVER, 9), stack)
-            name = f"{peers} peers" if peers else "no rules"
+            name = f"{peers} peers, {more}" if peers else "no table"
             hubs[name] = partial(microseconds, network, sender)
         compare(hubs, options.rounds)
 

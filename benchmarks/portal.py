@@ -39,6 +39,14 @@ OPENID = {"issuer": "http://127.0.0.1:9", "client_id": "nefia", "staff": ["*"]}
 
 def form(directory: Path, stack: ExitStack, nodes: int = 3) -> Hub:
     """Start the hubs, and return the one that runs the tunnel and the portal."""
+    return serving(start_hubs(directory, stack, nodes))
+
+
+def serving(hubs: list[Hub]) -> Hub:
+    return at_leisure(lambda: next(filter(Hub.runs_services, hubs), None), "the services run")
+
+
+def start_hubs(directory: Path, stack: ExitStack, nodes: int) -> list[Hub]:
     interface = {
         "PrivateKey": new_pair().private,
         "ListenPort": str(PORT),
@@ -48,7 +56,7 @@ def form(directory: Path, stack: ExitStack, nodes: int = 3) -> Hub:
     portal = {"url": f"http://{LISTEN}", "listen": LISTEN, "user": "nobody", "openid": OPENID}
     services = [
         {"name": "wg0", "kind": "wireguard", **tunnel},
-        {"name": "portal", "kind": "portal", **portal},
+        {"name": "portal", "kind": "portal", "edit_access": True, **portal},
     ]
     switch, hubs = stack.enter_context(Switch()), []
     for number in range(1, nodes + 1):
@@ -57,7 +65,7 @@ def form(directory: Path, stack: ExitStack, nodes: int = 3) -> Hub:
         hub.configure(services)
         hub.install(host, stack)
     stack.enter_context(Cluster(hubs)).form()
-    return at_leisure(lambda: next(filter(Hub.runs_services, hubs), None), "the services run")
+    return hubs
 
 
 def portal_pid(hub: Hub) -> int:
@@ -72,7 +80,7 @@ def peak_mb(pid: int) -> float:
     return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
 
 
-def add_peers(hub: Hub, numbers: range) -> None:
+def add_peers(hub: Hub, numbers: range, groups: int = 0) -> None:
     peers = [
         {
             "name": f"peer-{n}",
@@ -81,6 +89,8 @@ def add_peers(hub: Hub, numbers: range) -> None:
         }
         for n in numbers
     ]
+    for number, peer in enumerate(peers if groups else ()):
+        peer["group"] = f"g{number % groups}"
     for first in range(0, len(peers), 100):
         part = peers[first : first + 100]
         assert not hub.call("tunnel_import", peers=part, wait=part[-1] is peers[-1])["refused"]

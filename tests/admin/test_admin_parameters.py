@@ -56,12 +56,19 @@ RIGHT = {
 }
 RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]', "default": '"none"', "to": '["hub"]'}
 ASSIGNMENTS = {"assignments": '[{"device":"a","person":"b"}]'}
+RIGHT_BY_NAME |= {"included": '["a"]', "sha256": f'"{"0" * 64}"'}
 RIGHT_BY_ACTION = {
+    "backup_max_age": {"max_age": '"24h"'},
+    "lifetime_preview": {"lifetime": '"24h"'},
+    "portal_access_who": {"to": '"hub"'},
     "person_assign_many": ASSIGNMENTS,
     "portal_assign_many": ASSIGNMENTS,
     "portal_invite_person": {"person": '"1"'},
     "queue_remove_all": {"state": '"done"'},
     "tunnel_access_check": {"address": '"10.1.0.1"', "ports": '"53/udp"'},
+    "tunnel_access_apply": {"policy": '{"default":"none","names":{"a":["::1"]}}'},
+    "tunnel_access_name": {"name": '"a"', "networks": '["::1"]'},
+    "tunnel_access_who": {"to": '"hub"'},
     "tunnel_log_keep": {"retention": '"24h"'},
 }
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -15,7 +18,7 @@ from tests.end_to_end.traffic import socket_on
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, needs_wireguard
 from tests.hosts import Host
 from tests.trials.tunnel_peers import Office, reaches
-from tests.waiting import IN_GUEST, until
+from tests.waiting import IN_GUEST, LIMIT_SECONDS, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
 
@@ -43,6 +46,11 @@ class Probe:
             while self._receivers[port].recv(1):
                 found = True
         return found
+
+    def knock(self, is_over: threading.Event) -> None:
+        """Send to the denied port every millisecond. `open_ports` tells if anything has arrived."""
+        while not is_over.wait(0.001):
+            self._sender.sendto(b"x", (SERVER, DENIED))
 
     def open_ports(self) -> set[int]:
         """Send until the allowed port is reached. The denied one is always tried first."""
@@ -172,3 +180,80 @@ def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(tmp_pat
             assert f"guests has since lost {address}/32" in done.stdout + done.stderr
             assert "laptop of tunnel has an expiry only now" in done.stdout + done.stderr
             assert (address in office.tunnel("access", "show")) == ("--old-rights" in options)
+
+
+BY_PORT = {
+    "default": "any",
+    "rules": [
+        {"group": "staff", "to": SERVER, "ports": f"{ALLOWED}/{it}"} for it in ("tcp", "udp")
+    ],
+}
+BY_EXCEPTION = {
+    "default": "none",
+    "names": {"server": [SERVER]},
+    "includes": {"staff": ["base"]},
+    "rules": [
+        {"group": "staff", "to": "any", "excluded": ["server"]},
+        {"group": "base", "to": "server", "ports": f"1-{ALLOWED}/tcp"},
+        {"group": "base", "to": "server", "ports": f"{ALLOWED}/udp"},
+        {"group": "base", "to": "server", "ports": f"{DENIED + 1}-9000/udp"},
+    ],
+}
+
+
+def test_a_failover_amid_applies_keeps_what_both_policies_agree_on(tmp_path: Path) -> None:
+    is_over = threading.Event()
+    applied = []
+
+    def apply_in_turn(office: Office) -> None:
+        """It never pauses, so each leader dies in the middle of an apply."""
+        policies = cycle([BY_EXCEPTION, BY_PORT])
+        while not is_over.is_set():
+            for daemon in office.cluster.running:
+                while not is_over.is_set() and daemon.ask(
+                    "tunnel_access_apply", policy=next(policies)
+                ):
+                    applied.append(daemon)
+            is_over.wait(0.05)
+
+    with Office(tmp_path) as office, ExitStack() as stack:
+        for hub in office.network.hubs:
+            hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+        office.tunnel("add", "laptop", "--group", "staff", "--output", str(office.laptop_file))
+        office.cluster.wait_leader().call("tunnel_access_apply", policy=BY_PORT)
+        office.laptop.run("wg-quick", "up", str(office.laptop_file))
+        probe = Probe(stack, office.laptop, office.network.remotes[0])
+        assert probe.open_ports() == {ALLOWED}
+        listener = stack.enter_context(
+            socket_on(office.network.remotes[0], kind=socket.SOCK_STREAM)
+        )
+        listener.bind((SERVER, ALLOWED))
+        listener.listen()
+        client = stack.enter_context(socket_on(office.laptop, kind=socket.SOCK_STREAM))
+        client.settimeout(LIMIT_SECONDS)
+        client.connect((SERVER, ALLOWED))
+        server = stack.enter_context(listener.accept()[0])
+        server.settimeout(LIMIT_SECONDS)
+
+        def talks_through_ten_applies() -> bool:
+            for sender, receiver in ((client, server), (server, client)):
+                sender.sendall(b"x")
+                assert receiver.recv(1) == b"x"
+            return len(applied) >= 10
+
+        threads = stack.enter_context(ThreadPoolExecutor(2))
+        stack.callback(is_over.set)
+        tasks = [threads.submit(probe.knock, is_over), threads.submit(apply_in_turn, office)]
+        for _ in range(3):
+            applied.clear()
+            until(talks_through_ten_applies, "the policies alternate")
+            killed = office.cluster.wait_healthy()
+            killed.kill()
+            office.await_hub()
+            killed.start()
+        applied.clear()
+        until(talks_through_ten_applies, "the connection has outlasted the failovers")
+        is_over.set()
+        for each in tasks:
+            each.result()
+        assert probe.open_ports() == {ALLOWED}

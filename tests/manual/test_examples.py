@@ -321,6 +321,18 @@ def access_rules(reader: Reader, site: Site) -> None:
 
 
 @scenario
+def access_policy(reader: Reader, site: Site) -> None:
+    set_up_hub(site)
+    leader = site.serving()
+    leader.install("/etc/nefia/access.yaml", reader.take().text)
+    reader.replacements = {"access.yaml": "/etc/nefia/access.yaml"}
+    assert "because finance may reach payroll" in reader.type(reader.take(), leader)
+    # The expectations would bind the pages that follow.
+    leader.call("tunnel_access_apply", policy={"default": "any"})
+    leader.call("tunnel_access_off")
+
+
+@scenario
 def scripts(reader: Reader, site: Site) -> None:
     """The playbook needs Ansible, so only its commands are checked."""
     playbook = reader.unread.pop().text

@@ -35,6 +35,16 @@ def _copy(name: str, file: str, old: str, new: str) -> Mutant:
     return Mutant(28, f"access: a copy {name}", file, old, new, tests, simulated=False)
 
 
+def _policy(name: str, file: str, old: str, new: str, tests: str) -> Mutant:
+    return Mutant(29, f"policy: {name}", f"nefia/{file}", old, new, (tests,), simulated=False)
+
+
+_SAFEGUARDS = "hub/access/safeguards.py"
+_IN_PORTAL = "hub/actions/portal_rules.py"
+_RANDOM = "tests/hub/access/test_random_policies.py::test_"
+_ACTIONS = "tests/hub/actions/test_access_policy.py"
+_PAGES = "tests/portal/test_access_pages.py"
+_LIFETIMES = "tests/hub/actions/test_leases.py::test_"
 _ORDER = "rules_come_before_the_link_and_a_group_before_its_key"
 
 ACCESS_MUTANTS = (
@@ -66,6 +76,67 @@ ACCESS_MUTANTS = (
     _unnamed("the members' ports are open", "*members, *link_local,", "*link_local,"),
     _unnamed("the link-local range is open", "*members, *link_local,", "*members,"),
     _unnamed("any rule names them", "match + accept", "match + nft.accept()", CHAINS),
+    _policy(
+        "the kernel ignores exceptions",
+        "hub/access/group_chains.py",
+        "whole - Spans.of_networks(rule.excluded)",
+        "whole",
+        _RANDOM + "the_kernel_passes_what_the_model_does",
+    ),
+    _policy(
+        "what an exception leaves is named",
+        "hub/access/targets.py",
+        "- LINK_LOCAL_ADDRESSES",
+        "- LINK_LOCAL_ADDRESSES - Spans.of_networks(rule.excluded)",
+        _RANDOM + "what_an_exception_leaves_of_a_wide_rule_names_nothing",
+    ),
+    _policy(
+        "an older member gets no exception",
+        "hub/actions/rule_admin.py",
+        "api.AccessAllow(excluded=())",
+        "api.AccessAllow()",
+        _ACTIONS,
+    ),
+    _policy(
+        "off ignores expectations",
+        _SAFEGUARDS,
+        "if not after.is_restricted:",
+        "if False:",
+        _ACTIONS,
+    ),
+    _policy(
+        "an unjudged policy is replaced",
+        "state/tunnels/access.py",
+        "if command.replaces !=",
+        "if False and command.replaces !=",
+        "tests/state/test_access_rules.py",
+    ),
+    _policy("the portal has no limits", _IN_PORTAL, ", is_from_portal=True", "", _PAGES),
+    _policy("the portal always edits", _IN_PORTAL, "not visit.portal.edit_access", "False", _PAGES),
+    _policy(
+        "an old preview confirms",
+        _IN_PORTAL,
+        "request.confirmed != preview.digest",
+        "not request.confirmed",
+        _PAGES,
+    ),
+    _policy(
+        "a name weakens an expectation",
+        _SAFEGUARDS,
+        "bool(old_addresses - new_addresses)",
+        "False",
+        _PAGES,
+    ),
+    _policy(
+        "the portal lifts any exception", _SAFEGUARDS, "not no_longer_excluded", "True", _PAGES
+    ),
+    _policy(
+        "an upgrade shortens lifetimes",
+        "hub/actions/lifetimes.py",
+        "recorded_ms is not None and",
+        "recorded_ms is None or",
+        _LIFETIMES + "an_upgrade_alone_shortens_no_lifetime",
+    ),
     _restore("brings back old rules", RIGHTS, "in (rules, people)", "in (people,)"),
     _restore("brings back old groups", RIGHTS, '("group", "identity",', '("identity",'),
     _restore("extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
+from tests.end_to_end.tcp import connects
 from tests.processes import lives
 from tests.trials.portal import (
     PHONE,
@@ -24,6 +25,7 @@ from tests.trials.portal import (
     administrator,
     assert_nowhere,
     click,
+    link_in,
     private_key_in,
 )
 from tests.trials.portal_company import SERVER, SSH, URL, WEB, Company
@@ -32,6 +34,15 @@ from tests.waiting import until
 VIEWPORTS = {"desktop": {"width": 1280, "height": 800}, "phone": PHONE["viewport"]}
 GUEST, OTHER = "guest@example.com", "somebody.with.a.long.name@example.com"
 PASTED = f"Name\tE-mail\tGroup\tRoom\nA Guest\t{GUEST}\tsales\t7\nAnother\t{OTHER}\t\t9\n"
+
+
+PAYROLL = "10.88.0.20"
+
+
+class CompanyWithEditing(Company):
+    def _services(self):
+        *others, portal = super()._services()
+        return [*others, portal | {"edit_access": True}]
 
 
 class Desk:
@@ -48,6 +59,9 @@ class Desk:
         expect(self.page.locator("main")).to_contain_text(text)
         self.page.screenshot(path=self.screenshots / f"{self.width}-{name}.png", full_page=True)
         assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), name
+        for tab in self.page.locator("nav [aria-current]").all():
+            box = tab.bounding_box()
+            assert 0 <= box["x"] <= self.page.viewport_size["width"] - box["width"], name
 
     def follow(self, *links: str) -> None:
         for each in links:
@@ -232,6 +246,52 @@ class Desk:
         self.submit("Search", {"From": last_week, "To": last_week})
         self.sees("No connection matches", "no-connections")
 
+    def change_rules(self, link: str, typed: dict[str, str], effect: str) -> None:
+        name = "-".join(link.lower().split()[:2]).rstrip(":")
+        self.follow("Access", link)
+        self.sees("Show the effect", f"{name}-form")
+        self.submit("Show the effect", typed)
+        self.sees(effect, f"{name}-effect")
+        click(self.page, "Confirm")
+        self.sees("The access rules were changed", "rules")
+
+    def keep_staff_from_payroll(self) -> None:
+        company = self.company
+        company.server.run("ip", "address", "add", f"{PAYROLL}/24", "dev", "eth0")
+        self.change_rules("Add rule", {"Group": "staff", "May reach": "10.88.0.0/24"}, "Gains")
+        company.nefia("tunnel", "defaults", "--unset", "dns")
+        accept(company, link_in(company.nefia("tunnel", "invite", "Fred", "--group", "staff")))
+        until(lambda: connects(company.phone, PAYROLL, WEB), "staff reach payroll")
+
+        self.change_rules("Add name", {"Name": "payroll", "Stands for": PAYROLL}, "Nobody gains")
+        self.change_rules("Change staff: 10.88.0.0/24", {"Except": "payroll"}, f"Loses {PAYROLL}")
+        assert not connects(company.phone, PAYROLL, WEB)
+        until(company.phone_reaches, "staff reach the rest of the office")
+        self.change_rules("Include a group", {"Group": "finance", "Includes": "staff"}, "except")
+        self.change_rules("Add rule", {"Group": "finance", "May reach": "payroll"}, "Gains")
+        self.follow("People", "Fred")
+        self.submit("Save", {"Group": "finance"})
+        self.sees("changed the group of these devices: Fred", "regrouped")
+        until(lambda: connects(company.phone, PAYROLL, WEB), "finance reaches payroll")
+        self.follow("Access")
+        self.submit("Show who", {"Address or name": PAYROLL, "Port": f"{WEB}/tcp"})
+        self.sees("Because finance may reach payroll", "who")
+        expect(self.page.locator("tbody th")).to_have_text(["Fred"])
+        expect(self.page.locator("#kept-out")).to_contain_text("staff")
+
+    def renew_an_expired_device(self) -> None:
+        company = self.company
+        company.nefia("tunnel", "set", "Fred", "--expires", "1s", "--mtu", "1300")
+        until(lambda: company.peers()["Fred"]["state"] == "expired", "the device has expired")
+        self.follow("Devices")
+        self.sees("Expired", "expired-in-list")
+        self.follow("Extend Fred")
+        self.sees("Its access has ended", "expired")
+        click(self.page, "Renew")
+        self.sees("Fred was renewed", "renewed")
+        self.follow("Devices")
+        expect(self.page.get_by_text("Outdated file", exact=True).first).to_be_visible()
+
 
 def freeze(company: Company) -> None:
     hub = company.hub()
@@ -251,7 +311,10 @@ def main() -> None:
     parser.add_argument("--screenshots", type=Path, help="a directory in which to leave them")
     options = parser.parse_args()
     for width in VIEWPORTS:
-        with tempfile.TemporaryDirectory() as directory, Company(Path(directory)) as company:
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            CompanyWithEditing(Path(directory)) as company,
+        ):
             desk = Desk(company, width, options.screenshots or Path(directory))
             file = desk.download_across_a_failover(desk.invite())
             desk.tidy_devices()
@@ -261,6 +324,8 @@ def main() -> None:
             desk.hand_out_a_new_name_server()
             desk.dismiss_a_leaver_with_an_overlooked_device()
             desk.answer_an_auditor()
+            desk.keep_staff_from_payroll()
+            desk.renew_an_expired_device()
             freeze(company)
             assert_nowhere(company, [], [private_key_in(file)])
             assert not company.browser.complaints, company.browser.complaints

@@ -48,7 +48,7 @@ CHANGES_OF_A_PEER = {
 def requests():
     """Yield every action that takes a secret, with plausible parameters."""
     values = {"new_name": "other", "name": "printer", "who": "ada", "public_key": new_key()}
-    values |= {"digest": "0", "new_person": "guest"}
+    values |= {"digest": "0", "new_person": "guest", "to": "hub", "edit": {}}
     values["assignments"] = [{"device": "printer", "person": "ada"}]
     values["id"] = "n1"
     for name, action in sorted(declarations().items()):
