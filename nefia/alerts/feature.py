@@ -16,7 +16,7 @@ from nefia.alerts.heartbeat import Heartbeat
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.probe import SEND_TEST, Probe
 from nefia.alerts.reporter import Reporter
-from nefia.alerts.wording import is_vital
+from nefia.alerts.situation import is_serving
 from nefia.api.remarks import StatusWarning
 from nefia.base.clock import NodeClock
 from nefia.node.node import Node
@@ -42,7 +42,7 @@ class Alerts:
         courier = Courier(node, self._clock, self.channels)
         probe = Probe(node, self.channels, courier)
         reporter = Reporter(node, self._clock, self.channels, courier, self._lost_quorum)
-        heartbeat = Heartbeat(self._clock, self.channels, partial(_is_serving, node))
+        heartbeat = Heartbeat(self._clock, self.channels, partial(is_serving, node))
 
         def warnings() -> Iterator[StatusWarning]:
             yield from filter(None, [self.channels.warning])
@@ -61,10 +61,3 @@ class Alerts:
     async def _count_channels(self) -> int:
         """Without TLS nothing announces a new channel, so the file is read again."""
         return len((await self.channels.refresh()).for_messages)
-
-
-def _is_serving(node: Node) -> bool:
-    """A failing portal is a warning, but no reason to report the whole site as dead."""
-    services = node.services
-    is_stopped = any(is_vital(each) and not each.wanted for each in services.status())
-    return services.has_tenure and services.has_no_failure and not is_stopped

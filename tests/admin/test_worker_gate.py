@@ -16,8 +16,10 @@ from nefia.state.queue.senders import key_from
 REFUSED_MODULES = {
     "access",
     "acme",
+    "alerts",
     "assignments",
     "audit",
+    "backups",
     "certificates",
     "cluster",
     "conditions",
