@@ -723,7 +723,7 @@ class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):
         "servers."
     )
     scope = "cluster"
-    first: str
+    first: list[str]
     """The first of the endpoints. Its name may lead to somebody's home, so alerts hide it."""
 
     def __str__(self) -> str:
