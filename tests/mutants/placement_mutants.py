@@ -91,4 +91,25 @@ PLACEMENT_MUTANTS = (
         "False",
         "hub/gateway/test_uplinks.py",
     ),
+    _mutant(
+        "roles: losing the role is recorded as a fault",
+        "node/placement/member_health.py",
+        "self._failure_in(report) is not None",
+        "bool(report.reason)",
+        "node/test_roles.py::test_the_services_follow_at_once_and_nothing_is_reported",
+    ),
+    _mutant(
+        "roles: following the role among unfit nodes earns a back-off",
+        "node/placement/leader_placement.py",
+        "if health.own.lacked_role and",
+        "if False and",
+        "node/test_roles.py::test_a_failure_that_all_share_earns_no_back_off",
+    ),
+    _mutant(
+        "roles: a dead node keeps the role",
+        "services/checks/role.py",
+        "*self._members.connected()]",
+        "*self._members.members - {self._members.node_id}]",
+        "node/test_roles.py::test_a_lost_holders_last_report_does_not_count",
+    ),
 )
