@@ -98,6 +98,9 @@ def start(setup: Setup, name: str) -> None:
 
 def _explain(service: ServiceStatus) -> None:
     """Say why a service has not reached the requested state, and where to look."""
+    if service.awaits_jobs:
+        line("The running jobs may finish first. See nefia service list.")
+        return
     if service.state == "stopping":
         line(
             "Its last run has not ended: its on_demote, PostDown or unit is still at work, or a "

@@ -14,7 +14,7 @@ from attrs import frozen
 from nefia.api.cluster import GetMembers, GetStatus, TransferLeader
 from nefia.api.history import Failover
 from nefia.api.members import Members
-from nefia.api.services import ServiceStatus
+from nefia.api.services import ServiceStatus, stop_seconds
 from nefia.api.status import Status
 from nefia.base.container import is_container, signal_command
 from nefia.base.errors import DrillRefused, NefiaError, OutcomeUnknown, Permission
@@ -59,6 +59,8 @@ class Drill:
     services: tuple[str, ...]
     has_devices: bool = False
     """Whether a tunnel has peers."""
+    stop_seconds: float = 0.0
+    """How long the services' stops can hold up a switchover."""
 
     @property
     def by_hand(self) -> bool:
@@ -93,6 +95,7 @@ def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
         address=status.leader_addr or "",
         local=local,
         services=tuple(service.name for service in _wanted(view)),
+        stop_seconds=stop_seconds(view.services),
         has_devices=any(each.detail and each.detail.peer_count for each in _wanted(view)),
     )
 
@@ -210,7 +213,10 @@ class DrillRunner:
         if drill.kind is DrillKind.TRANSFER:
             # The switchover may have happened despite a timeout. The next steps will show.
             with suppress(OutcomeUnknown):
-                drill.own.call(TransferLeader(reason=REASON), TRANSFER_SECONDS, forward=True)
+                seconds = TRANSFER_SECONDS + drill.stop_seconds
+                moved = drill.own.call(TransferLeader(reason=REASON), seconds, forward=True)
+                # The old leader has served for as long as it waited for its jobs.
+                self._acted_at += moved.phases.get("jobs_ms", 0) / 1000
             yield
             return
         assert drill.local is not None

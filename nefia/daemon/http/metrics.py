@@ -230,7 +230,13 @@ def _services(services: Iterable[ServiceStatus], left_out: Iterable[str]) -> Ite
     failures = GaugeMetricFamily(
         "nefia_service_failures", "Consecutive failures of the service.", labels=["service"]
     )
+    awaits_jobs = GaugeMetricFamily(
+        "nefia_service_awaits_jobs",
+        "1 for a worker that does not run only because a planned stop lets jobs finish.",
+        labels=["service"],
+    )
     for service in services:
+        awaits_jobs.add_metric([service.name], service.awaits_jobs)
         running.add_metric([service.name], service.state == "running")
         failures.add_metric([service.name], service.failures)
         wanted.add_metric([service.name], service.wanted)
@@ -240,6 +246,7 @@ def _services(services: Iterable[ServiceStatus], left_out: Iterable[str]) -> Ite
     yield running
     yield wanted
     yield failures
+    yield awaits_jobs
 
 
 def _tunnels(services: Iterable[ServiceStatus]) -> list[Metric]:
