@@ -151,7 +151,7 @@ class TenureManager(LeaderServices):
             self._keeps,
         )
         self.supervisor.want(node.member_health.placement.stopped)
-        self._workers = SupervisedWorkers(self.supervisor, node.member_health)
+        self._workers = SupervisedWorkers(self.supervisor, node)
         self.job_wait = JobWait(self._workers)
         self._lease_end = -math.inf
         """The end of the lease that Raft has earned. The guard may not have heard of it yet."""

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from nefia.config.schema.service_base import ServiceBase
 from nefia.node.job_wait import Workers
-from nefia.node.placement.member_health import MemberHealth
+from nefia.node.node import Node
+from nefia.services.interface import ServiceState
+from nefia.services.supervised import Supervised
 from nefia.services.supervisor import Supervisor
 
 
 class SupervisedWorkers(Workers):
     """Call `notify` whenever a service changes its state during the wait."""
 
-    def __init__(self, supervisor: Supervisor, members: MemberHealth) -> None:
+    def __init__(self, supervisor: Supervisor, node: Node) -> None:
         self._supervisor = supervisor
-        self._members = members
+        self._node = node
+        self._members = node.member_health
 
     def pause(self, reason: str) -> None:
         self._supervisor.pause_workers(reason)
@@ -33,6 +37,8 @@ class SupervisedWorkers(Workers):
         # Weighted checks and the clock are not among the `failing` checks.
         with_failed_check = {check.service for check in own.failing}
         for each in self._supervisor.all:
+            if self._cannot_start_again(each):
+                return f"{each.name} does not run"
             if not (each.carries_clients and each.is_wanted):
                 continue
             if each.name in with_failed_check:
@@ -40,6 +46,13 @@ class SupervisedWorkers(Workers):
             if each.has_failed or self._supervisor.why_not_launched(each):
                 return f"{each.name} does not run"
         return ""
+
+    def _cannot_start_again(self, each: Supervised) -> bool:
+        """systemd starts no gated unit while it waits to stop the guard, as before a reboot."""
+        config = each.service.config
+        has_units = isinstance(config, ServiceBase) and bool(config.units)
+        is_down = each.is_wanted and each.state is not ServiceState.RUNNING
+        return has_units and is_down and self._node.duplicates.leaving
 
     async def await_change(self) -> None:
         await self._members.changed.wait()

@@ -11,6 +11,7 @@ from nefia.api.faults import services_down
 from nefia.api.remarks.faults import WorkerAwaitsJobs
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.schema.systemd import SystemdConfig
 from tests.node.job_stubs import GuardWithWorkers, StubWorker
 from tests.node.service_stubs import ServiceCluster
 
@@ -305,3 +306,32 @@ async def test_a_failover_during_the_wait_is_not_recorded_as_planned(nodes, nurs
     assert call.error.changed
     assert "switchover" not in site.last_failover().detail
     assert not site.services.lives.overlaps()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("move", "runs_on"), [("exit", "n2"), ("switchover", "n1")])
+async def test_a_unit_that_dies_ends_only_the_wait_of_an_exit(nodes, nursery, move, runs_on):
+    site = await Site(nodes, nursery, SystemdConfig(name="web", unit="web.service"), WORKER).form()
+    PLANNED_MOVES[move](nodes)
+    await trio.sleep(0.5)
+    site.on_n1["web"].fail()
+    await trio.sleep(1)
+    assert site.running_on() == {"web": runs_on, "job": runs_on}
+
+
+@pytest.mark.release
+async def test_a_duplicate_cluster_gives_way_without_waiting_for_its_job(nodes, nursery):
+    site = Site(nodes, nursery, WORKER)
+    await nodes.start("n1")
+    await nodes.start("n2", peers=("n1",))
+    nodes.cut("n1", "n2")
+    for name in ("n1", "n2"):
+        await nodes.ask(name, "init")
+    await nodes.until(lambda: len(site.services.lives.running()) == 2)
+    [worker] = site.services.guards["n1"].services
+    worker.job_seconds = JOB_SECONDS
+    for payload in range(5):
+        await nodes.push("n2", payload)
+    nodes.heal()
+    await nodes.until(lambda: not worker.runs, 30)
+    assert worker.interruptions == 1
