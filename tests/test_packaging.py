@@ -36,8 +36,10 @@ INSTALLED = {
         for name in (
             "nefia.service",
             "nefia-guard.service",
+            "nefia-stop-order.service",
             "nefia-files.socket",
             "nefia-files@.service",
+            "needrestart.conf",
             "prometheus-alerts.yaml",
             "grafana-dashboard.json",
         )

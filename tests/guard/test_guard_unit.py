@@ -135,7 +135,8 @@ def test_the_units_fit_together() -> None:
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs systemd-analyze")
 def test_systemd_understands_them(tmp_path: Path) -> None:
-    copies = [tmp_path / name for name in ("nefia.service", "nefia-guard.service")]
+    names = ("nefia.service", "nefia-guard.service", "nefia-stop-order.service")
+    copies = [tmp_path / name for name in names]
     for copy in copies:
         text = (PACKAGING / copy.name).read_text()
         copy.write_text(text.replace("/usr/local/bin/nefia", "/bin/true"))

@@ -55,6 +55,7 @@ LISTED = (
     Listed("`/etc/sysctl.d/90-nefia.conf`", r"file etc/sysctl\.d/90-nefia\.conf"),
     Listed("`/etc/modules-load.d/nefia.conf`", r"file etc/modules-load\.d/nefia\.conf"),
     Listed("the units", r"file etc/systemd/system/.*nefia"),
+    Listed("needrestart's exemption", r"file etc/needrestart/conf\.d/nefia-units\.conf"),
     Listed("The tunnel's file", r"file etc/wireguard/TUNNEL\.conf"),
     Listed("`net.ipv4.ip_forward`", r"sysctl net\.ipv4\.ip_forward", Phase.REMOVED),
     Listed("`forwarding`", r"sysctl net\.ipv[46]\.conf\.\w+\.forwarding", Phase.REMOVED),

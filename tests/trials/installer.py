@@ -25,7 +25,7 @@ from tests.test_packaging import INSTALLED, LOCK
 from tests.trials.company import Company
 from tests.trials.first_hub import APT_OPTIONS, follow_page, lose_leader, secrets_of
 from tests.trials.images import scratch, with_packages
-from tests.trials.package_steps import invocations, kill
+from tests.trials.package_steps import EXEMPTION, invocations, kill
 from tests.waiting import at_leisure
 from tools.debian_package import NETWORK, ROOT, build_system
 from tools.debian_system import layer
@@ -116,6 +116,7 @@ def install(company: Company, machine: Machine) -> None:
         path = f"lib/systemd/system/{Path(name).name}" if is_unit else name
         machine.run("runuser", "-u", "nefia-portal", "--", "test", "-r", f"/usr/local/{path}")
     assert os.listdir(machine.root / "usr/local/share/man/man1") == ["nefia.1"]
+    machine.run("grep", "override_rc", f"/{EXEMPTION}")
 
 
 def failed_upgrade(company: Company, machine: Machine, is_undisturbed: bool) -> None:
@@ -165,6 +166,7 @@ def uninstall(company: Company, machine: Machine, bare: set[Path]) -> None:
     company.type(machine, f"{SCRIPT} --uninstall")
     assert (installed(machine), secrets_of(machine)) == (bare, before)
     assert not [*machine.root.glob("etc/systemd/system/**/nefia*")]
+    assert not (machine.root / "etc/needrestart").exists()
     assert not any(b"/lib/nefia/" in each for each in machine.command_lines())
     start = "systemctl enable --now nefia"
     assert start in company.type(machine, SCRIPT)

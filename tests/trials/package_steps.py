@@ -18,6 +18,7 @@ from tests.trials.images import INSTALL
 from tests.waiting import until
 from tools.debian_package import ROOT, build, build_system
 
+EXEMPTION = "etc/needrestart/conf.d/nefia-units.conf"
 LATE_SECONDS = 3.0
 """A machine gets its address this long after its systemd has started nefia."""
 
@@ -97,7 +98,9 @@ def remove(hub: Hub) -> None:
     """Removal keeps data, keys and configuration. A purge keeps only the services' files."""
     machine = hub.follower()
     data, configuration = machine.root / "var/lib/nefia", machine.root / "etc/nefia"
+    machine.run("grep", "override_rc", f"/{EXEMPTION}")
     hub.type(machine, "apt-get remove --yes nefia", shows=False)
+    assert not (machine.root / EXEMPTION).is_symlink()
     assert not (machine.root / "usr/bin/nefia").exists()
     assert (data / "cluster").is_dir()
     assert (configuration / "cluster-key.pem").is_file()

@@ -109,10 +109,13 @@ def end_fence_units(names: Collection[str]) -> None:
     os.waitpid(os.posix_spawnp(argv[0], argv, {}, file_actions=quiet, setsigmask=()), 0)
 
 
-def _removal(unit: _Unit) -> tuple[Run, Do]:
+def _removal(unit: _Unit) -> tuple[Run, Run, Do]:
     """Stop both units. systemctl returns when they are inactive, so no job is left pending."""
     return (
-        _systemctl("stop", unit.fence_unit, unit.name, may_fail=True),
+        # If the guard is about to stop too, the fence unit would wait for that, and the switchover
+        # that has to come first would wait for the fence unit.
+        _systemctl("stop", "--job-mode=ignore-dependencies", unit.fence_unit, may_fail=True),
+        _systemctl("stop", unit.name, may_fail=True),
         Do(f"remove the files of {unit.name}", unit.remove_files),
     )
 
