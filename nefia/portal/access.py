@@ -50,7 +50,6 @@ async def who(visit: Visit) -> Response:
 
 async def rule(visit: Visit) -> Response:
     """Add a rule, or change or remove the rule that the address describes."""
-    policy = await _editable_policy(visit)
     stored = Form({each: visit.query(each) for each in ("group", "to", "ports", "except")})
     old: tuple[WrittenRule, ...] = ()
     if stored["to"]:
@@ -63,7 +62,7 @@ async def rule(visit: Visit) -> Response:
             return PolicyEdit(remove=old)
         return PolicyEdit(remove=old, allow=_rules_in(form), default=form["default"])
 
-    return await _editor(visit, "access_rule", stored, edit, policy=policy, exists=bool(old))
+    return await _editor(visit, "access_rule", lambda _: stored, edit, exists=bool(old))
 
 
 def _rules_in(form: Form) -> tuple[WrittenRule, ...]:
@@ -78,9 +77,10 @@ def _rules_in(form: Form) -> tuple[WrittenRule, ...]:
 
 
 async def name(visit: Visit) -> Response:
-    policy = await _editable_policy(visit)
     old = visit.query("name")
-    stored = Form(networks=words.places(policy.names.get(old, ())))
+
+    def stored(policy: Policy) -> Form:
+        return Form(networks=words.places(policy.names.get(old, ())))
 
     def edit(form: Form) -> PolicyEdit:
         if form["remove"]:
@@ -93,9 +93,10 @@ async def name(visit: Visit) -> Response:
 
 
 async def includes(visit: Visit) -> Response:
-    policy = await _editable_policy(visit)
     old = visit.query("group")
-    stored = Form(group=old, included=", ".join(policy.includes.get(old, ())))
+
+    def stored(policy: Policy) -> Form:
+        return Form(group=old, included=", ".join(policy.includes.get(old, ())))
 
     def edit(form: Form) -> PolicyEdit:
         group = _value(form, "group", api.checked_group)
@@ -105,28 +106,35 @@ async def includes(visit: Visit) -> Response:
 
 
 async def default(visit: Visit) -> Response:
-    stored = Form(default=(await _editable_policy(visit)).default)
-    return await _editor(
-        visit, "access_default", stored, lambda it: PolicyEdit(default=it["default"])
-    )
+    def stored(policy: Policy) -> Form:
+        return Form(default=policy.default)
+
+    def edit(form: Form) -> PolicyEdit:
+        return PolicyEdit(default=form["default"])
+
+    return await _editor(visit, "access_default", stored, edit)
 
 
-async def _editable_policy(visit: Visit) -> Policy:
+async def _editor(
+    visit: Visit,
+    template: str,
+    stored: Callable[[Policy], Form],
+    edit: Callable[[Form], PolicyEdit],
+    **values: Any,
+) -> Response:
+    """`stored` gives the form's first values, and `edit` the change that a sent form asks for."""
+    with words.mistakes() as wrong:
+        if visit.submitted and not visit.form["back"]:
+            return await _preview_or_change(visit, edit(visit.form))
     access = await visit.site.ask(PortalAccess(visit.secret))
     if not access.is_editable:
         raise refusal("editing_off")
     assert access.policy is not None
-    return access.policy
-
-
-async def _editor(
-    visit: Visit, template: str, stored: Form, edit: Callable[[Form], PolicyEdit], **values: Any
-) -> Response:
-    with words.mistakes() as wrong:
-        if visit.submitted and not visit.form["back"]:
-            return await _preview_or_change(visit, edit(visit.form))
-    form = visit.form if visit.submitted and not visit.form["remove"] else stored
-    return visit.page(template, form=form, wrong=wrong, groups=await visit.groups(), **values)
+    form = visit.form if visit.submitted and not visit.form["remove"] else stored(access.policy)
+    groups = await visit.groups()
+    return visit.page(
+        template, form=form, wrong=wrong, policy=access.policy, groups=groups, **values
+    )
 
 
 async def _preview_or_change(visit: Visit, edit: PolicyEdit) -> Response:

@@ -7,6 +7,7 @@ numbers, so both sides of a block are `Spans`. A list of blocks stands for their
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from nefia.api import access as api
@@ -22,6 +23,7 @@ OTHER_PROTOCOLS = Spans.of([(_OTHERS, _OTHERS)])
 ALL_PORTS = Spans.of([(1, _OTHERS)])
 
 
+@lru_cache(maxsize=api.MAX_RULES)
 def ports_of(text: str) -> Spans:
     """Return the numbers of a rule's ports. An empty text stands for all."""
     if not text:

@@ -102,11 +102,11 @@ def _beyond(
     The protected part is yielded by itself. The other part can then read like a rule, without an
     exception for each member's port.
     """
-    shared = {each.shown() for each in others}
+    shared = set(others)
     other_blocks = [terrain.block(each) for each in others]
     ports: defaultdict[tuple[str, Spans, bool], Spans] = defaultdict(Spans)
     for rule in rules:
-        if rule.shown() in shared:
+        if rule in shared:
             continue
         for part in without([terrain.block(rule)], other_blocks):
             if without([part], terrain.protected):

@@ -72,9 +72,10 @@ def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: Acc
             raise Permission(cause, hint=_ASK_OPERATOR)
     old = flatten(before)
     for group, rules in flatten(after).by_group.items():
-        for rule in rules:
+        had = set(old.rules_of(group))
+        for rule in (each for each in rules if each not in had):
             protected = _protected_in(rule, terrain)
-            if protected and not any(_is_part_of(rule, each) for each in old.rules_of(group)):
+            if protected and not any(_is_part_of(rule, each) for each in had):
                 cause = f"this would open {protected}: {why(after, group, rule)}"
                 raise Permission(cause, hint=_ASK_OPERATOR)
 

@@ -26,7 +26,7 @@ async def reach_of(hubs: Hubs, service: str) -> Reach:
 async def survey_of(hubs: Hubs, service: str) -> Survey:
     reach = await reach_of(hubs, service)
     tunnel = hubs.tunnel(reach.hub.service)
-    return Survey(reach.directory, reach.hub, tunnel.member_ports(), tunnel.is_left_out)
+    return Survey(reach.directory, reach.hub, tunnel.member_ports())
 
 
 async def of_files(hubs: Hubs, service: str, device: str) -> DroppedNameServers:

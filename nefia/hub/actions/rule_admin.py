@@ -205,7 +205,7 @@ class RuleAdmin:
     async def _require_ready(self, survey: Survey, lacks_default: bool) -> None:
         """Refuse a first restriction that would cut peers off by surprise, or end the tunnel."""
         service = survey.hub.service
-        if lacks_default and (count := survey.group_sizes[""]):
+        if lacks_default and (count := survey.census.group_sizes[""]):
             raise Conflict(
                 f"the first rule restricts all peers of {service}, and {count} of them "
                 f"{'has' if count == 1 else 'have'} no group",

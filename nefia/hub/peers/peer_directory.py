@@ -26,6 +26,7 @@ from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
 from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.census import Census
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_search import PeerSearch
 from nefia.state.commands import (
@@ -172,6 +173,10 @@ class PeerDirectory:
     @cached_property
     def search(self) -> PeerSearch:
         return PeerSearch(self.peers)
+
+    @cached_property
+    def census(self) -> Census:
+        return Census(self.peers)
 
     @cached_property
     def counts(self) -> Counter[PeerState]:

@@ -6,8 +6,8 @@ Call it in a thread, since it goes through all peers.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from ipaddress import ip_network
 from itertools import chain, islice
@@ -26,11 +26,11 @@ from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import Wording
+from nefia.hub.peers.census import Census
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.reach import MAX_WARNINGS, Reach
 from nefia.state.records import AccessPolicy, PeerState, TunnelAccess, flatten
-from nefia.state.tunnels.validation import is_host
 
 PAGE_NETWORKS = 4_000
 """A page of devices ends early with this many networks, so that it fits into an answer."""
@@ -41,70 +41,34 @@ class Survey:
     directory: PeerDirectory
     hub: Hub
     member_ports: MemberPorts
-    is_left_out: Callable[[str], bool]
-    """Tells whether the hub cannot serve the active peer with this key."""
 
-    @cached_property
-    def _devices(self) -> list[KnownPeer]:
-        return [each for each in self.directory.peers if each.state is not PeerState.REMOVED]
-
-    @cached_property
-    def _active(self) -> list[KnownPeer]:
-        active = (each for each in self._devices if each.state is PeerState.ACTIVE)
-        return [each for each in active if not self.is_left_out(each.public_key)]
-
-    @cached_property
-    def _active_by_group(self) -> dict[str, list[KnownPeer]]:
-        by_group = defaultdict(list)
-        for each in self._active:
-            by_group[each.group].append(each)
-        return dict(by_group)
-
-    @cached_property
-    def group_sizes(self) -> Counter[str]:
-        return Counter(each.group for each in self._devices)
+    @property
+    def census(self) -> Census:
+        return self.directory.census
 
     @cached_property
     def terrain(self) -> Terrain:
-        """A disabled or expired device counts as a target, since it can return without a change of
-        the policy. An active device that has got its address comes last, and so wins."""
-        holders = {ip: it.group for it in (*self._devices, *self._active) for ip in it.allowed_ips}
-        singles = defaultdict(list)
-        for ip in filter(is_host, holders):
-            singles[holders[ip]].append(ip)
-        routed = [ip for each in self._active for ip in each.allowed_ips if ip not in EVERYTHING]
         own = Reach(self.directory, self.hub).hub_addresses
         return Terrain(
             hub=Spans.of_networks(str(ip_network(each)) for each in own),
-            in_tunnel=Spans.of_networks([*self.hub.networks, *routed]),
-            peers={group: Spans.of_networks(ips) for group, ips in singles.items()},
+            in_tunnel=Spans.of_networks(self.hub.networks) | self.census.routed,
+            peers=self.census.addresses_by_group,
             member_ports=self.member_ports,
         )
 
     def _groups(self, *policies: AccessPolicy) -> list[str]:
         """Return the groups that have devices or rules, and "" for the devices without one."""
-        groups = set(self.group_sizes)
+        groups = set(self.census.group_sizes)
         for policy in policies:
             groups.update(flatten(policy).by_group, (each.group for each in policy.inclusions))
         return [*sorted(groups - {""}), ""]
-
-    def _members(self, group: str) -> answers.GroupMembers:
-        devices = self._active_by_group.get(group, [])
-        people = {each.identity: each.person_name for each in devices if each.identity}
-        return answers.GroupMembers(
-            group=group or None,
-            devices=len(devices),
-            people=len(people),
-            device_names=tuple([each.name for each in devices[: answers.MAX_NAMED_MEMBERS]]),
-            person_names=tuple(sorted(people.values())[: answers.MAX_NAMED_MEMBERS]),
-        )
 
     def rules(self, policy: AccessPolicy) -> api.AccessRules:
         flat = flatten(policy)
         groups = [
             api.GroupAccess(
                 group,
-                self.group_sizes[group],
+                self.census.group_sizes[group],
                 flat.shown_for(group) if policy.is_restricted else (),
             )
             for group in filter(None, self._groups(policy))
@@ -112,7 +76,7 @@ class Survey:
         return api.AccessRules(
             service=self.directory.service,
             default=policy.default if policy.is_restricted else None,
-            ungrouped_peers=self.group_sizes[""],
+            ungrouped_peers=self.census.group_sizes[""],
             groups=groups,
             policy=edits.shown(policy),
         )
@@ -121,13 +85,15 @@ class Survey:
         """Raises NotFound."""
         question = questions.Question(self.terrain, policy, edits.spelled(asked.to), asked.ports)
         ways = {group: question.ways_of(group) for group in self._groups(policy)}
-        first = bisect_right(self._active, asked.cursor, key=attrgetter("cursor"))
-        following = [each for each in self._active[first:] if ways[each.group]]
+        first = bisect_right(self.census.active, asked.cursor, key=attrgetter("cursor"))
+        following = [each for each in self.census.active[first:] if ways[each.group]]
         page = [*_fitting(following[: asked.limit])]
         return answers.Reachers(
             service=self.directory.service,
             target=question.text,
-            groups=[answers.ReachingGroup(self._members(it), ways[it]) for it in ways if ways[it]],
+            groups=[
+                answers.ReachingGroup(self.census.members(it), ways[it]) for it in ways if ways[it]
+            ],
             kept_out=[group or None for group in ways if not ways[group]],
             devices=[_reaching(each) for each in page],
             cursor=page[-1].cursor if len(page) < len(following) else None,
@@ -141,7 +107,7 @@ class Survey:
             edits=[*islice(edits.changes(before, after), answers.MAX_DIFFERENCES)],
             differences=[each.shown(wording) for each in first],
             more_differences=len(found) - len(first),
-            groups=[*map(self._members, dict.fromkeys(each.group for each in first))],
+            groups=[*map(self.census.members, dict.fromkeys(each.group for each in first))],
             warnings=self.warnings(after, before),
         )
 
@@ -158,9 +124,9 @@ class Survey:
         kinds = (
             advice.failing_expectations(self.terrain, policy),
             chain(*(advice.futile_exceptions(self.terrain, policy, each) for each in groups)),
-            advice.unknown_groups(policy, self.group_sizes),
-            reach.dropped_name_servers(self._active),
-            self.closed_routes(policy, self._active),
+            advice.unknown_groups(policy, self.census.group_sizes),
+            reach.dropped_name_servers(self.census.active),
+            self.closed_routes(policy, self.census.active),
         )
         return [warning for kind in kinds for warning in islice(kind, MAX_WARNINGS)]
 

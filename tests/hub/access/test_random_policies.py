@@ -73,7 +73,7 @@ def survey(monkeypatch) -> Survey:
         up=True,
         sources=model.HUB,
     )
-    return Survey(directory, hub, frozenset(model.MEMBERS), lambda _: False)
+    return Survey(directory, hub, frozenset(model.MEMBERS))
 
 
 def stored(policy: dict) -> AccessPolicy:
