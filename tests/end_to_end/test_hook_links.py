@@ -21,6 +21,7 @@ PrivateKey = {key}
 Address = 10.77.0.1/24
 ListenPort = 51820
 PostUp = iptables -A FORWARD -i %i -j ACCEPT; iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE
+PostDown = iptables -t nat -D POSTROUTING -o eth0 -j MASQUERADE
 """
 WARNING = "PostUp of wg0 names the interface eth0, which node-2 does not have"
 
@@ -62,3 +63,9 @@ def test_the_standby_says_so_before_a_failover(machines):
     first.write("nefia/wg0.conf", repaired, 0o600)
     assert "its endpoint keeps the port 51820" in first.ok("config", "push", "--yes")
     at_leisure(lambda: WARNING not in str(second.status()), "the warning ends")
+
+    # node-1 has no route to the tunnel's network any more, so only NAT gets an answer from it.
+    Cluster(machines).lead_with(second)
+    ping = ["nsenter", f"--target={second.pid}", "--net", "ping", "-c1", "-W1"]
+    ping += ["-I", "10.77.0.1", "192.0.2.1"]
+    at_leisure(lambda: second.run(ping).returncode == 0, "the advised rule works on ens18")

@@ -12,7 +12,7 @@ class HookLinkMissing(StatusWarning, tag="hook_link_missing"):
     says = (
         "{hook} of {service} names the interface {interface}, which {node} does not have, so "
         "clients may not get through while {node} leads; make the hook fit all machines, as "
-        "with -s NETWORK ! -o %i in a NAT rule"
+        "with -s NETWORK ! -o %i in a NAT rule, and change PostDown alike"
     )
     headline = "{node} lacks the interface {interface} that {service} needs"
     remedy = (

@@ -24,14 +24,18 @@ _FORMS = {
     _IPTABLES: rf"(?<!!) (?:-[io] |--(?:in|out)-interface[ =]){_NAME}(?= |$)",
     "nft": rf'\b[io]if(?:name)? \\?"?(?!(?:v?map|eq|ne|not)\b|\d+\b){_NAME}(?=[\\" ;]|$)',
     "ufw": rf" (?:in|out) on {_NAME}(?= |$)",
-    "ip|tc": rf" (?:dev|iif|oif) {_NAME}(?= |$)",
+    "ip|tc": rf" (?:dev|iif|oif|add link) {_NAME}(?= |$)",
     "sysctl": r" net\.ipv[46]\.conf\.(?!all\.|default\.)([\w-]{1,15})\.",
 }
 """How each program is given an interface. A negated name and a wildcard do not match."""
 _UNLESS_PRESENT = re.compile(rf"[\w/]*{_IPTABLES}\s(?:[^;|&]*\s)?-C\s(?:[^;|&]|>&|&>)*\|\|")
 """The first half of `iptables -C RULE || iptables -A RULE`."""
+_DEVICE = (" dev ", " link ")
 _IN_NAMESPACE = re.compile(r"(?:ip|tc) (?:.* )?(?:-n|-?netns) ")
-_MAKES_LINK = re.compile(r"\b(?:(?:link|tuntap|tunnel)\s+add|addbr|wg-quick\s+up)\s([^;|&]*)")
+_MAKES_LINK = re.compile(
+    r"\b(?:(?:link|tuntap|tunnel) +add|addbr|wg-quick +up) +"
+    rf"(?:(?:link|mode) +\S+ +)?(?:(?:name|dev) +)?{_NAME}"
+)
 
 
 class _Mention(NamedTuple):
@@ -43,14 +47,14 @@ class _Mention(NamedTuple):
     @property
     def is_rule(self) -> bool:
         """A rule may name a link that does not exist. Any other command fails without its link."""
-        return not re.search(r" dev $|^sysctl |^nft .*\b[io]if \W*$", self.before)
+        return not re.search(r" (?:dev|link) $|^sysctl |^nft .*\b[io]if \W*$", self.before)
 
     def is_among(self, links: set[str]) -> bool:
-        """Only `dev` also takes an altname. A firewall's rule compares the main name."""
+        """A device may also be given by an altname. A firewall's rule compares the main name."""
         if self.interface in links:
             return True
         try:
-            return self.before.endswith(" dev ") and socket.if_nametoindex(self.interface) > 0
+            return self.before.endswith(_DEVICE) and socket.if_nametoindex(self.interface) > 0
         except OSError:
             return False
 
@@ -65,7 +69,7 @@ def missing_links(node_id: str, services: Sequence[ServiceConfig]) -> list[HookL
     made = {each.created_interface for each in services if each.created_interface}
     for service in services:
         for _, hook in hooks[service.name]:
-            made.update(re.findall(_NAME, " ".join(_MAKES_LINK.findall(hook))))
+            made.update(_MAKES_LINK.findall(hook))
     return [
         HookLinkMissing(node_id or "this machine", service, stage, interface)
         for service in hooks
@@ -83,7 +87,7 @@ def _missing_in(
     variants: defaultdict[tuple[str, str, str], list[_Mention]] = defaultdict(list)
     for stage, hook in hooks:
         for each in _mentions(hook):
-            if each.interface not in made:
+            if each.interface not in ("lo", *made):
                 variants[stage, each.before, each.after].append(each)
     missing: dict[str, str] = {}
     for (stage, _, _), mentions in variants.items():
