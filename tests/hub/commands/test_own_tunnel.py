@@ -58,7 +58,7 @@ def test_setup_refuses_a_name_or_port_that_cannot_work(machine):
             ("--tunnel", "lo", "has an interface lo"),
             ("--tunnel", "--nat", "at most 15"),
             ("--tunnel", "x" * 16, "at most 15"),
-            ("--tunnel", "portal", "portal"),
+            ("--tunnel", "portal", "the portal's service has that name"),
             ("--port", own.getsockname()[1], "is in use"),
             ("--port", 9700, "between them"),
             ("--port", 65536, "65535"),

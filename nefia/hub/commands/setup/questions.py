@@ -89,7 +89,13 @@ class Answers:
 
             words += [f"--from={self.source}", *self._passed("port")]
             if endpoint := wg_easy.read(self.source, self.env, self.variables).endpoint:
-                self._name(parse_address(endpoint)[0])
+                host, dialled = parse_address(endpoint)
+                self._name(host)
+                if self.port not in (None, dialled):
+                    note(
+                        f"warning: wg-easy's clients keep dialling the port {dialled}, so your "
+                        f"router has to forward it to {self.port}."
+                    )
             return words  # The clients go on dialling what their files say.
         port = self.port or _tunnel_port()
         words += [f"--port={port}", f"--endpoint={format_address(self._name(), port)}"]
@@ -159,6 +165,8 @@ def _tunnel_name(given: str | None) -> str:
         if not _TUNNEL_NAME.fullmatch(given):
             why = "write at most 15 letters, digits and _.-, and begin with a letter or a digit"
             raise click.BadParameter(why, param_hint="--tunnel")
+        if given == "portal":
+            raise click.BadParameter("the portal's service has that name", param_hint="--tunnel")
         if not network.is_free_name(given, tunnel_init.DIRECTORY):
             why = f"this machine has an interface {given}, or a file {given}.conf; choose another"
             raise click.BadParameter(why, param_hint="--tunnel")
