@@ -20,7 +20,7 @@ from attrs import define, evolve, field
 from nefia.api.remarks import Cause, causes
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Role
-from nefia.raft.leader_preference import best_first, is_second_choice, should_defer
+from nefia.raft.leader_preference import UNKNOWN, best_first, is_second_choice, should_defer
 from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, Resigned, TimeoutNow, VoteReply
 from nefia.raft.quorum import VoteResult, vote_result
 from nefia.raft.timing import (
@@ -148,7 +148,10 @@ class Election:
     def _deferral_seconds(self) -> float:
         """The delay of an ineligible node's campaign while a better voter exists."""
         raft = self._raft
-        defers = should_defer(raft.node_id, self._voters, raft.eligibility)
+        voters = self._voters
+        if raft.eligibility.get(raft.node_id, UNKNOWN).lacks_only_role:
+            voters -= {raft.leader_id}  # Otherwise every failover would wait for the dead leader.
+        defers = should_defer(raft.node_id, voters, raft.eligibility)
         return raft.options.heartbeat_timeout if defers else 0.0
 
     def lose_leader(self) -> None:

@@ -187,4 +187,4 @@ def test_the_address_follows_ten_switchovers_and_a_crash(site):
     primary, seconds = seconds_to_follow(lan, database, replicas)
     print(f"failover to {primary.node_id}: {seconds:.2f} s", *chat.posts, sep="\n")
     assert seconds <= CHECK_SECONDS + 2
-    assert chat.posts, "the channel would have carried a warning"
+    assert "lacks the role that db follows" in chat.posts[0]

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.admin.why import degradations
 from nefia.alerts.news import is_alerting
@@ -147,11 +148,56 @@ async def test_a_failure_that_all_share_earns_no_back_off(site):
         await site.give_role(new)
         assert site.server == new
     assert site.node("n1").member_health.placement.faults == {}
+    assert not any('"failover"' in each for each in site.alerts())
+
+
+@pytest.mark.release
+async def test_the_replicas_do_not_wait_for_a_dead_holder(site, nodes):
+    timeout = nodes.options_of("n1").heartbeat_timeout
+    nodes.isolate("n1")
+    await trio.sleep(1.6 * timeout)
+    assert nodes.leaderships[-1].node_id != "n1"
+
+
+@pytest.mark.release
+async def test_a_failing_service_stays_with_the_role_but_a_lost_link_does_not(site):
+    service = site.guards["n1"].services[1]
+    service.broken = "exit status 1"
+    service.fail()
+    await trio.sleep(10)
+    assert site.server == "n1"
+    assert site.faults("n1") == ["service_down"]
+    site.links_down["n1"].set(True)
+    await trio.sleep(GRACE + 2)
+    assert site.faults(site.server) == ["role_not_followed"]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("weight", [0, -20])
+async def test_a_node_whose_check_is_not_yet_a_role_is_no_second_holder(site, nodes, weight):
+    site.needs = [*NEEDS_LINK, HookConfig(name="a", can_run=("true",), can_run_weight=weight)]
+    await nodes.restart("n2")
+    await trio.sleep(GRACE + 2)
+    assert site.faults("n1") == []
+
+
+@pytest.mark.release
+async def test_below_its_feature_level_a_role_is_a_plain_check(nodes, nursery):
+    nodes.settings = evolve(nodes.settings, features=7)
+    site = Site(nodes, nursery)
+    await site.give_role("n1", seconds=0)
+    await nodes.form(*NODES)
+    await site.give_role("n2")
+    await site.give_role(seconds=GRACE + 3)
+    assert site.server == "n2"
+    assert site.faults("n2") == ["node_unfit"]
+    assert not any("lacks_role" in each for each in site.alerts())
 
 
 @pytest.mark.release
 async def test_an_operator_cannot_move_the_services_to_a_replica(site, nodes):
     with pytest.raises(CannotServe, match="does not have the role that a follows"):
         await nodes.ask("n1", "transfer_leader", to="n2")
-    with pytest.raises(CannotServe):
+    with pytest.raises(CannotServe) as refused:
         await nodes.ask("n1", "drain", id="n1")
+    assert "give its role to another node" in refused.value.hint

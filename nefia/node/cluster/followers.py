@@ -97,8 +97,10 @@ def eligible(raft: Raft, now: float, enough: int | None = None) -> set[str]:
 def require_other_eligible(raft: Raft, now: float, node_id: str) -> None:
     """Raise CannotServe if that member is the only one that could run the services now."""
     if eligible(raft, now) == {node_id}:
-        raise CannotServe(
-            f"{node_id} is the last node that can run the services",
-            hint="run nefia cluster members -o wide to see why the others are not eligible, or add "
-            "--force",
+        hint = (
+            "run nefia cluster members -o wide to see why the others are not eligible, or add "
+            "--force"
         )
+        if any(each.lacks_only_role for each in raft.eligibility.values()):
+            hint = "first give its role to another node, as with patronictl switchover"
+        raise CannotServe(f"{node_id} is the last node that can run the services", hint=hint)

@@ -26,6 +26,7 @@ from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import TRANSFER_SECONDS, LeadershipTransfer, allowance
+from nefia.node.placement.member_health import ROLES_LEVEL
 from nefia.node.placement.picture import Move, Stay, Voter
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
@@ -233,11 +234,16 @@ class LeaderPlacement:
         to = move.to.via or move.to.node_id
         is_detour = bool(move.to.via) or to == records.onward
         records.onward = ""
+        are_both_unfit = records.own.ability is move.to.eligibility.ability is Ability.UNFIT
+        lost_role = self._role_lost_to(move.to)
+        if are_both_unfit and lost_role and self._replica.feature_level >= ROLES_LEVEL:
+            # A check that fails on both is not the reason, and would make this switchover alert.
+            move = evolve(move, cause=causes.LacksRole(lost_role))
         _log.info("leader_makes_way", to=to, reason=str(move.cause))
         await records.blame()  # The results may have come since the last update.
         if move.to.via:
             self._detours.back_off()
-        elif self._fails_further_check(move.to):
+        elif are_both_unfit and not lost_role:
             # It was unfit already, so `blame` has not counted the further check that it fails.
             await records.note_fault(self._raft.node_id, is_suspect=False)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
@@ -253,13 +259,13 @@ class LeaderPlacement:
             await records.write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, CHECK_SECONDS)
 
-    def _fails_further_check(self, successor: Voter) -> bool:
-        """Return whether both are unfit, and this node does not just follow the role."""
+    def _role_lost_to(self, successor: Voter) -> str:
+        """Return the service whose role the successor has and this node lacks, or ""."""
         health = self.records.health
         report = health.report_of(successor.node_id)
         if health.own.lacked_role and report and not report.lacked_role:
-            return False
-        return self.records.own.ability is successor.eligibility.ability is Ability.UNFIT
+            return health.own.lacked_role
+        return ""
 
     async def _stand_down(self) -> None:
         """Stop the services of a drained leader, unless a successor turns up in a moment."""

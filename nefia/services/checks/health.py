@@ -59,9 +59,9 @@ class Health(HealthSource):
             self.unstartable[config.name] = error
         else:
             self.unstartable.pop(config.name, None)
-        if error and not config.can_run_is_role:
-            return f"{config.name} could not run: {error}"
-        return error
+        if error and config.can_run_is_role:
+            return f"role check of {config.name}: {error}"
+        return f"{config.name} could not run: {error}" if error else ""
 
     async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
         """Run the checks `name`, `name_tcp` and `name_http`. Return the first error."""

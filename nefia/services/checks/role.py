@@ -14,11 +14,12 @@ import math
 from collections.abc import Iterator
 
 from nefia.api.remarks import Fault, Remark
+from nefia.api.remarks.causes import FailedCheck
 from nefia.api.remarks.node import PendingWarning
 from nefia.api.remarks.roles import RoleContested, RoleNotFollowed, RoleVacant
 from nefia.base.clock import NodeClock, next_tick
 from nefia.config import ServiceConfig
-from nefia.node.placement.member_health import MemberHealth
+from nefia.node.placement.member_health import ROLES_LEVEL, MemberHealth
 
 CHECK_SECONDS = 1.0
 
@@ -45,13 +46,15 @@ class RoleMonitor:
                 await self._members.changed.wait()
 
     def remarks(self) -> Iterator[Remark]:
+        if self._members.replica.feature_level < ROLES_LEVEL:
+            return
         if self._service and (fault := self._fault(self._service.name)):
             has_lasted = self._clock.now() >= self._wrong_since + self._service.role_grace
             yield fault if has_lasted else PendingWarning(fault.coded())
 
     def _fault(self, service: str) -> Fault | None:
         leader = self._members.replica.raft.leader_id
-        if leader is None or not self._reaches_as_many_as(leader):
+        if leader is None or not self._reaches_all_peers_of(leader):
             return None
         holders = self._holders(service)
         if not holders:
@@ -62,7 +65,7 @@ class RoleMonitor:
             return RoleNotFollowed(service, holders[0], leader)
         return None
 
-    def _reaches_as_many_as(self, leader: str) -> bool:
+    def _reaches_all_peers_of(self, leader: str) -> bool:
         """A follower that is cut off from the role's holder must not call the role vacant."""
         report = self._members.report_of(leader)
         return report is not None and {*self._members.own.unreached} <= {*report.unreached}
@@ -74,5 +77,10 @@ class RoleMonitor:
     def _has_role(self, node_id: str, service: str) -> bool:
         report = self._members.report_of(node_id)
         if report is None or not (report.may_lead and report.is_examined):
+            return False
+        # Until a change has reached the node, its check may still be a plain or a weighted one.
+        if FailedCheck("can_run", service) in report.failing:
+            return False
+        if service in report.lowered_by.split(", "):
             return False
         return service in report.services and not report.lacked_role
