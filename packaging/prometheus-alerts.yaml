@@ -190,7 +190,7 @@ groups:
 
       - alert: NefiaServiceDown
         expr: >
-          (nefia_service_running == 0 unless nefia_service_wanted == 0)
+          (nefia_service_running == 0 unless nefia_service_wanted == 0 unless nefia_service_awaits_jobs == 1)
           and on (job, instance) nefia_is_leader == 1
         for: 1m
         labels: {severity: critical}

@@ -42,6 +42,7 @@ MINUTES = 20
 """How long each scrape is repeated. It exceeds the `for` of all rules but one."""
 HEARD = [peer("node-2", heard_ms=40), peer("node-3", heard_ms=35)]
 STOPPED = failed(state="stopped", wanted=False, error=None)
+FINISHING = failed(state="stopping", awaits_jobs=True, error=None)
 WAITING = status([], **NONE, state="Uninitialized", healthy=False, failure_tolerance=0)
 LEADERLESS = status([gone("node-2"), gone("node-3")], **NONE, healthy=False, failure_tolerance=-1)
 ALONE = status([], **LEADING, voters=["node-1"], quorum=1, failure_tolerance=0)
@@ -104,6 +105,7 @@ def assert_fires(directory: Path, nodes: Sequence[Sequence[str]], alerts: Sequen
 CASES: dict[str, tuple[list[Status], list[str]]] = {
     "all is well": ([leader(), status(BOTH, services=[failed(state="stopped")])], []),
     "an operator has stopped a service": ([leader(services=[STOPPED])], []),
+    "a worker finishes its jobs": ([leader(services=[FINISHING])], []),
     "a service fails": (
         [leader(services=[STOPPED, failed(name="web")])],
         ["NefiaServiceDown critical"],
