@@ -353,7 +353,8 @@ def _watch_services(setup: Setup) -> None:
             note(f"Could not check whether the services run after the push: {error.message}.")
             return
         unsettled = [s for s in listed.services if s.wanted and s.state != "running"]
-        if failed := [f"{s.name}: {s.error}" for s in unsettled if s.failures]:
+        failed = [f"{s.name}: {s.error}" for s in unsettled if s.failures and not s.awaits_jobs]
+        if failed:
             raise ServiceFailed(
                 f"on the leader {listed.node_id}, a service fails: {'; '.join(failed)}",
                 changed=True,
