@@ -266,10 +266,13 @@ def back_up_nightly(office: Office) -> None:
     office.type(leader, "nefia cluster backups && nefia cluster status --check")
     store.repair()
     office.mails_until("all clear", 0)
+    made = len(store.files()) + 1  # One may be under way, with the notice still in its history.
+    until(lambda: len(store.files()) > made, "a backup after the all-clear", PATIENCE_SECONDS)
 
     ca_key = (holder.root / CA_KEY).read_bytes()
     for machine in [*office.machines]:
         office.switch_off(machine)
+    told = len(office.mail.mails)
     new = office.add("node-1", "10.99.0.21")
     shutil.copy(store.files()[-1], new.root / "nefia.age")
     shutil.copy(store.key, new.root / "backup.key")
@@ -279,7 +282,11 @@ def back_up_nightly(office: Office) -> None:
     office.type(new, "systemctl enable --now nefia")
     assert (new.root / CA_KEY).read_bytes() == ca_key
     assert "after-the-move" in office.type(office.leader(), "nefia tunnel list")
-    office.mails_until("no complete backup", 0)
+    until(
+        lambda: any("[backup_overdue]" in each.text for each in office.mail.mails[told:]),
+        "the new cluster asks for backups",
+        PATIENCE_SECONDS,
+    )
 
 
 def look_for_secrets(office: Office) -> None:
