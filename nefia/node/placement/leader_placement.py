@@ -207,7 +207,7 @@ class LeaderPlacement:
             return str(causes.ServiceNotWorking())
         report = records.health.own
         # A weighted check states a preference, and a missing file hinders only the next start.
-        is_grave = bool(report.failing or report.failed.fatal)
+        is_grave = report.failed.fatal or any(check.service for check in report.failing)
         here = astuple(evolve(report.failed, weight=0))
         if is_grave and here > astuple(move.to.eligibility.failed):
             return report.reason

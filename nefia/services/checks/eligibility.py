@@ -50,6 +50,9 @@ bootstrapped node gave up leadership for that, it would not be the leader when t
 next node there."""
 FILES_SECONDS = 5.0
 """The pause between checks of files and units, and the time limit for checking files."""
+CONFIRM_SECONDS = 3.0
+"""The pause before a new failure of the units' check is confirmed. During an update systemd
+executes itself again, and answers nothing for a moment."""
 MAX_HUNG_THREADS = 2
 PROBLEMS_SECONDS = 15.0
 """The pause between checks that only warn. Some of them load keys."""
@@ -198,7 +201,8 @@ class EligibilityCheck:
         if files_in_keys(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         for name, check in dict(filter(None, (kind_of(e).can_run for e in self._configs))).items():
-            yield name, partial(self._repeat, name, partial(check, self._configs), FILES_SECONDS)
+            confirmed = partial(self._confirmed, name, partial(check, self._configs))
+            yield name, partial(self._repeat, name, confirmed, FILES_SECONDS)
         for each in self._conditions:
             name = WEIGHTED + each.service if each.weight else each.name
             yield name, partial(self._repeat_can_run, name, each)
@@ -282,6 +286,14 @@ class EligibilityCheck:
         while True:
             self._report_if_new(what, await check())
             await tick(self._clock, seconds)
+
+    async def _confirmed(self, what: str, check: Callable[[], Awaitable[str]]) -> str:
+        """Run the check, and once more if it fails after it had passed."""
+        reason = await check()
+        if reason and what not in self._pending and not self._reasons[what]:
+            await self._clock.sleep_until(self._clock.now() + CONFIRM_SECONDS)
+            return await check()
+        return reason
 
     async def _watch_problems(self) -> None:
         while configs := [each for each in self._configs if not each.is_vital]:
