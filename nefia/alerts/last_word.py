@@ -100,5 +100,10 @@ class LastWord:
         return None
 
 
+def name_of(correction: News) -> str:
+    """Tells the corrections of one message apart, so that a retry queues none of them twice."""
+    return _digest(correction.begun[0].key) if correction.begun else "served"
+
+
 def _digest(key: ConditionKey) -> str:
     return blake2b(" ".join(key).encode(), digest_size=4).hexdigest()

@@ -17,7 +17,7 @@ import trio
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.courier import Courier
-from nefia.alerts.last_word import LastWord
+from nefia.alerts.last_word import LastWord, name_of
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.message import Message
 from nefia.alerts.news import News, is_alerting, may_wait, news_in, waited_ms
@@ -170,19 +170,19 @@ class Reporter:
         await self._until_settled()
         situation = await situation_of(self._node, channels.cluster)
         lines = self._unread()
-        if news := news_in(lines, is_after_loss=is_after_loss):
-            # The term is a part of the key, because `recover` may reuse a line's number.
-            await self._tell(situation, news, f"{lines[-1].term}-{lines[-1].number}")
-            await self._last_word.note(situation, is_correction=False)
-        elif news := self._last_word.correction(situation):
-            index = self._node.machine.applied_index
-            await self._tell(situation, news, f"{self._node.term}-entry-{index}")
-            await self._last_word.note(situation, is_correction=True)
-        self._cursor = lines[-1].number if lines else self._cursor
+        newest = self._node.machine.history_after(0)[-1]
+        # The term is a part of the key, because `recover` may reuse a line's number.
+        key = f"{self._node.cluster_id}-{newest.term}-{newest.number}"
+        news = news_in(lines, is_after_loss=is_after_loss)
+        is_correction = news is None
+        if is_correction and (news := self._last_word.correction(situation)):
+            key += f"-{name_of(news)}"
+        if news:
+            await self._courier.post(_worded(situation, news), key)
+        self._cursor = newest.number
+        if news:
+            await self._last_word.note(situation, is_correction=is_correction)
         await self._store_cursor()
-
-    async def _tell(self, situation: Situation, news: News, key: str) -> None:
-        await self._courier.post(_worded(situation, news), f"{self._node.cluster_id}-{key}")
 
 
 def _worded(situation: Situation, news: News) -> Message:

@@ -30,10 +30,10 @@ LONG_PAUSE_SECONDS = 10.0
 SEE_DETAILS = "For the details, run nefia cluster conditions."
 LAST_MAJORITY = "If another machine fails, the cluster stops."
 
-_BUT = {
-    Clients.IN_DOUBT: ", but clients may not be served",
-    Clients.PARTLY_SERVED: ", but some clients are not served",
-    Clients.NOT_SERVED: ", but clients are not fully served",
+_BAD_HEADLINES = {
+    Clients.IN_DOUBT: "clients may not be served",
+    Clients.PARTLY_SERVED: "some clients are not served",
+    Clients.NOT_SERVED: "clients are not fully served",
 }
 
 
@@ -57,8 +57,9 @@ def report(situation: Situation, news: News) -> Message:
         opening.append(LAST_MAJORITY)
     head = [" ".join(opening)]
     if news.failovers and not begun:
-        old = news.failovers[-1].old
-        head.append(f"To find the cause, run nefia cluster history, and read {old}'s log.")
+        last = news.failovers[-1]
+        logs = "the machines' logs" if last.downtime_ms is None else f"{last.old}'s log"
+        head.append(f"To find the cause, run nefia cluster history, and read {logs}.")
     told = {each.key for each in (*begun, *news.ended, *news.passed)}
     foot = [*_lists(situation, [each for each in situation.open if each.key not in told])]
     closing = f"This was at {format_second(news.utc_ms / 1000)}."
@@ -110,7 +111,8 @@ def _headline(situation: Situation, news: News, items: Sequence[_Item]) -> str:
     if news.begun:
         more = f" (and {len(news.begun) - 1} more)" if len(news.begun) > 1 else ""
         return items[0].headline + more
-    return _change(situation, news, items) + _BUT.get(situation.clients, "")
+    change = _change(situation, news, items)
+    return f"{_BAD_HEADLINES[situation.clients]} ({change})" if situation.clients.is_bad else change
 
 
 def _change(situation: Situation, news: News, items: Sequence[_Item]) -> str:
@@ -192,7 +194,7 @@ def _move(failover: Failover) -> str:
     if failover.old == failover.new:
         said = f"The services were interrupted on {failover.new} ({causes})"
     if failover.downtime_ms is None:
-        said += "; they were down for an unknown time, as after a power failure of all machines"
+        said += "; they were down for an unknown time, as when all machines have been off"
     elif not failover.down:
         said += f"; they paused for {_pause(failover)}"
     return f"{said}. Then {failover.devices}." if failover.devices else f"{said}."

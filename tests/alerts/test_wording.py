@@ -96,7 +96,7 @@ def test_all_clear_is_said_only_if_nothing_is_wrong() -> None:
     stopped = replace(service("wireguard", "stopped"), wanted=False)
     for tunnel in (service("wireguard", "waiting"), stopped):
         title = told(tunnel, ended=[DEAD]).title
-        assert title == "office: node-1 is back, but clients are not fully served"
+        assert title == "office: clients are not fully served (node-1 is back)"
     message = told(older=(Trouble("node-3", Coded("low_disk", "warning", "")),), ended=[DEAD])
     assert message.title == "office: node-1 is back"
     assert "Still wrong: low_disk on node-3." in message.body
@@ -222,7 +222,7 @@ def test_a_new_leader_does_not_judge_an_outage_that_it_has_not_checked():
 )
 def test_running_services_do_not_prove_that_a_failover_has_worked(now, why):
     message = told(failovers=[Failover("node-1", "node-2", (causes.NoHeartbeat(),), 900)], now=now)
-    assert message.title == "office: failover to node-2, but clients may not be served"
+    assert message.title == "office: clients may not be served (failover to node-2)"
     assert f"although the services run on node-2: {why}" in message.body
 
 
