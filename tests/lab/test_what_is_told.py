@@ -1,0 +1,89 @@
+"""What a chat hears of faults that leave all services running."""
+
+import json
+import os
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from tests.alerts.servers import WebServer
+from tests.end_to_end.cluster import PATIENT
+from tests.end_to_end.tunnels import needs_wireguard
+from tests.lab import faults
+from tests.lab.links import Link
+from tests.lab.site import SERVER, Site
+from tests.waiting import at_leisure
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, pytest.mark.timeout(900)]
+
+
+class Chat:
+    """A channel of all nodes, on the office's server."""
+
+    def __init__(self, site, stack):
+        with ThreadPoolExecutor(1, initializer=site.server.move_thread_here) as there:
+            self._web = there.submit(lambda: stack.enter_context(WebServer(SERVER))).result()
+        argv = site.hub().argv("alerts", "add")  # The nodes share the file's directory.
+        subprocess.run(argv, input=self._web.chat_url, text=True, check=True)
+
+    def hears(self, words, seconds=90):
+        found = at_leisure(lambda: [it for it in self._web.posts if words in it], words, seconds)
+        print(found[0])
+        return found[0]
+
+
+def test_a_laptop_in_the_office_does_not_hide_the_people_at_home(tmp_path):
+    with Site(tmp_path, raft=PATIENT) as site, ExitStack() as stack:
+        for number, node in enumerate(site.nodes, 11):  # This makes the first link a local one.
+            address = f"198.18.1.{number}/24"
+            node.host.run("ip", "address", "add", address, "dev", "eth0", "noprefixroute")
+        internet = Link()
+        for group in (site.connect(1, Link()), site.connect(4, internet)):
+            stack.enter_context(group.sending(group.all, every=2))
+        chat = Chat(site, stack)
+
+        internet.loss = 1
+        told = chat.hears("4 of 4 devices outside the site fell silent together", 330)
+        assert "Clients may NOT be served" in told
+        assert site.hub().cli("cluster", "status", "--check").returncode == 0
+        internet.loss = 0
+        chat.hears("all clear")
+        site.groups[1].await_server()
+
+        internet.loss = 1
+        with faults.kill(site):
+            assert "so far, 1 of 5 devices answered" in chat.hears("is down")
+            chat.hears("4 of 4 devices outside the site have not followed")
+
+
+def test_crashes_and_jobs_alert_and_any_node_shows_the_warning_of_another(tmp_path):
+    app = {"name": "app", "kind": "command", "run": ["sh", "-c", "sleep 32; exit 1"]}
+    with Site(tmp_path, raft=PATIENT, later_services=[app]) as site, ExitStack() as stack:
+        chat = Chat(site, stack)
+        hub = site.hub()
+        one, other = (each for each in site.nodes if each is not hub)
+
+        def has_pushed_four_periods():
+            push = ("queue", "push", "--period", "2s", "--only-newest", "--queue", "reprot", "{}")
+            return int(site.nefia(*push)["task"]["id"]) >= 4
+
+        at_leisure(has_pushed_four_periods, "four periods have passed")
+        site.nefia("queue", "push", "--period", "1h", "--queue", "report", "{}")
+        work = hub.argv("queue", "work", "--queue", "report", "--retry-on", "75", "--", "false")
+        stack.callback(stack.enter_context(subprocess.Popen(work)).terminate)
+        chat.hears("in the queue report has failed (exit code 1)")
+        chat.hears("in the queue reprot has waited in vain")
+        chat.hears("service app keeps failing", 150)
+
+        one.config.write_text("mistake: true\n")
+        os.kill(one.pid, signal.SIGHUP)
+        chat.hears("[reload_failed]")
+        for node, count in ((hub, 1), (other, 1), (one, 0)):
+            why = json.loads(node.cli("cluster", "why", "-o", "json").stdout)["why"]
+            assert sum(each.startswith("Recorded for") for each in why) == count, why
+        hub.kill()
+        one.kill()
+        assert f"Recorded for {one.node_id} at " in other.cli("cluster", "why").stdout
