@@ -12,6 +12,7 @@ from nefia.api.remarks.faults import WorkerAwaitsJobs
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.services.checks.eligibility import CONFIRM_SECONDS, FILES_SECONDS
 from tests.node.job_stubs import GuardWithWorkers, StubWorker
 from tests.node.service_stubs import ServiceCluster
 
@@ -335,3 +336,32 @@ async def test_a_duplicate_cluster_gives_way_without_waiting_for_its_job(nodes, 
     nodes.heal()
     await nodes.until(lambda: not worker.runs, 30)
     assert worker.interruptions == 1
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("errors", "leader"), [(1, "n1"), (100, "n2")])
+async def test_only_a_lasting_error_of_systemd_moves_the_services_and_after_the_job(
+    nodes, nursery, monkeypatch, errors, leader
+):
+    """systemd executes itself again during an update, and drops the question that it has."""
+    answers = []
+
+    async def why_cannot_run(units):
+        return answers.pop() if answers else ""
+
+    monkeypatch.setattr("nefia.services.systemd_units.why_cannot_run", why_cannot_run)
+    site = Site(nodes, nursery, WORKER)
+    site.services.needs = [SystemdConfig(name="web", unit="web.service")]
+    start = nodes.started
+
+    def check_only_on_first(process):
+        start(process)
+        site.services.needs = []
+
+    nodes.started = check_only_on_first
+    await site.form()
+    answers += ["systemctl show failed"] * errors
+    await trio.sleep(FILES_SECONDS + CONFIRM_SECONDS + JOB_SECONDS)
+    assert site.running_on() == {"job": leader}
+    assert len(site.on_n1["job"].tenures) == 1
+    assert not site.on_n1["job"].interruptions
