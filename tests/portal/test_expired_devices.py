@@ -18,7 +18,7 @@ async def test_an_administrator_renews_an_expired_device(web):
     assert devices.rows == ["tabletCarl"]
     assert re.search(r"21 Sep 2026 \d\d:\d\d UTC", devices.text)
     page = await admin.follow(devices, "Extend tablet")
-    assert re.search(r"has ended on 21 Sep 2026, \d\d:\d\d UTC", page.text)
+    assert re.search(r"ended on 21 Sep 2026, \d\d:\d\d UTC", page.text)
     assert (await admin.press(page, "Renew", days="-1")).status == 400
     assert "tablet was renewed" in (await admin.press(page, "Renew", days="7")).text
     assert (await web.office.peer("tablet"))["expires_at"].startswith("2026-09-28")

@@ -286,7 +286,7 @@ class Desk:
         self.follow("Devices")
         self.sees("Expired", "expired-in-list")
         self.follow("Extend Fred")
-        self.sees("Its access has ended", "expired")
+        self.sees("Its access ended", "expired")
         click(self.page, "Renew")
         self.sees("Fred was renewed", "renewed")
         self.follow("Devices")

@@ -94,15 +94,12 @@ from nefia.hub.access.pieces import (
     has_ports,
     is_within,
     leaves,
-    named,
     verdict,
 )
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.targets import DNS_PORT, LINK_LOCAL
 from nefia.hub.link import matches
 from nefia.state.records import flatten
-
-__all__ = ["DNS_PORT", "IPV4", "IPV6", "Version", "named"]
 
 HOOKS = {"input": nft.INPUT, "forward": nft.FORWARD, "postrouting": nft.POSTROUTING}
 """The base chains."""

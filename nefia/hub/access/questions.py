@@ -100,17 +100,20 @@ def _beyond(
     """Yield what `rules` open and `others` do not, with its target and whether it is protected.
 
     The protected part is yielded by itself. The other part can then read like a rule, without an
-    exception for each member's port.
+    exception for each member's port. So is what `others` have as exceptions, which somebody has
+    cared about, and which would otherwise be only a gap in a list of networks.
     """
     shared = set(others)
     other_blocks = [terrain.block(each) for each in others]
+    excepted = Spans.of_networks(network for each in others for network in each.excluded)
     ports: defaultdict[tuple[str, Spans, bool], Spans] = defaultdict(Spans)
     for rule in rules:
         if rule in shared:
             continue
         for part in without([terrain.block(rule)], other_blocks):
-            if without([part], terrain.protected):
-                ports[rule.to, part.addresses, False] |= part.ports
+            for addresses in (part.addresses & excepted, part.addresses - excepted):
+                if without([Block(addresses, part.ports)], terrain.protected):
+                    ports[rule.to, addresses, False] |= part.ports
         if named := within(terrain.opened([rule]), terrain.protected):
             for part in without(named, terrain.opened(others)):
                 ports[rule.to, part.addresses, True] |= part.ports

@@ -14,14 +14,16 @@ from nefia.state.records import AccessPolicy, FlatRule
 
 
 class Wording:
-    """It uses the names and the targets of these policies. The last policy's names win."""
+    """It uses the names and the targets of a policy, and of the one `before` a change."""
 
-    def __init__(self, terrain: Terrain, *policies: AccessPolicy) -> None:
+    def __init__(
+        self, terrain: Terrain, policy: AccessPolicy, before: AccessPolicy | None = None
+    ) -> None:
+        before = before or policy
         self._terrain = terrain
-        names = [each for policy in policies for each in policy.names]
-        self._names = {network: each.name for each in names for network in each.networks}
-        self._names |= {each.networks[0]: each.name for each in names if len(each.networks) == 1}
-        used = {rule.to for policy in policies for rule in policy.rules}
+        self._names = {network: f"until now {name}" for network, name in _names_in(before).items()}
+        self._names |= _names_in(policy)
+        used = {rule.to for rule in (*before.rules, *policy.rules)}
         self._words = [each for each in (api.INTERNET, api.PEERS, api.HUB) if each in used]
         self._words += sorted(each for each in used if each.startswith(api.OF_GROUP))
 
@@ -74,6 +76,12 @@ class Wording:
     def _named(self, place: str) -> str:
         name = self._names.get(place)
         return f"{api.in_short(place)} ({name})" if name else api.in_short(place)
+
+
+def _names_in(policy: AccessPolicy) -> dict[str, str]:
+    """Map networks to names. Of several, the name with the fewest networks wins."""
+    names = sorted(policy.names, key=lambda each: len(each.networks), reverse=True)
+    return {network: each.name for each in names for network in each.networks}
 
 
 def _first(items: Iterable[str]) -> tuple[str, ...]:

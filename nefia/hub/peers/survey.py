@@ -102,7 +102,7 @@ class Survey:
     def effect(self, before: AccessPolicy, after: AccessPolicy) -> answers.Effect:
         found = questions.differences(self.terrain, before, after, self._groups(before, after))
         first = found[: answers.MAX_DIFFERENCES]
-        wording = Wording(self.terrain, before, after)
+        wording = Wording(self.terrain, after, before)
         return answers.Effect(
             edits=[*islice(edits.changes(before, after), answers.MAX_DIFFERENCES)],
             differences=[each.shown(wording) for each in first],

@@ -56,8 +56,14 @@ async def test_commands_keep_staff_from_payroll_and_let_finance_in(office):
     assert result["effect"]["warnings"] == []
     assert await stored(office) | {"expectations": POLICY["expectations"]} == POLICY
 
+    wide = await office.tunnel("access_allow", group="staff", to=["any"], dry_run=True)
+    assert told(wide)[-2:] == [
+        "staff gains 10.99.0.20 (payroll)",
+        "staff gains any except 10.99.0.0/24 (office)",
+    ]
     moved = await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
     assert "finance loses 10.99.0.21 (payroll) on all ports but 443/tcp" in told(moved)
+    assert "staff gains 10.99.0.20 (until now payroll)" in told(moved)
     more = await office.tunnel("access_allow", group="staff", to=["office"], excluded=["10.99.0.5"])
     assert told(more) == ["finance loses 10.99.0.5", "staff loses 10.99.0.5"]
     await office.tunnel("access_revoke", group="finance")
