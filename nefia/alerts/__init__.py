@@ -7,6 +7,7 @@
     heartbeat    on the leader, calls a monitor's URL while the services run
     lost_quorum  on every server, sends without the queue when nothing can be committed
     probe        has every server send a test message
+    retries      tries a message again for the targets that lack it
     servers      finds the other members that could send
     news         picks what somebody has to be told from the history (pure)
     situation    finds out whether clients are served, and what is still wrong

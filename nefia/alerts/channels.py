@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import trio
 
 from nefia.alerts.delivery import SEND_SECONDS, Delivery, Receipt
 from nefia.alerts.message import Message
+from nefia.alerts.retries import reach_the_rest
 from nefia.api.remarks.alerts import AlertChannelsUnreadable
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError, ServiceFailed
@@ -62,7 +65,7 @@ class KnownChannels:
             self.changed.set()
             self.changed = trio.Event()
 
-    async def send(self, channel: Channel, message: Message | None) -> None:
+    async def send(self, channel: Channel, message: Message | None) -> Receipt:
         """Send without the queue; None is a heartbeat's call.
 
         Raises ServiceFailed only if no target has the message, so the caller's retry repeats none.
@@ -70,8 +73,14 @@ class KnownChannels:
         receipt = await self.attempt(channel, message)
         if receipt.error and not receipt.reached:
             raise ServiceFailed(receipt.error)
-        if receipt.error and not receipt.is_final:
-            await self.attempt(channel, message, receipt.reached)
+        return receipt
+
+    async def finish(
+        self, channel: Channel, message: Message, receipt: Receipt, is_outdated: Callable[[], bool]
+    ) -> None:
+        """Go on for the targets that `send` has not reached. That can take minutes."""
+        attempt = partial(self.attempt, channel, message)
+        await reach_the_rest(self._clock, channel.name, receipt, attempt, is_outdated)
 
     async def attempt(
         self, channel: Channel, message: Message | None, reached: tuple[str, ...] = ()

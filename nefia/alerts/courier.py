@@ -5,9 +5,9 @@ A task holds a message and the name of its channel. The URL stays in the servers
 A fault that cuts the leader off from its clients may also cut it off from the channel. So the
 leader leaves every second attempt to another server.
 
-While a channel takes nothing, its messages wait in order. A channel that works but refuses one
-mailbox, or one message, is different: that message is tried again only for whoever lacks it, and
-only until the next message is due. Sent any later, an "is down" could follow its own all-clear.
+While a channel takes nothing, its messages wait in order. If it refuses only one mailbox, the
+message is tried again for that mailbox until the next message is due. If it refuses only one
+message, a stand-in tells of that message.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from msgspec.structs import replace
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.delivery import MAX_RECEIPT_BYTES, Receipt
 from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, RECEIPTS_LEVEL, Message
+from nefia.alerts.retries import reach_the_rest
 from nefia.alerts.servers import other_servers
 from nefia.api.remarks.alerts import AlertChannelFails, AlertRefused
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFailed
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
@@ -46,15 +47,13 @@ ERRAND_SECONDS = 70.0
 """It exceeds the limit that the other server has for its attempt."""
 MAX_WAITING = 50
 """The most messages that wait for one channel. A newer one replaces the oldest."""
-SECOND_ATTEMPT_SECONDS = 2.0
-"""The pause before a refused message's second attempt, which is made even if another waits."""
-PATIENT_SECONDS = (15.0, 45.0, 120.0, 240.0)
-"""The further pauses after a temporary refusal. Together they outlast the usual greylisting."""
-LAST_RESORT_SECONDS = (300.0,) * 144
-"""The pauses after that, for twelve hours, if no target at all has the message."""
-LOOK_SECONDS = 1.0
+MISSED = "The previous message has not reached all recipients. See nefia cluster history."
+STAND_IN = (
+    "Something has happened, but this channel refuses the message about it. Run nefia cluster "
+    "conditions and nefia cluster history."
+)
 REFUSALS = f"{OWN_PREFIX}alerts refused"
-"""The place in the replicated state that says, by channel, why its last message was refused."""
+"""The place in the replicated state that says, by channel, who has missed its last message."""
 
 
 class Errand(msgspec.Struct, frozen=True):
@@ -154,50 +153,42 @@ class Courier:
 
     async def _send(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         """See `outbox.Perform`."""
-        errand = Errand(task.host, bytes(request.event))
+        name = task.host
+        _, message = await self._unpacked(Errand(name, bytes(request.event)))
+        if self._refusal(name):
+            message = replace(message, body=f"{message.body}\n\n{MISSED}")
         servers = self._servers_in_turn(task.attempt)
-        first_server = next(servers)
-        receipt = await self._attempt(first_server, errand, ())
-        if receipt.error and not receipt.reached and not receipt.is_about_content:
+        server = next(servers)
+        receipt = await self._attempt(server, name, message)
+        if receipt.is_about_content and not receipt.reached:
+            message, receipt = await self._try_stand_in(server, name, message)
+        if _has_nobody(receipt):
             raise ServiceFailed(receipt.error)
-        if receipt.error:
-            receipt = await self._retry_refused(errand, receipt, servers)
-        await self.record_refusal(errand.channel, receipt.error)
-        return {"sent_by": first_server} | ({"refused": receipt.error} if receipt.error else {})
+        receipt = await reach_the_rest(
+            self._clock,
+            name,
+            receipt,
+            attempt=lambda reached: self._attempt(next(servers), name, message, reached),
+            is_outdated=lambda: bool(_tasks(self._node.machine, name, TaskState.PENDING, 1)),
+        )
+        await self.record_refusal(name, receipt.error)
+        return {"sent_by": server} | ({"refused": receipt.error} if receipt.error else {})
 
-    async def _retry_refused(
-        self, errand: Errand, receipt: Receipt, servers: Iterator[str]
-    ) -> Receipt:
-        """Try to reach the remaining targets, and return the last receipt that says something."""
+    async def _try_stand_in(
+        self, server: str, name: str, refused: Message
+    ) -> tuple[Message, Receipt]:
+        """Return the message to go on with, and its receipt.
 
-        async def again() -> Receipt:
-            new = await self._attempt(next(servers), errand, receipt.reached)
-            # A standby that reaches no channel must not hide why the channel has refused.
-            if new.error and receipt.is_final and not new.is_final:
-                return replace(receipt, reached=new.reached)
-            return new
-
-        await sleep(self._clock, SECOND_ATTEMPT_SECONDS)
-        receipt = await again()
-        for pause in PATIENT_SECONDS:
-            if not receipt.error or receipt.is_final or await self._is_next_due(errand, pause):
-                break
-            receipt = await again()
-        # This comes no earlier, because the warning is itself a next message.
-        await self.record_refusal(errand.channel, receipt.error)
-        for pause in LAST_RESORT_SECONDS:
-            if not receipt.error or receipt.reached or await self._is_next_due(errand, pause):
-                break
-            receipt = await again()
-        return receipt
-
-    async def _is_next_due(self, errand: Errand, seconds: float) -> bool:
-        """Wait up to this long for another message for the errand's channel."""
-        with self._clock.deadline_scope(self._clock.now() + seconds):
-            while not _tasks(self._node.machine, errand.channel, TaskState.PENDING, 1):
-                await sleep(self._clock, LOOK_SECONDS)
-            return True
-        return False
+        A spam filter refuses one message, and a used-up quota refuses all in the same words. Only
+        a harmless message tells them apart: if it is refused too, the real one has to wait.
+        """
+        title = f"{self._channels.now.cluster}: an alert was refused"
+        stand_in = Message(title, STAND_IN, "warning")
+        receipt = await self._attempt(server, name, stand_in)
+        if _has_nobody(receipt):
+            return refused, receipt
+        again = await self._attempt(server, name, refused)  # The quota may just have been renewed.
+        return (stand_in, receipt) if _has_nobody(again) else (refused, again)
 
     def _servers_in_turn(self, first_attempt: int) -> Iterator[str]:
         for attempt in count(first_attempt):
@@ -207,20 +198,24 @@ class Courier:
             else:
                 yield others[attempt // 2 % len(others)]
 
-    async def _attempt(self, server: str, errand: Errand, reached: tuple[str, ...]) -> Receipt:
+    async def _attempt(
+        self, server: str, name: str, message: Message, reached: tuple[str, ...] = ()
+    ) -> Receipt:
         """Raises InvalidArgument if the channel has been removed, which cancels the task."""
-        channel, message = await self._unpacked(errand)
+        errand = Errand(name, msgspec.json.encode(message))
+        channel, _ = await self._unpacked(errand)
         calls = self._node.calls
+        can_skip = calls.knows(server, ATTEMPT_FOR_LEADER)
+        if server == self._node.node_id or (reached and not can_skip):
+            return await self._channels.attempt(channel, message, reached)
         try:
-            if calls.knows(server, ATTEMPT_FOR_LEADER):
+            if can_skip:
                 attempt = Attempt(errand, reached)
                 return await calls.ask(server, ATTEMPT_FOR_LEADER, attempt, ERRAND_SECONDS)
-            if calls.knows(server, SEND_FOR_LEADER) and not reached:
-                await calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
-                return Receipt()
+            await calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
         except NefiaError as error:
             return Receipt(error=error.message, reached=reached)
-        return await self._channels.attempt(channel, message, reached)
+        return Receipt()
 
     async def record_refusal(self, name: str, why: str) -> None:
         """Begin the channel's warning, or end it with "". If that fails, the next message does."""
@@ -246,13 +241,19 @@ class Courier:
         replica = self._node.replica
         if replica.applier.failure is not None:
             return
+        # A leader of 0.6.0 would never end the warning about a refusal.
+        is_kept = self._node.leads or replica.feature_level >= RECEIPTS_LEVEL
         for channel in self._channels.now.for_messages:
-            if why := self._refusal(channel.name):
+            if is_kept and (why := self._refusal(channel.name)):
                 yield AlertRefused(channel.name, why)
             if self._node.leads:
                 now_ms = replica.cluster_ms(self._clock.now())
                 if error := _lasting_error(self._node.machine, channel.name, now_ms):
                     yield AlertChannelFails(channel.name, error)
+
+
+def _has_nobody(receipt: Receipt) -> bool:
+    return bool(receipt.error) and not receipt.reached
 
 
 def _lasting_error(machine: Machine, name: str, now_ms: int) -> str:

@@ -18,6 +18,8 @@ TEMPORARY_STATUSES = (408, 425, 429)
 """The statuses below 500 that ask the client to try again."""
 CONTENT_STATUSES = (400, 413, 414, 422)
 """The statuses with which a server refuses one message, while it may take the next."""
+CERTIFICATE_FAULTS = {10: "has expired", 62: "is for another name", 64: "is for another address"}
+"""By OpenSSL's X509_V_ERR_ numbers."""
 
 _TUNNEL = re.compile(r"Tunnel connection failed: (\d{3})")
 """How http.client and urllib3 report a proxy's answer to CONNECT."""
@@ -59,8 +61,10 @@ def _known(error: BaseException) -> Failure | None:
     match error:
         case urllib.error.HTTPError(code=code):
             return of_status(code)
+        case ssl.SSLCertVerificationError(verify_code=code) if code in CERTIFICATE_FAULTS:
+            return Failure(f"the server's certificate {CERTIFICATE_FAULTS[code]}")
         case ssl.SSLCertVerificationError():
-            return Failure("the server's certificate is not trusted, or is for another name")
+            return Failure("the server's certificate is not trusted")
         case ssl.SSLError():
             return Failure("the TLS handshake has failed")
         case socket.gaierror():

@@ -1,7 +1,7 @@
 """Finds the real cause when a mail is not sent, which is more often in the URL than at the server.
 
 Apprise parses nearly anything: it takes the rest of a password for the server's name, for example.
-Such a mistake is named only after a failure, so no URL that works is refused.
+Such a mistake is named only after a failure. A recipient whom Apprise leaves out always is.
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ from nefia.alerts.failures import Failure
 SCHEMES = ("mailto", "mailtos")
 MISTAKEN_SCHEMES = ("smtp", "smtps", "mail", "mails", "email")
 MODES = ("insecure", "ssl", "starttls")
-TLS_PORT = 465
+PLAIN_PORTS = ("", "25", "587")
+"""The ports that never begin with TLS. Without mode=ssl, the default is one of them."""
 READING_PORTS = (110, 143, 993, 995)
 MAX_PORT = 65535
 WANTS_TLS_OR_LOGIN = 530
+RELAY_DENIED = 554
 SHOWN_CHARACTERS = 2
 """How much of a mailbox's name is shown. For a pager's gateway, the whole name is a key."""
 ESCAPES = "write @ as %40, : as %3A, / as %2F, ? as %3F, # as %23 and % as %25"
@@ -104,9 +106,13 @@ class MailUrl:
                 return Failure(reason, is_final=code >= 500, is_about_content=code >= 500)
             case smtplib.SMTPSenderRefused(smtp_code=code):
                 return self.refusal("the sender", code, mode)
-            case smtplib.SMTPAuthenticationError():
-                advice = f"; {ESCAPES}" if unquote(self._login) != self._login else ""
-                return Failure(f"the mail server refuses the user or the password{advice}")
+            case smtplib.SMTPAuthenticationError(smtp_code=code) if code >= 500:
+                return Failure("the mail server refuses the user or the password")
+            case smtplib.SMTPServerDisconnected():
+                reason = "the mail server accepts the connection, but hangs up or does not answer"
+                if mode != "ssl" and self._port not in PLAIN_PORTS:
+                    reason += "; a port that begins with TLS, as 465 does, needs mode=ssl"
+                return Failure(reason)
             case smtplib.SMTPResponseException(smtp_code=code):
                 return Failure(f"the mail server has answered with the code {code}")
         reason = _wrong_mode(error, mode)
@@ -116,7 +122,7 @@ class MailUrl:
         """Explain why no mail at all is taken. Postfix refuses a sender only at the recipient."""
         if code == WANTS_TLS_OR_LOGIN and mode == "insecure":
             advice = "; it wants TLS or a login, as in mailtos://USER:PASSWORD@SERVER"
-        elif code >= 500 and not self._has_login:
+        elif code in (WANTS_TLS_OR_LOGIN, RELAY_DENIED) and not self._has_login:
             advice = "; if it wants a login, put USER:PASSWORD@ before its name"
         else:
             advice = self._sender_advice
@@ -137,11 +143,6 @@ def _wrong_mode(error: BaseException | None, mode: str) -> str:
             return "the mail server offers no login without TLS; begin the URL with mailtos://"
         case smtplib.SMTPNotSupportedError():
             return "the mail server offers no login on this port; leave it out, or try port 587"
-        case smtplib.SMTPServerDisconnected() if mode != "ssl":
-            return (
-                "the mail server accepts the connection but does not answer; a port that begins "
-                f"with TLS, as {TLS_PORT} does, needs mode=ssl in the URL"
-            )
         case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE") if mode == "ssl":
             return "this port of the mail server does not begin with TLS; use mode=starttls"
     return ""

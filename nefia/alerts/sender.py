@@ -151,7 +151,8 @@ class _Attempt(logging.Handler):
         if not reached:
             error = self._mail_url.mistake() or error
         elif not self._mail_mode:
-            error = f"for some of the URL's targets, {error}"
+            whom = " and ".join(self._targets.missing()) or "some of the URL's targets"
+            error = f"for {whom}, {error}"
         return Receipt(
             service,
             printable(error, MAX_ERROR_CHARACTERS),

@@ -10,8 +10,11 @@ import smtplib
 from collections.abc import Callable, Iterable
 from email.utils import parseaddr
 from typing import Any
+from urllib.parse import unquote
 
 MARK_CHARACTERS = 12
+SHOWN_CHARACTERS = 2
+LONG_NAME_CHARACTERS = 10
 
 
 class Targets:
@@ -22,6 +25,8 @@ class Targets:
         """A mark for each target that has the message. It does not reveal the target."""
         self.refused: dict[str, int] = {}
         """The addresses that a mail server has refused, with its codes."""
+        self._tried: dict[str, object] = {}
+        """The plugin's key for each mark."""
         self._url = url
         self._on_progress = on_progress
 
@@ -46,6 +51,8 @@ class Targets:
             return service._slot(key, False)
 
         def is_delivered(key: object, per_message: bool = False) -> bool:
+            if not per_message:
+                self._tried[self._mark(target_of(key))] = key
             return self._has_message(target_of(key))
 
         def mark_delivered(key: object, per_message: bool = False) -> None:
@@ -55,6 +62,16 @@ class Targets:
         if hasattr(service, "_slot"):  # Without it, a retry repeats the message but loses nothing.
             service.is_delivered = is_delivered
             service.mark_delivered = mark_delivered
+
+    def missing(self) -> list[str]:
+        """Return the abbreviated names of a plugin's targets that lack the message.
+
+        A key is a name from the URL, a tuple with such a name, or the number of a batch.
+        """
+        keys = [key for mark, key in self._tried.items() if mark not in self.reached]
+        parts = {str(it) for key in keys for it in (key if isinstance(key, tuple) else [key])}
+        names = (it for it in parts if len(it) > SHOWN_CHARACTERS and it in unquote(self._url))
+        return sorted(map(_abbreviated, names))
 
     def follow_mail(self) -> None:
         """Go by SMTP's envelopes. To Apprise, a mail has failed as a whole if its cc= has."""
@@ -74,3 +91,9 @@ class Targets:
             return refused
 
         smtplib.SMTP.sendmail = sendmail  # type: ignore[method-assign,assignment]
+
+
+def _abbreviated(name: str) -> str:
+    """A topic's name may be its key. Phone numbers and chat ids differ only at their ends."""
+    end = name[-SHOWN_CHARACTERS:] if len(name) >= LONG_NAME_CHARACTERS else ""
+    return f"{name[:SHOWN_CHARACTERS]}...{end}"

@@ -20,6 +20,7 @@ from nefia.api.alerts import AlertsTest, AlertsTestUrl, ServerTested
 from nefia.api.cluster import GetStatus
 from nefia.api.queue import QueueList
 from nefia.api.remarks.alerts import AlertRefused
+from nefia.api.remarks.backups import BackupOverdue
 from nefia.api.status import Status
 from nefia.base.errors import (
     Conflict,
@@ -44,6 +45,7 @@ LATER = "nefia alerts add sets that up, by mail, chat or push message."
 PROMPT = "The URL (it is not shown)"
 MAIL_EXAMPLE = "mailtos://USER:PASSWORD@mail.example.com?from=vpn@example.com&to=you@example.com"
 EXAMPLES = "docs/operate/alerts.md has a URL for each common service"
+MANUAL = "docs/operate/alerts.md explains URLs, proxies and private CAs"
 TEST_SECONDS = 90.0
 """The time limit for the daemon's answer. It exceeds the limit on each server's attempt."""
 SHELL_SETTINGS = ("https_proxy", "http_proxy", "ssl_cert_file", "ssl_cert_dir")
@@ -111,6 +113,8 @@ def add_channel(
         cluster = cluster or old.cluster or _default_name(config, status)
         is_same_kind = same is not None and same.is_heartbeat == is_heartbeat
         if same and is_same_kind and name in (None, same.name) and cluster == old.cluster:
+            if _can_push(config):  # An interrupted run may have left the channel only here.
+                _require_nothing_to_push(setup, config)
             unchanged = _shown(same) | {"changed": False, "results": []}
             show(unchanged, f"The channel {same.name} exists already. nefia alerts test tries it.")
             return
@@ -126,8 +130,9 @@ def add_channel(
     effect = "is called each minute" if is_heartbeat else "hears of failovers and warnings"
     added = _shown(channel) | {"changed": True, "results": results}
     show(added, f"From now on, the channel {name} {effect}.")
-    if status.warnings and not is_heartbeat:
-        note("It is not told of the warnings that nefia cluster status shows already.")
+    is_troubled = status.warnings or any(status.find(BackupOverdue))
+    if is_troubled and not is_heartbeat:
+        note("It is not told of what nefia cluster status shows already.")
     if _mails_only_its_sender(url):
         note("warning: the URL has no to=, so the mail goes to its own sender.")
 
@@ -189,8 +194,8 @@ def test(setup: Setup, name: str | None) -> None:
         tested = _ask(setup, AlertsTest(channel.name)).results
         _show_results(channel, tested)
         results += tested
-    _require_no_failure(results)
     show({"tested": [each.name for each in channels], "results": results})
+    _require_no_failure(results)
 
 
 @alerts.command()
@@ -332,7 +337,7 @@ def _test_url(setup: Setup, request: AlertsTestUrl) -> str:
     try:
         return _ask(setup, request).service
     except ServiceFailed as error:
-        hint = f"correct that, and try again; {EXAMPLES}{_about_the_shell()}"
+        hint = f"correct that, and try again; {MANUAL}{_about_the_shell()}"
         raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
 
 
@@ -367,8 +372,7 @@ def _require_no_failure(results: list[ServerTested]) -> None:
     if failures:
         raise ServiceFailed(
             f"the test has failed {'; '.join(failures)}",
-            hint="correct that, and run nefia alerts test. If a URL has changed, add the new one "
-            f"and remove the channel{_about_the_shell()}",
+            hint=f"correct that, and run nefia alerts test; {MANUAL}{_about_the_shell()}",
             results=to_builtins(results),
         )
 
@@ -378,10 +382,7 @@ def _about_the_shell() -> str:
     names = sorted(name for name in os.environ if name.lower() in SHELL_SETTINGS)
     if not names:
         return ""
-    return (
-        f". The daemons send the alerts, and do not inherit this shell's {', '.join(names)}; see "
-        "docs/operate/alerts.md#a-proxy-or-a-private-ca"
-    )
+    return f". The daemons send the alerts, and do not inherit this shell's {', '.join(names)}"
 
 
 def _shown(channel: Channel) -> dict[str, object]:

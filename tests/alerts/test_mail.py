@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import smtplib
+
 import pytest
 
 from nefia.alerts.mail import MailUrl
@@ -41,3 +43,10 @@ def test_a_mistake_is_named(url: str, cause: str) -> None:
 )
 def test_a_correct_url_is_not_blamed_for_its_server(url: str) -> None:
     assert MailUrl(url).mistake() == ""
+
+
+def test_a_fault_of_the_server_gets_no_advice_about_the_url() -> None:
+    relay = MailUrl(f"mailto://localhost:25?{OPTIONS}")
+    assert "mode=" not in relay.failure(smtplib.SMTPServerDisconnected(), "insecure").reason
+    assert "login" not in relay.refusal("ad...@example.org", 550, "insecure").reason
+    assert "password" not in relay.failure(smtplib.SMTPAuthenticationError(454, ""), "ssl").reason

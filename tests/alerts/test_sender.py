@@ -82,7 +82,7 @@ def test_a_retry_skips_the_rooms_that_have_the_message() -> None:
         url = f"{server.chat_url}?to=old,operations"
         server.deleted_rooms.add("old")
         first = Delivery(url, MESSAGE).run()
-        assert first.error.startswith("for some of the URL's targets")
+        assert first.error == "for ol..., the server has answered with the status 404"
         assert len(server.posts) == 1
         server.deleted_rooms = {"operations"}
         assert not Delivery(url, MESSAGE, first.reached).run().error
@@ -116,6 +116,7 @@ def test_a_private_ca_counts_if_it_is_trusted(private_ca, monkeypatch: pytest.Mo
     with MailServer(tls=private_ca) as mail, WebServer(tls=private_ca) as web:
         orders = (mail.url(), MESSAGE), (web.chat_url, MESSAGE), (web.ping_url, None)
         assert [error_of(*each) for each in orders] == ["", "", ""]
+        assert "for another name" in error_of(web.chat_url.replace("127.0.0.1", "localhost"))
         monkeypatch.delenv("SSL_CERT_FILE")
         for each in orders:
             assert "certificate is not trusted" in error_of(*each)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from nefia.alerts.courier import REFUSALS, Courier
+from nefia.alerts.courier import MISSED, REFUSALS, Courier
 from nefia.alerts.message import Message
 from nefia.api.alerts import AlertsTest, AlertsTestUrl
 from nefia.api.remarks.alerts import AlertRefused
@@ -104,6 +104,7 @@ async def test_no_retry_follows_a_later_message(nodes: Cluster, phone: Phone) ->
     assert phone.inboxes["alice"] == ["down", "clear"]
     await trio.sleep(60)
     assert phone.inboxes["bob"] == ["clear"]
+    assert MISSED in phone.messages()[-1].body
 
 
 @slow
@@ -111,18 +112,17 @@ async def test_a_refused_message_does_not_hold_up_the_next(nodes: Cluster, phone
     phone.is_spam = lambda message: message.title == "spam"
     await post(nodes, phone, "spam", "down")
     await trio.sleep(8)
-    assert phone.inboxes["alice"] == ["down"]
+    assert phone.inboxes["alice"] == ["office: an alert was refused", "down"]
 
 
 @slow
-async def test_a_channel_that_refused_everything_hears_of_it(nodes: Cluster, phone: Phone) -> None:
+async def test_a_used_up_quota_loses_no_message(nodes: Cluster, phone: Phone) -> None:
     phone.is_spam = lambda message: True
-    await post(nodes, phone, "down")
+    await post(nodes, phone, "down", "clear")
     await trio.sleep(100)
     phone.is_spam = lambda message: False
-    await trio.sleep(260)
-    assert "[alert_refused]" in phone.messages()[0].body
-    assert not refusals(nodes)
+    await trio.sleep(70)
+    assert [each for each in phone.inboxes["alice"] if "office" not in each] == ["down", "clear"]
 
 
 @slow

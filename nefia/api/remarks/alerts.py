@@ -24,7 +24,7 @@ class AlertChannelFails(StatusWarning, tag="alert_channel_fails"):
 
 
 class AlertRefused(StatusWarning, tag="alert_refused"):
-    """A channel has refused its last message, or some of its recipients. Later messages are still
+    """A channel has refused some recipients of its last message. Later messages are still
     sent. The warning ends once a message or a test reaches all recipients."""
 
     says = "the alert channel {target} has not reached everybody: {what}"
@@ -39,7 +39,7 @@ class AlertRefused(StatusWarning, tag="alert_refused"):
     target: Public[str]
     """The channel's name."""
     what: Public[str]
-    """What was refused. Of a mail address, it has the domain and the first two characters."""
+    """Who was refused, and why. It has only a few characters of each mailbox or chat."""
 
 
 class AlertChannelsUnreadable(StatusWarning, tag="alert_channels_unreadable"):
