@@ -160,7 +160,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     from nefia.config.push.bundle import repack
     from nefia.config.push.history import History
     from nefia.config.push.replaced_keys import with_present_keys
-    from nefia.config.push.rollback import with_present_channels
+    from nefia.config.push.rollback import for_rollback
 
     _require_root()
     config = config_history.load_leniently(setup)
@@ -174,7 +174,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     with_keys = with_present_keys(config, as_kept)
     if with_keys != as_kept:
         note(f"The hub's key of version {name} has been replaced, so the present key stays.")
-    bundle = with_present_channels(config, history, with_keys)
+    bundle = for_rollback(config, history, as_kept)
     if bundle != with_keys:
         note(f"The alert channels have changed since version {name}, and stay as they are now.")
     if why := history.why_unverified(kept):
@@ -183,11 +183,14 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
         _accept_unverified(name, yes=yes, force=force)
     signed = SignedPush(setup, config, status, partial(repack, bundle), rollback_of=name)
     checked = signed.check()
+    if version is None and checked.result.unchanged and bundle != with_keys:
+        raise Conflict(
+            "the newest version has changed only the alert channels, which a rollback keeps",
+            hint="name a version that nefia config history lists, or use nefia alerts remove",
+        )
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
         pushed = signed.commit(checked.result.version, f", with the files of version {name}")
         show(pushed.json | {"changed": True})
-    elif checked.result.unchanged and version is None:
-        note("To go further back, name a version that nefia config history lists.")
 
 
 def _previous(status: Status) -> str:

@@ -92,7 +92,7 @@ def test_a_repetition_and_a_rollback_leave_the_channels_alone(workdir: Path) -> 
         first.ok("alerts", "remove", "heartbeat")
         channels = (first.disk / FILE).read_text()
 
-        assert "name a version" in second.ok("config", "rollback", "--yes")
+        assert "Name a version" in second.refused("config", "rollback", "--yes")
         assert "stay as they are" in second.ok("config", "rollback", "1", "--yes")
         for each in (first, second):
             assert "infinity" in each.config.read_text()

@@ -17,8 +17,7 @@ from nefia.config.push.changes import describe
 from nefia.config.push.history import History
 from nefia.config.push.installation import stored_plan
 from nefia.config.push.plan import PushPlan
-from nefia.config.push.replaced_keys import with_present_keys
-from nefia.config.push.rollback import with_present_channels
+from nefia.config.push.rollback import for_rollback
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
 from nefia.config.schema.services import KINDS
@@ -44,8 +43,8 @@ def draft(
     origin = Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
     before = stored_plan(running, history, last)
     if source.rollback_of:
-        kept = with_present_keys(running, history.bundle(history.find(source.rollback_of)))
-        data = bundle.repack(with_present_channels(running, history, kept), source.salt, origin)
+        kept = for_rollback(running, history, history.bundle(history.find(source.rollback_of)))
+        data = bundle.repack(kept, source.salt, origin)
     elif history.store.is_interrupted():
         raise Conflict(
             "this node has installed only a part of a version, so its files are a mix of two",

@@ -11,8 +11,14 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.config.alert_channels import FILE_NAME, read_channels
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.history import History
+from nefia.config.push.replaced_keys import with_present_keys
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import File, channels_file, read_files
+
+
+def for_rollback(config: Config, history: History, kept: Bundle) -> Bundle:
+    """Return what a rollback to a kept version pushes. Raises NefiaError."""
+    return with_present_channels(config, history, with_present_keys(config, kept))
 
 
 def with_present_channels(config: Config, history: History, kept: Bundle) -> Bundle:

@@ -17,7 +17,7 @@ from nefia.base.streams import PeerCertificate
 from nefia.config import Config, load
 from nefia.config.push.bundle import KIND, Origin, check_audience, digest_of, pack, repack
 from nefia.config.push.history import History
-from nefia.config.push.rollback import with_present_channels
+from nefia.config.push.rollback import for_rollback
 from nefia.daemon.startup import finish_push
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
@@ -166,7 +166,7 @@ class Machines(Cluster):
         if rollback_of:
             history = self.history(name)
             kept = history.bundle(history.find(rollback_of))
-            kept = with_present_channels(self.daemons[name].config, history, kept)
+            kept = for_rollback(self.daemons[name].config, history, kept)
             data = repack(kept, SALT, origin)
         else:
             data = pack(self.daemons[name].load(), SALT, origin)
