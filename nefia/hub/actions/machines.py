@@ -42,7 +42,9 @@ class MachineActions:
             portal, _ = self._gate.grants.portal()
             obstacles = node.takeover.obstacles()
             events = node.machine.history_after(0)
-            conditions = [_public(each.shown()) for each in open_conditions(events)]
+            gone = node.survey_conditions().gone
+            present = (each for each in open_conditions(events) if each.key not in gone)
+            conditions = [_public(each.shown()) for each in present]
             return api.Machines(
                 machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
                 allows_maintenance=portal.maintenance,
