@@ -238,8 +238,8 @@ def back_up_nightly(office: Office) -> None:
         store.equip(machine)
         for command in (
             nightly_backup.START_TIMER,
-            nightly_backup.RUN_ONCE,
             nightly_backup.SET_AGE,
+            nightly_backup.RUN_ONCE,
         ):
             office.type(machine, command)
     assert nightly_backup.recorded(holder) == [("node-1", [])]

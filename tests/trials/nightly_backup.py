@@ -18,7 +18,7 @@ from tests.waiting import until
 PAGE = "docs/operate/nightly-backup.md"
 SCRIPT = "/usr/local/sbin/nefia-backup"
 INSTALL_SSH = "apt-get install --yes --no-install-recommends openssh-client"
-MAKE_EXECUTABLE, START_TIMER, RUN_ONCE, SET_AGE = (
+MAKE_EXECUTABLE, START_TIMER, SET_AGE, RUN_ONCE = (
     command for block in blocks(PAGE) for command, _ in commands(block)
 )
 

@@ -29,7 +29,7 @@ class BackupOverdue(Notice, tag="backup_overdue"):
     def __str__(self) -> str:
         text = f"there has been no complete backup for {format_duration(self.max_age_seconds)}"
         if self.last_at:
-            text += f"; the last on record is of {self.last_at}"
+            text += f"; the last complete one on record was made at {self.last_at}"
         if self.newer_lacks:
             text += f"; the newest attempt lacks {describe_lacks(self.newer_lacks)}"
         return text

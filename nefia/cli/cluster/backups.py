@@ -54,6 +54,9 @@ def _confirm(setup: Setup, sha256: str) -> None:
     if not re.fullmatch("[0-9a-f]{64}", sha256):
         raise click.UsageError("--copied takes the 64 hexadecimal digits that sha256sum prints.")
     show(setup.answer(BackupCopied(sha256)), "The copy matches the backup, and is on record.")
+    for each in setup.call(GetBackups()).backups:
+        if each.sha256 == sha256 and not each.complete:
+            note(f"warning: the backup is not complete, since it {each.verdict}.")
 
 
 def _list(setup: Setup) -> None:
@@ -75,4 +78,4 @@ def _promise(max_age_ms: int | None) -> str:
     if not max_age_ms:
         return "Nobody is told when the backups stop. --max-age sets that up."
     age = format_duration(max_age_ms / 1000)
-    return f"After {age} without a complete backup, the channels of nefia alerts are told."
+    return f"After {age} without a complete backup, any channels in nefia alerts list are told."

@@ -148,7 +148,8 @@ class Backups:
         if (made := self._record.find(sha256)) is None:
             raise NotFound(
                 "no backup on record has this SHA-256",
-                hint="the copy may be damaged; compare it with nefia cluster backups -o wide",
+                hint="compare it with the SHA-256 that nefia backup has printed. If they differ, "
+                "the copy is damaged; otherwise that command could not record the backup",
             )
         if "copy" not in made.lacks:
             return False
