@@ -41,6 +41,7 @@ def missing(tmp_path, monkeypatch):
         "iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -i eth0 -j ACCEPT",
         "ip link add link eth0 name v5 type vlan id 5; ip link set dev v5 up",
         "ip link add dev vx0 type vxlan id 1 dev eth0",
+        f"{NAT('eth0')} # don't remove",
         "ufw route allow in on wg0 out on eth0",
         "ip -6 neigh add proxy 2001:db8::2 dev eth0",
         "tc qdisc add dev ens18 root cake; tc qdisc add dev eth0 root cake",

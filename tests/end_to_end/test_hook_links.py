@@ -59,6 +59,9 @@ def test_the_standby_says_so_before_a_failover(machines):
     assert WARNING in second.refused("cluster", "status", "--check")
     at_leisure(lambda: second.status()["evidence"]["fitness"]["fitness"] == "fit", "it is eligible")
 
+    first.write("nefia/wg0.conf", f"{text}# An edit.\n", 0o600)
+    assert WARNING in first.ok("config", "push", "--yes")
+
     repaired = text.replace("-o eth0", "-s 10.77.0.0/24 ! -o %i").replace("51820", "51821")
     first.write("nefia/wg0.conf", repaired, 0o600)
     assert "its endpoint keeps the port 51820" in first.ok("config", "push", "--yes")

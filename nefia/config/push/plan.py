@@ -37,6 +37,7 @@ from nefia.config.service_files import (
     is_own,
     read_files,
 )
+from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.ownership import why_not_root_only
 from nefia.config.validation.programs import missing_hook_files
 from nefia.config.validation.service_programs import missing_programs
@@ -157,10 +158,10 @@ class PushPlan:
             _require_writable(path)
         return real
 
-    def validate(self, config: Config) -> tuple[Config, list[str]]:
+    def validate(self, config: Config) -> tuple[Config, list[str], list[str]]:
         """Load the plan as the daemon would, from a copy. Raises InvalidConfiguration.
 
-        Returns the result, and what it is `lacking` apart from the plan's own files.
+        Returns the result, what it is `lacking` apart from the plan's own files, and warnings.
         """
         assert config.path is not None
         trial, directory = config.state_dir.absolute() / TRIAL_DIRECTORY, directory_of(config)
@@ -185,7 +186,8 @@ class PushPlan:
             loaded = _load(config, copy_of(draft))
             entries = [Path(path) for each in self.file_sets for path in each.entries]
             arriving = {str(path) for path in (*self.files, *entries) if not path.exists()}
-            return loaded, [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
+            missing = [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
+            return loaded, missing, [*map(str, missing_links(config.node_id, loaded.services))]
         except InvalidConfiguration as error:
             raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
         except OSError as error:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from nefia.api.remarks.hooks import HookLinkMissing
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
+from nefia.config.validation.programs import QUOTED
 from nefia.config.validation.service_programs import unconditional_commands
 
 _NAME = r"(\w[\w.-]{0,14})"
@@ -30,6 +31,7 @@ _FORMS = {
 """How each program is given an interface. A negated name and a wildcard do not match."""
 _UNLESS_PRESENT = re.compile(rf"[\w/]*{_IPTABLES}\s(?:[^;|&]*\s)?-C\s(?:[^;|&]|>&|&>)*\|\|")
 """The first half of `iptables -C RULE || iptables -A RULE`."""
+_QUOTED_OR_COMMENT = re.compile(rf"({QUOTED})|\s#.*")
 _DEVICE = (" dev ", " link ")
 _IN_NAMESPACE = re.compile(r"(?:ip|tc) (?:.* )?(?:-n|-?netns) ")
 _MAKES_LINK = re.compile(
@@ -97,6 +99,7 @@ def _missing_in(
 
 
 def _mentions(hook: str) -> Iterator[_Mention]:
+    hook = _QUOTED_OR_COMMENT.sub(r"\1", hook)
     for words in unconditional_commands(_UNLESS_PRESENT.sub("", hook)):
         if words[0] == "sudo" and len(words) > 1:
             words = words[1:]

@@ -250,11 +250,13 @@ class Receiver:
         self.bundles.store.finish()
         plan = PushPlan.of(config, bundle := Bundle.decode(data))
         plan.writes(config)
-        loaded, lacking = plan.validate(config)
+        loaded, lacking, warnings = plan.validate(config)
         present = PushPlan.present(config, plan)
         if obstacles := new_obstacles(config, loaded, lacking, self.loaded.edited(present)):
             raise InvalidConfiguration("\n".join(obstacles))
         lines = describe(present, plan)
+        if lines:  # No lines means that nothing changes here.
+            lines = [*(f"warning: {each}" for each in warnings), *lines]
         if lines and bundle.origin and (name := bundle.origin.rollback_of):
             lines += left_out_by_rollback(config, self.bundles.history(), name, plan)
         return plan, loaded, lines
