@@ -56,6 +56,7 @@ def test_setup_refuses_a_name_or_port_that_cannot_work(machine):
         own.bind(("127.0.0.1", 0))
         for option, value, why in (
             ("--tunnel", "lo", "has an interface lo"),
+            ("--tunnel", "all", "Linux allows no such"),
             ("--tunnel", "--nat", "at most 15"),
             ("--tunnel", "x" * 16, "at most 15"),
             ("--tunnel", "portal", "the portal's service has that name"),

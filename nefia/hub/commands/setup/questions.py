@@ -165,6 +165,8 @@ def _tunnel_name(given: str | None) -> str:
         if not _TUNNEL_NAME.fullmatch(given):
             why = "write at most 15 letters, digits and _.-, and begin with a letter or a digit"
             raise click.BadParameter(why, param_hint="--tunnel")
+        if given in ("all", "default"):
+            raise click.BadParameter("Linux allows no such interface", param_hint="--tunnel")
         if given == "portal":
             raise click.BadParameter("the portal's service has that name", param_hint="--tunnel")
         if not network.is_free_name(given, tunnel_init.DIRECTORY):
