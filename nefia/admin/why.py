@@ -50,6 +50,7 @@ def explanation(status: Status, leader_services: LeaderServices = None) -> list[
     said: list[Sentence | str] = [
         _fault(_capitalized(each)) for each in services_down(status, leader_services)
     ]
+    said += (Sentence(_capitalized(str(it)), it.level, it.code()) for it in found.reported(status))
     match status.state:
         case "Uninitialized":
             said += _uninitialized(status)

@@ -22,6 +22,7 @@ from nefia.api.remarks.faults import (
     VotersSilent,
     WorkerAwaitsJobs,
 )
+from nefia.api.remarks.roles import ROLE_FAULTS
 from nefia.api.services import ServiceStatus
 from nefia.api.status import PeerLink, Status
 
@@ -53,7 +54,12 @@ def faults_of(status: Status, leader_services: LeaderServices = None) -> list[Fa
     if fitness.is_fault:
         cause = fitness.cause or Coded("", "cause", fitness.unfit_because or "")
         found.append(NodeUnfit(status.node_id, cause))
-    return services_down(status, leader_services, ignore_moving=True) + found
+    return services_down(status, leader_services, ignore_moving=True) + reported(status) + found
+
+
+def reported(status: Status) -> list[Fault]:
+    """Return the faults that the daemon has found, and that no other field of the status shows."""
+    return [fault for each in status.faults for kind in ROLE_FAULTS if (fault := each.read(kind))]
 
 
 def services_down(

@@ -440,6 +440,11 @@ def load_command(directory: Path, keys: str) -> Config:
             "{name: b, kind: command, run: [x], can_run: [x], can_run_is_role: true",
             "services[1].can_run_is_role: is set for a too",
         ),
+        (
+            "can_run_http: 'http://192.0.2.10:8008/primary', can_run_is_role: true}, "
+            "{name: b, kind: address, address: 192.0.2.10/24",
+            "has a check that asks a virtual IP",
+        ),
         ("rise: 2", 'did you mean "can_run_successes"?'),
         ("fall: 2", 'did you mean "can_run_failures"?'),
         ("weight: 2", 'did you mean "can_run_weight"?'),

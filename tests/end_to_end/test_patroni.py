@@ -184,7 +184,9 @@ def test_the_address_follows_ten_switchovers_and_a_crash(site):
     until(lambda: any(lan.has(node, V4) for node in replicas), "a replica has the address")
     assert database.query("select 1") == ""
     at_leisure(lambda: "role_vacant" in str(replicas[0].status()["faults"]), "a fault", 30)
+    checked = replicas[0].cli("cluster", "status", "--check")
+    assert "no reachable node has the role" in checked.stdout + checked.stderr
     primary, seconds = seconds_to_follow(lan, database, replicas)
-    print(f"failover to {primary.node_id}: {seconds:.2f} s", *chat.posts, sep="\n")
+    print(f"failover to {primary.node_id}: {seconds:.2f} s")
     assert seconds <= CHECK_SECONDS + 2
-    assert "lacks the role that db follows" in chat.posts[0]
+    at_leisure(lambda: "is down" in "".join(chat.posts), "the channel carries a real fault", 60)

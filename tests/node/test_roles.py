@@ -6,7 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations
+from nefia.admin.why import degradations, explanation
 from nefia.alerts.news import is_alerting
 from nefia.base.errors import CannotServe
 from nefia.config.schema.services import HookConfig
@@ -51,7 +51,12 @@ class Site(ServiceCluster):
         return self.cluster.up[name].node
 
     def faults(self, name):
-        return [each.code for each in self.node(name).status().faults]
+        """Return the codes. `status --check` and `why` must tell of the same faults."""
+        status = self.node(name).status()
+        for each in status.faults:
+            assert each.message in degradations(status)
+        assert any(it.level == "fault" for it in explanation(status)) == bool(status.faults)
+        return [each.code for each in status.faults]
 
     def alerts(self):
         history = self.node(self.server).machine.history_after(0)

@@ -1,4 +1,7 @@
-"""The faults of a role that exactly one node should have (`can_run_is_role`)."""
+"""The faults of a role that exactly one node should have (`can_run_is_role`).
+
+Every server shows them. Only the leader reports them, since a follower's report may be seconds old.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from nefia.api.remarks.remark import Fault
 class RoleVacant(Fault, tag="role_vacant"):
     """No node has had a service's role for `role_grace`, as when a database has no primary."""
 
-    says = "no reachable node has the role that {service} follows, so {service} stays on {leader}"
+    says = "no reachable node has the role that {service} follows; {service} is on {leader}"
     headline = "no node has the role that {service} follows"
     remedy = (
         "Look at the program that assigns the role, such as the database's manager. If a machine "
@@ -17,6 +20,7 @@ class RoleVacant(Fault, tag="role_vacant"):
         "each node's check has answered."
     )
     scope = "cluster"
+    is_replicated = True
     is_outage = True
     service: Public[str]
     leader: Public[str]
@@ -34,6 +38,9 @@ class RoleContested(Fault, tag="role_contested"):
         "itself, not through the virtual IP."
     )
     scope = "cluster"
+    is_replicated = True
+    is_outage = True
+    is_certain = False
     service: Public[str]
     nodes: Public[tuple[str, ...]]
     """The nodes on which the check passes."""
@@ -50,8 +57,12 @@ class RoleNotFollowed(Fault, tag="role_not_followed"):
         "the role to another."
     )
     scope = "cluster"
+    is_replicated = True
     is_outage = True
     service: Public[str]
     holder: Public[str]
     """The node with the role."""
     leader: Public[str]
+
+
+ROLE_FAULTS: tuple[type[Fault], ...] = (RoleVacant, RoleContested, RoleNotFollowed)

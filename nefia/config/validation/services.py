@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from urllib.parse import urlsplit
 
 from attrs import fields
 
@@ -66,12 +67,23 @@ def check_role(config: Config) -> Iterator[Finding]:
                 )
         elif service.can_run_weight:
             yield Finding((key,), "cannot be combined with a weight; remove can_run_weight")
+        elif _hosts_asked_by(service) & {ip for each in config.services for ip in each.ips}:
+            yield Finding(
+                (key,),
+                "has a check that asks a virtual IP, so all nodes would get the leader's answer; "
+                "ask 127.0.0.1 instead",
+            )
         elif first is not None and service is not first:
             yield Finding(
                 (key,),
                 f"is set for {first.name} too, but all services move together and can follow only "
                 "one role; remove the role and its check from one of the two",
             )
+
+
+def _hosts_asked_by(service: ServiceBase) -> set[str | None]:
+    urls = service.can_run_http, service.can_run_tcp and f"//{service.can_run_tcp}"
+    return {urlsplit(url).hostname for url in urls if url}
 
 
 def check_validators(config: Config) -> Iterator[Finding]:
