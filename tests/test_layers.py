@@ -71,6 +71,8 @@ PURE_IMPORTS = {
             "__future__",
             "attrs",
             "base64",
+            "functools.partial",
+            "weakref",  # Only for a machine's references to itself, which live as long as it does.
             "bisect",
             "cattrs.Converter",
             "collections",
