@@ -24,6 +24,7 @@ FILES = {
     "docs/guides/portal-openid.md": "tests/portal/test_openid_pages.py",
     "docs/operate/nightly-backup.md": "tests/trials/nightly_backup.py",
     "docs/operate/patching.md": "tests/trials/scenarios/patching.py",
+    "docs/operate/alerts.md": "tests/alerts/proxy.py",
     "docs/operate/restore.md": "tests/trials/scenarios/backup.py",
     "docs/guides/systemd-units.md": "tests/manual/test_systemd_unit.py",
     "docs/guides/volumes.md": "tests/trials/scenarios/units.py",
