@@ -46,6 +46,7 @@ from nefia.alerts.feature import Alerts
 from nefia.api.action import Request
 from nefia.api.cluster import AddPeer
 from nefia.api.remarks import Remark
+from nefia.api.services import stop_seconds
 from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
@@ -669,6 +670,8 @@ class Daemon:
         _log.info("stopping", reason=reason)
         node, self._unavailable = self._node, ShuttingDown("the daemon is shutting down")
         services_seconds = sum(map(planned_stop_seconds, self._config.services))
+        if node is not None:  # A worker that a reload has removed may still be finishing its jobs.
+            services_seconds = max(services_seconds, stop_seconds(node.services.status()))
         if self._serve is not None:
             services_seconds += PROGRAM_STOP_SECONDS
         seconds = STOP_SECONDS + services_seconds

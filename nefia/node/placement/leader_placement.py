@@ -198,6 +198,7 @@ class LeaderPlacement:
         elif self.records.own.ability is Ability.DRAINED:
             wait.begin(self, "this node is drained")
         elif not (wait.holds_up_stop() and self.has_better_leader):
+            # A successor that only lags for a moment is no reason to call the wait off.
             wait.end(self)
 
     def _failure_left_behind(self, move: Move) -> str:
@@ -255,7 +256,9 @@ class LeaderPlacement:
             await self._transfers.transfer(to, move.cause, is_detour=is_detour, patience=patience)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to, reason=error.message)
-            self._job_wait.end(self)
+            # A worker that started now might take a job that delays the next attempt by minutes.
+            if is_retry and records.own.ability is not Ability.DRAINED:
+                self._job_wait.end(self)
             await records.write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, CHECK_SECONDS)
 
