@@ -23,13 +23,12 @@ from nefia.node.conditions.finding import declaration_of
 from nefia.node.node import Node
 from nefia.state.cluster.conditions import OpenConditions
 from nefia.state.commands import Remember
-from nefia.state.records import unless_refused
 
 UNSERVED = "unserved"
 """This key is in the replicated state if the last message's verdict `is_bad`."""
-PAUSED = "paused"
+GONE = "gone"
 """This key holds a digest of each open condition that was gone at the last message."""
-MAX_PAUSED = 16
+MAX_GONE = 16
 LOOK_SECONDS = 5.0
 OUTDATED_SECONDS = 15.0
 """The last message is corrected once it has been wrong for this long."""
@@ -50,30 +49,32 @@ class LastWord:
         return self._node.machine.service_lease.remembered(self._memory).get(key, "")
 
     async def _store(self, key: str, value: str) -> None:
+        """A full state may refuse it. That costs a correction, and must not hold up the news."""
         if value != self._stored(key):
-            unless_refused(await self._node.replica.change(Remember(self._memory, key, value)))
+            await self._node.replica.change(Remember(self._memory, key, value))
 
-    def _was_paused(self, key: ConditionKey) -> bool:
-        return _digest(key) in self._stored(PAUSED).split()
+    def _was_gone(self, key: ConditionKey) -> bool:
+        return _digest(key) in self._stored(GONE).split()
 
     async def note(self, situation: Situation, *, is_correction: bool) -> None:
         """Remember what a message has just said."""
         self._watches = Stopwatches(self._clock)
-        paused = [each.key for each in situation.open if each.key in situation.gone]
+        gone = [each.key for each in situation.open if each.key in situation.gone]
         if is_correction:
-            paused = [*filter(self._was_paused, paused)]
-        await self._store(PAUSED, " ".join(map(_digest, paused[:MAX_PAUSED])))
-        await self._store(UNSERVED, "yes" if situation.clients.is_bad else "")
+            gone = [*filter(self._was_gone, gone)]
+        await self._store(GONE, " ".join(map(_digest, gone[:MAX_GONE])))
+        if situation.clients is not Clients.UNPROVEN:
+            await self._store(UNSERVED, "yes" if situation.clients.is_bad else "")
 
     async def forget(self) -> None:
-        for key in (PAUSED, UNSERVED):
+        for key in (GONE, UNSERVED):
             await self._store(key, "")
 
     def may_change(self) -> bool:
         """Return False if no correction can become due without a new line in the history."""
         self._open.read(self._node.machine.history_after(self._open.newest))
         return bool(self._stored(UNSERVED)) or any(
-            self._was_paused(key) or declaration_of(each.condition).is_outage
+            self._was_gone(key) or declaration_of(each.condition).is_outage
             for key, each in self._open.by_key.items()
         )
 
@@ -89,11 +90,11 @@ class LastWord:
         outages = situation.open_outages
         was_bad = bool(self._stored(UNSERVED))
 
-        def was_denied(trouble: Trouble) -> bool:
-            return self._was_paused(trouble.key) or (trouble in outages and not was_bad)
+        def was_told_over(trouble: Trouble) -> bool:
+            return self._was_gone(trouble.key) or (trouble in outages and not was_bad)
 
         holding = (each for each in situation.open if each.key in situation.holding)
-        if returned := [*filter(was_denied, holding)]:
+        if returned := [*filter(was_told_over, holding)]:
             return News(utc_ms=utc_ms, begun=returned)
         if was_bad and situation.clients is Clients.SERVED and not outages:
             return News(utc_ms=utc_ms)

@@ -189,12 +189,14 @@ class LostQuorum:
 
     async def _report_end(self, channel: Channel, loss: _Loss) -> None:
         lasted = self._clock.now() - loss.since - BACK_SECONDS
+        is_flapping = self._was_cut_off(loss) and not self._does_leader_tell(loss)
         for _ in range(ALL_CLEAR_ATTEMPTS):
             if self._loss is not None:
                 return  # The quorum is lost again.
             with suppress(NefiaError):
                 situation = await situation_of(self._node(), self._channels.now.cluster)
-                if await self._send(channel, wording.quorum_back(situation, self._node_id, lasted)):
+                message = wording.quorum_back(situation, self._node_id, lasted, is_flapping)
+                if await self._send(channel, message):
                     return
             await sleep(self._clock, RETRY_SECONDS)
 

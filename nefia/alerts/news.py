@@ -24,7 +24,7 @@ _PLANNED = (
 """The causes of the switchovers that an operator has asked for, or has configured."""
 PLANNED_PAUSE_MS = 60_000
 """A switchover that has kept the services down for longer has not gone as planned."""
-FLAPPING_MS = 3600_000
+SECOND_RETURN_MS = 3600_000
 """A machine flaps if it returns twice within this time."""
 STEADY_MS = 300_000
 """The news of a flapping machine waits until nothing has been added to it for this long."""
@@ -123,7 +123,7 @@ def is_return(line: Event) -> bool:
 
 
 def has_returned_before(line: Event, history: Sequence[Event]) -> bool:
-    since_ms = line.time_ms - FLAPPING_MS
+    since_ms = line.time_ms - SECOND_RETURN_MS
     recent = (each for each in history if each.number < line.number and each.time_ms > since_ms)
     return any(each.node_id == line.node_id and is_return(each) for each in recent)
 

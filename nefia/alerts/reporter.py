@@ -167,6 +167,8 @@ class Reporter:
             self._cursor = max((line.number for line in self._unread()), default=self._cursor)
             return
         is_after_loss = await self._lost_quorum.until_over()
+        if is_after_loss:  # A server has just told of its end, without the queue.
+            await self._last_word.note(await situation_of(self._node), is_correction=False)
         await self._until_settled()
         situation = await situation_of(self._node, channels.cluster)
         lines = self._unread()
@@ -179,9 +181,8 @@ class Reporter:
             key += f"-{name_of(news)}"
         if news:
             await self._courier.post(_worded(situation, news), key)
-        self._cursor = newest.number
-        if news:
             await self._last_word.note(situation, is_correction=is_correction)
+        self._cursor = newest.number
         await self._store_cursor()
 
 

@@ -12,7 +12,7 @@ from nefia.api.history import ConditionKey, DevicesBack, Failover
 from nefia.api.members import Members
 from nefia.api.remarks.causes import LacksRole
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
-from nefia.api.services import ServiceStatus
+from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.config.schema.services import KINDS
 from nefia.node.node import Node
 from nefia.state.cluster.conditions import open_conditions
@@ -22,12 +22,14 @@ from nefia.state.records import Event
 RECENT_MOVE_MS = 300_000
 """For this long, devices that have not followed a move are a reason for doubt. By then the hub's
 watch has either raised a condition, or has taken them for switched off."""
+LISTED_DEVICES = 100
+"""A tunnel's status lists only so many of the devices that it has heard."""
 
 
 class Clients(Enum):
     SERVED = auto()
     UNPROVEN = auto()
-    """There was a doubt, which has only faded. No client has shown that it is served."""
+    """A doubt has only faded, or it is too early for one. No client has shown that it is served."""
     IN_DOUBT = auto()
     """Devices are silent, the leader lacks a role, or an open outage cannot be checked yet."""
     PARTLY_SERVED = auto()
@@ -58,6 +60,8 @@ class Situation:
     missing_devices: DevicesBack | None = None
     """The count so far, if most devices have not followed the move to this leader."""
     is_move_recent: bool = False
+    is_calling_devices: bool = False
+    """The move is not recorded yet, so nobody knows how many devices follow it."""
     lacked_role: LacksRole | None = None
     """The leader lacks a role that a service follows. That is a fault only after a grace period."""
 
@@ -97,26 +101,33 @@ class Situation:
 
     @property
     def clients(self) -> Clients:
-        outages = [each.kind for each in self.holding.values() if self.hits_clients(each)]
-        certain = [each for each in outages if each.is_certain]
-        if any(map(is_vital, self.down)) or any(not each.is_partial for each in certain):
+        outages = [*filter(self.hits_clients, self.holding.values())]
+        if any(map(is_vital, self.down)) or any(each.is_whole_outage for each in outages):
             return Clients.NOT_SERVED
-        if certain:
+        if any(each.kind.is_certain for each in outages):
             return Clients.PARTLY_SERVED
-        recorded = [each for each in self.open_outages if each.kind is not ServiceDown]
-        if outages or self.lacked_role or any(each.key not in self.gone for each in recorded):
+        if outages or self.lacked_role or self._has_unchecked_outage():
             return Clients.IN_DOUBT
-        if self.missing_devices:
-            return Clients.IN_DOUBT if self.is_move_recent else Clients.UNPROVEN
-        if any(each.kind.needs_traffic for each in recorded):
+        if self.missing_devices and self.is_move_recent:
+            return Clients.IN_DOUBT
+        if self.missing_devices or self.is_calling_devices or self._may_lack_traffic():
             return Clients.UNPROVEN
         return Clients.SERVED
+
+    def _has_unchecked_outage(self) -> bool:
+        """A new leader has inherited an outage. Whether its services run, it knows at once."""
+        inherited = (each for each in self.open_outages if each.kind is not ServiceDown)
+        return any(each.key not in self.gone for each in inherited)
+
+    def _may_lack_traffic(self) -> bool:
+        """A silent network is no longer seen, perhaps because its clients have given up."""
+        return any(each.kind.needs_traffic for each in self.open_outages)
 
     @property
     def is_clear(self) -> bool:
         is_down = any(each.wanted for each in self.down)
         is_missing = self.is_last_majority or any(it.is_dead_machine for it in self.unrecorded)
-        return not (self.open or is_down or is_missing or self.clients.is_bad)
+        return self.clients is Clients.SERVED and not (self.open or is_down or is_missing)
 
 
 def is_vital(service: ServiceStatus) -> bool:
@@ -132,7 +143,7 @@ def is_serving(node: Node) -> bool:
     if any(is_vital(each) and not each.wanted for each in services.status()):
         return False
     own = [Trouble(node.node_id, it) for it in node.conditions.current() if it.level != "ignored"]
-    return not any(it.is_outage and it.kind.is_certain and not it.kind.is_partial for it in own)
+    return not any(each.is_whole_outage for each in own)
 
 
 async def situation_of(node: Node, cluster: str = "") -> Situation:
@@ -151,6 +162,7 @@ async def situation_of(node: Node, cluster: str = "") -> Situation:
     holding, gone = _present(node, members)
     moves = [it for it in history if it.kind == Failover.kind() and it.term == node.term]
     now_ms = node.replica.cluster_ms(node.history.clock.now())
+    is_recent = bool(moves) and now_ms < moves[-1].time_ms + RECENT_MOVE_MS
     cause = next((each.cause for each in members.members if each.id == members.source), None)
     return Situation(
         cluster=cluster,
@@ -161,8 +173,9 @@ async def situation_of(node: Node, cluster: str = "") -> Situation:
         holding=holding,
         gone=gone,
         drained=node.member_health.placement.drained,
-        missing_devices=_missing_devices(moves[-1], members.services) if moves else None,
-        is_move_recent=bool(moves) and now_ms < moves[-1].time_ms + RECENT_MOVE_MS,
+        missing_devices=_missing_devices(moves[-1], members.services, is_recent) if moves else None,
+        is_move_recent=is_recent,
+        is_calling_devices=node.failovers.is_pending and bool(members.services),
         lacked_role=cause.read(LacksRole) if cause else None,
     )
 
@@ -185,12 +198,21 @@ def _present(node: Node, members: Members) -> tuple[dict[ConditionKey, Trouble],
     return holding, gone
 
 
-def _missing_devices(move: Event, services: Sequence[ServiceStatus]) -> DevicesBack | None:
+def _missing_devices(
+    move: Event, services: Sequence[ServiceStatus], is_recent: bool
+) -> DevicesBack | None:
     """A few devices are always away. Those that have connected since the record count too."""
     failover = what_happened(move)
     if not isinstance(failover, Failover) or failover.devices is None:
         return None
-    connected_now = sum(each.detail.connected_count or 0 for each in services if each.detail)
-    answered = max(failover.devices.answered, connected_now)
+    heard = sum(_heard(each.detail) for each in services if each.detail)
+    answered = max(failover.devices.answered, heard)
     expected = failover.devices.connected
-    return DevicesBack(expected, answered) if 2 * answered < expected else None
+    is_enough = 2 * answered >= expected or (answered >= LISTED_DEVICES and not is_recent)
+    return None if is_enough else DevicesBack(expected, answered)
+
+
+def _heard(tunnel: ServiceDetail) -> int:
+    """A device that has followed the move still counts when it is switched off for the night."""
+    listed = sum(each.latest_handshake is not None for each in tunnel.peers or ())
+    return max(listed, tunnel.connected_count or 0)

@@ -15,6 +15,7 @@ from nefia.api.public import HIDDEN, public
 from nefia.api.remarks import Coded, Remark, kind_of
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
 from nefia.api.remarks.ports import PortDiverted
+from nefia.api.services import ForwardingOff
 from nefia.base.text import printable
 
 MAX_HEADLINE_CHARACTERS = 80
@@ -65,6 +66,13 @@ class Trouble:
         if diverted := self.condition.read(PortDiverted):
             return diverted.protocol == "UDP"  # The other port is the portal's.
         return self.kind.is_outage and self.kind is not ServiceDown
+
+    @property
+    def is_whole_outage(self) -> bool:
+        """Whether a service is certainly of no use to any client. That stops the heartbeat."""
+        if off := self.condition.read(ForwardingOff):
+            return not all(each.startswith("net.ipv6.") for each in off.sysctls)
+        return self.is_outage and self.kind.is_certain and not self.kind.is_partial
 
     def headline(self) -> str:
         """Return its point in a few words. Nothing is cut short, since the point may come last."""

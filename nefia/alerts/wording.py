@@ -149,6 +149,8 @@ def _service(situation: Situation, *, is_unproven: bool = False) -> str:
     if clients is Clients.IN_DOUBT:
         return _in_doubt(situation)
     if clients is Clients.UNPROVEN or is_unproven:
+        if devices := situation.missing_devices:
+            return f"The services run on {leader}, but since their move only {devices}."
         return f"{leader} leads, and no client is seen to fail."
     if situation.down:
         return f"Clients are served by {leader}, but {_down(situation)} does not run."
@@ -167,7 +169,9 @@ def _in_doubt(situation: Situation) -> str:
 def _not_served(situation: Situation) -> str:
     leader = situation.leader
     if not any(map(is_vital, situation.down)):
-        return f"Clients are NOT served, although {leader} leads."
+        tunnels = sum(bool(each.detail and each.detail.peer_count) for each in situation.services)
+        verdict = "NOT fully served" if tunnels > 1 else "NOT served"
+        return f"Clients are {verdict}, although {leader} leads."
     does_any_run = any(each.state == "running" for each in situation.services)
     verdict = "NOT fully served" if does_any_run else "NOT served"
     return f"Clients are {verdict}. Not running on the leader {leader}: {_down(situation)}."
@@ -238,8 +242,9 @@ def _machine(situation: Situation, trouble: Trouble) -> _Item:
     fault = trouble.condition.read(MemberUnreachable)
     if node in situation.drained:
         said = (
-            f"{node} is off for maintenance. When you are done, switch it on, and end the "
-            f"maintenance in the portal or with nefia cluster resume {node}."
+            f"{node} is in maintenance, and does not answer. Unless somebody is working on it, "
+            "check its power and network. Then end the maintenance, in the portal or with "
+            f"nefia cluster resume {node}."
         )
     elif fault and fault.is_stopped:
         said = f"{node} is down: its daemon was stopped. Start the daemon, or the machine."
@@ -304,7 +309,7 @@ def _brief(situation: Situation, trouble: Trouble) -> str:
         return " on ".join(filter(None, (trouble.condition.code, node)))
     if trouble.key not in situation.holding:
         return f"{node} was away"
-    return f"{node} is off for maintenance" if node in situation.drained else f"{node} is down"
+    return f"{node} is silent in maintenance" if node in situation.drained else f"{node} is down"
 
 
 def _listed(names: Iterable[str]) -> str:
@@ -361,14 +366,22 @@ def node_failed(cluster: str, node_id: str, seconds: float) -> Message:
     return Message(_title(cluster, f"the disk of {node_id} fails"), body, "failure")
 
 
-def quorum_back(situation: Situation, node_id: str, seconds: float) -> Message:
-    """Ends the message that `node_id` has sent about a loss, which has lasted this long."""
+def quorum_back(situation: Situation, node_id: str, seconds: float, is_flapping: bool) -> Message:
+    """Ends the message that `node_id` has sent about a loss, which has lasted this long.
+
+    `is_flapping` says that the leader holds back the all-clear for that server. Nor does this
+    message call anything else over that is open, since the leader would not know to correct it.
+    """
     body = (
         f"{_service(situation)} After about {_duration(seconds)}, {node_id} is in a cluster again "
         "that has a leader and stores changes."
     )
     if situation.is_last_majority:
         body += f" {LAST_MAJORITY}"
-    body = "\n\n".join([body, *_lists(situation, situation.open)])
-    headline = "all clear" if situation.is_clear else f"{node_id} has a working leader again"
+    if is_flapping:
+        body += f" But {node_id} has been away before, so do not rely on it until the all-clear."
+    troubles = [each for each in situation.open if each.key not in situation.gone]
+    body = "\n\n".join([body, *_lists(situation, troubles)])
+    is_clear = situation.is_clear and not is_flapping
+    headline = "all clear" if is_clear else f"{node_id} has a working leader again"
     return Message(_title(situation.cluster, headline), body, _tone(situation, is_bad_news=False))

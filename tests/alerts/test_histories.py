@@ -12,28 +12,34 @@ from random import Random
 import pytest
 import trio
 
+from nefia.api.remarks.answers import DevicesSilent
 from nefia.node.conditions import member_faults, recorder
 from tests import ROOT
 from tests.alerts.histories import faults, judge, violations_of
-from tests.alerts.histories.world import World, open_world
+from tests.alerts.histories.world import SERVICE, World, open_world
+from tests.node.conditions import reporting
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 SEEDS = range(1, 13)
 FIND_VIOLATIONS = """
 import sys
-from tests.alerts.histories import violations_of
+from tests.alerts.histories import faults, violations_of, violations_of_fault
+found = violations_of_fault(faults.loose_network_cable)
 for seed in range(1, 7):
-    for each in violations_of(seed):
-        print(each.rule, file=sys.stderr)
+    found += violations_of(seed)
+for each in found:
+    print(each.rule, file=sys.stderr)
 """
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.release
 def test_a_random_history(seed: int) -> None:
     assert violations_of(seed) == []
 
 
+@pytest.mark.release
 def test_the_same_histories_find_the_false_messages_of_0_6_0(tmp_path: Path) -> None:
     archive = subprocess.check_output(["git", "archive", "fbd323d", "nefia", "tests"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
@@ -51,6 +57,7 @@ def test_the_same_histories_find_the_false_messages_of_0_6_0(tmp_path: Path) -> 
         "all clear, during an outage",
         "served, while no device gets through",
         "a heartbeat, during an outage",
+        "too many messages for one cable",
         "a past outage is not told",
         "a title without its point",
     }
@@ -64,6 +71,7 @@ def titles(world: World) -> list[str]:
 
 
 @pytest.mark.simulated
+@pytest.mark.release
 async def test_three_partitions_of_a_standby_are_five_messages() -> None:
     async with open_world() as world:
         await faults.loose_network_cable(world, Random(1))
@@ -78,6 +86,7 @@ async def test_three_partitions_of_a_standby_are_five_messages() -> None:
 
 
 @pytest.mark.simulated
+@pytest.mark.release
 async def test_a_server_that_was_cut_off_still_tells_of_a_lost_quorum() -> None:
     async with open_world() as world:
         async with world.without("n2", has_power=True):
@@ -89,6 +98,7 @@ async def test_a_server_that_was_cut_off_still_tells_of_a_lost_quorum() -> None:
 
 
 @pytest.mark.simulated
+@pytest.mark.release
 async def test_devices_that_follow_a_move_late_are_told_twice() -> None:
     async with open_world() as world:
         world.devices_stuck_on = "n1"
@@ -103,6 +113,7 @@ async def test_devices_that_follow_a_move_late_are_told_twice() -> None:
 
 
 @pytest.mark.simulated
+@pytest.mark.release
 async def test_a_machine_in_maintenance_is_told_only_if_it_stays_off(monkeypatch) -> None:
     monkeypatch.setattr(member_faults, "MAINTENANCE_SECONDS", 200.0)
     async with open_world() as world:
@@ -112,7 +123,7 @@ async def test_a_machine_in_maintenance_is_told_only_if_it_stays_off(monkeypatch
             await trio.sleep(195)
             assert titles(world) == []
             await trio.sleep(20)
-    assert titles(world) == ["n3 is off for maintenance"]
+    assert titles(world) == ["n3 is silent in maintenance"]
     assert "replace" not in world.phone.messages()[0].body
 
 
@@ -131,3 +142,27 @@ async def test_a_fault_that_was_over_for_now_is_told_when_it_returns(monkeypatch
                 await trio.sleep(40)
             await trio.sleep(10)
     assert titles(world)[2:] == ["n3 is down"]
+
+
+@pytest.mark.simulated
+@pytest.mark.release
+async def test_a_flapping_server_does_not_give_its_own_all_clear() -> None:
+    async with open_world() as world:
+        for seconds in (30, 90):
+            async with world.without("n2", has_power=True):
+                await trio.sleep(seconds)
+            await trio.sleep(40)
+    assert titles(world)[-1] == "n2 has a working leader again"
+    assert "do not rely on it" in world.phone.messages()[-1].body
+
+
+@pytest.mark.simulated
+@pytest.mark.release
+async def test_stopping_a_tunnel_does_not_bring_its_devices_back() -> None:
+    async with open_world() as world:
+        held = reporting(world.nodes.up["n1"], DevicesSilent(SERVICE, "n1", 3, after_move=False))
+        await trio.sleep(15)
+        await world.command("service_stop", name=SERVICE)
+        held.clear()
+        await trio.sleep(40)
+    assert titles(world) == ["vpn: no device is heard any more"]

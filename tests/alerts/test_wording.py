@@ -243,3 +243,12 @@ def test_the_host_name_of_a_peer_is_not_sent():
     [warning] = EndpointsUnresolved.of("wg0", ["ann.dyndns.example:51820"])
     body = told(begun=[Trouble("", warning.coded())]).body
     assert "wg0: the endpoint [...] cannot be resolved" in body
+
+
+@pytest.mark.parametrize(
+    "now", [{"missing_devices": DevicesBack(10, 2)}, {"is_calling_devices": True}]
+)
+def test_devices_that_have_not_answered_prevent_an_all_clear(now):
+    message = told(ended=[DEAD], now=now)
+    assert message.title == "office: node-1 is back"
+    assert "are served" not in message.body

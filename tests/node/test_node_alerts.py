@@ -16,6 +16,7 @@ from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, HandshakesUnanswered, NetworkSilent
 from nefia.api.remarks.node import LowDisk
 from nefia.api.remarks.ports import PortDiverted
+from nefia.api.services import ForwardingOff
 from nefia.base.errors import NefiaError
 from nefia.raft.timing import Options
 from nefia.state.records import TaskState
@@ -375,6 +376,8 @@ async def test_only_a_certain_outage_of_all_clients_stops_the_heartbeat(alone: C
     for warning, goes_on in (
         (DevicesSilent("wg0", "n1", devices=3, after_move=False), True),
         (NetworkSilent("wg0", "10.1.0.0/24", why=""), True),
+        (ForwardingOff("wg0", ["net.ipv6.conf.all.forwarding"]), True),
+        (ForwardingOff("wg0", ["net.ipv4.ip_forward"]), False),
         (PortDiverted("portal", "TCP", 443, "172.17.0.2"), True),
         (PortDiverted("wg0", "UDP", 51820, "172.17.0.2"), False),
         (HandshakesUnanswered("wg0", 51820, why=""), False),

@@ -132,11 +132,19 @@ async def test_a_scheduled_run_that_is_done_with_an_error_alerts(alone: Cluster)
         await trio.sleep(5)
     assert (await alone.ask("n1", "queue_get", id=task))["task"]["state"] == "done"
     assert [(each.task, each.exit_code) for each in shown(alone, JobFailed)] == [(int(task), 3)]
+    await alone.push("n1", {}, queue="report")  # An attempt by hand fails too.
+    await run(alone, exit_code=3)
+    await alone.restart("n1")
+    await alone.new_leader(seconds=200)
+    assert shown(alone, JobFailed)
+    await trio.sleep(LASTED)
     await push(alone, 3)
     success = await run(alone, exit_code=0)
     await trio.sleep(LASTED)
     assert told(alone) == ["+job_failed", "-job_failed"]
     await alone.ask("n1", "queue_remove", ids=[success])
+    await alone.restart("n1")
+    await alone.new_leader(seconds=200)
     assert not shown(alone, JobFailed)
 
 

@@ -90,6 +90,8 @@ class RemoteDevices:
         """When any device was last heard, also a local one."""
         self._arrived_at = -math.inf
         """When a remote device last connected anew, other than by following the move."""
+        self._spared: set[str] = set()
+        """The remote devices that are heard despite the outage. Their return proves nothing."""
         self.outage = inherited
         """It lasts until one more remote device is heard."""
 
@@ -118,6 +120,7 @@ class RemoteDevices:
             self._end_if_over(self.outage, now)
         elif not are_all_silent:
             self.outage = self._after_move(now) or self._while_running(now)
+            self._spared = {*self._still_heard(now)} if self.outage else set()
 
     def _note_heard(self, key: str, endpoint: str, now: float) -> None:
         self._heard_at = now
@@ -141,7 +144,9 @@ class RemoteDevices:
 
     def _end_if_over(self, outage: RemoteOutage, now: float) -> None:
         heard = self._still_heard(now)
-        has_grown = self._arrived_at == now or len(heard) > outage.still_heard
+        if now < self._called_until:  # A new hub knows only how many the outage has spared.
+            self._spared = {*heard}
+        has_grown = len(heard) > outage.still_heard or not self._spared.issuperset(heard)
         local = sum(not each.is_remote for each in self._places.values())
         is_nobody_missing = len(self._peers) <= local + len(heard)
         if has_grown or (self._peers and is_nobody_missing):

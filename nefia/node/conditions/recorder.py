@@ -209,7 +209,8 @@ class ConditionRecorder:
         """Return whether a condition that nobody reports is known to be gone."""
         node_id, code, now = known.node_id, known.condition.code, self._clock.now()
         is_of_member = node_id in known.subject and node_id in self._health.members
-        if is_of_member and node_id not in self._members.alive():
+        is_member_away = is_of_member and node_id not in self._members.alive()
+        if is_member_away or self._reports.cannot_check(known.condition):
             self._gone_since.pop(key, None)
             return False
         if is_of_member and code == MemberUnreachable.code():

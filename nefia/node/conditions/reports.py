@@ -111,6 +111,17 @@ class ConditionReports:
         self._store(self._raft.node_id, self._raft.term, findings)
         return findings
 
+    def cannot_check(self, condition: Coded) -> bool:
+        """Return whether it is a suspected outage of a service that does not run here now.
+
+        Silent devices are not back just because an operator has stopped their tunnel.
+        """
+        if declaration_of(condition).is_certain:
+            return False
+        name = condition.data.get("service")
+        services = self._conditions.read_facts().services
+        return any(each.name == name and each.state != "running" for each in services)
+
     def peer_connected(self, peer: str) -> None:
         """Send the report again, because the leader may have restarted."""
         if peer == self._raft.leader_id:

@@ -18,6 +18,8 @@ from nefia.node.replication.replica import Replica
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
+NOTICE_LEVEL = 8
+"""A leader below this feature level would miss the notice, and send a false all-clear."""
 CRASHES = 3
 WITHIN_MS = 3600_000
 MIN_CALM_MS = 600_000
@@ -40,6 +42,8 @@ class CrashLoops:
         self._crashes: defaultdict[str, deque[_Crash]] = defaultdict(lambda: deque(maxlen=CRASHES))
 
     def notices(self) -> Iterator[ServiceKeepsFailing]:
+        if self._replica.feature_level < NOTICE_LEVEL:
+            return
         applier = self._replica.applier
         if applier.failure is None:
             for line in applier.machine.history_after(self._newest):

@@ -10,14 +10,18 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from nefia.api.history import ConditionEnded
 from nefia.api.remarks.tasks import JobFailed, JobNotRun
 from nefia.base.clock import NodeClock
 from nefia.node.monitors.dead_tasks import MAX_QUEUES, exit_code_of
 from nefia.node.replication.replica import Replica
+from nefia.state.cluster.conditions import change_of
 from nefia.state.machine import Machine
 from nefia.state.queue.index import is_scheduled
 from nefia.state.queue.schedules import Backlog, Job
 
+NOTICE_LEVEL = 8
+"""A leader below this feature level would miss the notice, and send a false all-clear."""
 OVERDUE_MS = 600_000
 """A period may wait this long for its worker, as during a reboot."""
 MANY_PERIODS = 3
@@ -40,8 +44,16 @@ class ScheduledJobs:
         self._jobs: list[Job] = []
         self._last_runs: dict[tuple[str, str], _Run] = {}
         """By queue and host."""
+        self._newest_line = 0
+        self._failing: set[str] = set()
+        """The queues whose `job_failed` the history leaves open."""
+        self._made_good: dict[str, tuple[int, int]] = {}
+        """For each queue, the task of the last `job_failed` that has ended, and the time of that
+        end. The success that has ended it may expire first."""
 
     def notices(self) -> Iterator[JobNotRun | JobFailed]:
+        if self._replica.feature_level < NOTICE_LEVEL:
+            return
         applier = self._replica.applier
         if applier.failure is None and applier.machine.applied_index != self._read_at:
             self._read(applier.machine)
@@ -51,18 +63,28 @@ class ScheduledJobs:
 
     def _read(self, machine: Machine) -> None:
         self._read_at = machine.applied_index
+        self._read_history(machine)
         self._jobs = machine.scheduled_jobs()
         runs = {(job.queue, job.host): self._last_run(job, machine) for job in self._jobs}
         self._last_runs = {key: run for key, run in runs.items() if run}
 
+    def _read_history(self, machine: Machine) -> None:
+        for line in machine.history_after(self._newest_line):
+            self._newest_line = line.number
+            change = change_of(line)
+            failed = change.condition.read(JobFailed) if change else None
+            if failed and isinstance(change, ConditionEnded):
+                self._failing.discard(failed.queue)
+                self._made_good[failed.queue] = failed.task, line.time_ms
+            elif failed:
+                self._failing.add(failed.queue)
+
     def _last_run(self, job: Job, machine: Machine) -> _Run | None:
         task = job.last_done
-        known = self._last_runs.get((job.queue, job.host))
-        if task is None:
+        number, ended_ms = self._made_good.get(job.queue, (0, 0))
+        if task is None or (task.number <= number and task.finished_ms <= ended_ms):
             return None
-        if known and known.task >= task.number and known.exit_code == 0:
-            return known  # A success may expire before the failure that it has made good.
-        if not (is_scheduled(task) or (known and known.exit_code)):
+        if not (is_scheduled(task) or job.queue in self._failing):
             return None  # A task that was pushed by hand counts only as an attempt to repair.
         return _Run(task.number, exit_code_of(task), machine.expiry_ms_of(task))
 

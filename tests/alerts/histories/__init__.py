@@ -29,6 +29,17 @@ def violations_of(seed: int) -> list[judge.Violation]:
     return [*judge.violations(record)]
 
 
+def violations_of_fault(fault: faults.Fault) -> list[judge.Violation]:
+    """The same for a history with only this fault."""
+
+    async def history() -> Record:
+        async with open_world() as world:
+            await faults.inflict(world, Random(1), [fault], until=trio.current_time() + 90)
+        return world.record
+
+    return [*judge.violations(run_simulated(history))]
+
+
 async def _history(seed: int) -> Record:
     async with open_world(seed) as world:
         until = trio.current_time() + FAULTY_SECONDS

@@ -35,7 +35,9 @@ async def inflict(world: World, random: Random, lane: Sequence[Fault], until: fl
 async def power_cut(world: World, random: Random) -> int:
     async with world.without(random.choice(NODES)):
         await trio.sleep(random.uniform(2, 120))
-    return 2
+        if has_bad_luck := random.random() < 0.5:
+            await _second_failure(world, random)
+    return 5 if has_bad_luck else 2
 
 
 async def loose_power_cable(world: World, random: Random) -> int:
@@ -63,10 +65,18 @@ async def maintenance(world: World, random: Random) -> int:
     await trio.sleep(10)
     async with world.without(name):
         await trio.sleep(random.uniform(30, 220))
+        if has_bad_luck := random.random() < 0.3:
+            await _second_failure(world, random)
     await trio.sleep(10)
     world.in_maintenance.clear()
     await world.command("resume", id=name)
-    return 0
+    return 3 if has_bad_luck else 0
+
+
+async def _second_failure(world: World, random: Random) -> None:
+    async with world.without(random.choice(sorted({*NODES} - world.away))):
+        await trio.sleep(random.uniform(20, 130))
+    await trio.sleep(random.uniform(5, 50))
 
 
 async def lost_quorum(world: World, random: Random) -> int:

@@ -1,6 +1,7 @@
 """Reads the messages as a person would, and compares them with what really held.
 
-The delays are those of docs/operate/alert-messages.md, with the longer timeouts of `world`.
+The delays are those of docs/operate/alert-messages.md, rounded up for the longer timeouts of
+`world`, and for a move of the lead in between.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ CUT_OFF_AGAIN_SECONDS = 340
 """The same for a lost quorum, after a server has been cut off by itself."""
 ARRIVAL_SECONDS = 150
 """From when the channel works again. The pauses between the attempts grow while it fails."""
+QUICK_ENDS = 3
+"""So many ends of one condition are held back for a minute at most."""
 NOT_PRESENT = ("No longer", "It came", "For a short", "Over for now", "Last known")
 """The paragraphs that begin like this do not say that their conditions hold."""
 
@@ -36,7 +39,9 @@ def violations(record: Record) -> Iterator[Violation]:
     yield from false_claims(record)
     for check in (
         _outages,
+        _useless_services,
         _past_outages,
+        _good_news,
         _lasting_faults,
         _crash_loops,
         _arrivals,
@@ -99,9 +104,9 @@ def _of_machines(made: Made, recent: list[Truth]) -> Iterator[str]:
             yield "down, while it is back"
         elif all(node in each.in_maintenance for each in recent):
             yield "down, while it is in maintenance"
-    for node in re.findall(r"(n\d) is off for maintenance", present):
+    for node in re.findall(r"(n\d) is silent in maintenance", present):
         if not any(node in each.away & each.in_maintenance for each in recent):
-            yield "off for maintenance, while it is not"
+            yield "silent in maintenance, while it is not"
     for node in re.findall(r"(n\d) (?:was away, and )?(?:is back|answers for now)", present):
         if all(node in each.away for each in recent):
             yield "back, while it is away"
@@ -154,6 +159,28 @@ def _outages(record: Record) -> Iterator[Violation]:
             due = without_quorum[0] + (CUT_OFF_AGAIN_SECONDS if was_cut_off else OUTAGE_SECONDS)
         if end >= due and not any("NOT" in each for each in _texts(record, 0, due)[-1:]):
             yield Violation("an outage is not told", start)
+
+
+def _useless_services(record: Record) -> Iterator[Violation]:
+    for node in NODES:
+        for start, end in _spans(record, lambda it, on=node: it.lacks_nat and it.runs_on == on):
+            due = start + TOLD_SECONDS
+            if end >= due and not any("NOT" in each for each in _texts(record, 0, due)[-1:]):
+                yield Violation("a missing NAT is not told", start)
+
+
+def _good_news(record: Record) -> Iterator[Violation]:
+    """All is repaired at the end. Only the end of what has flapped may still be held back."""
+    end = record.seconds[-1].at
+    texts = _texts(record, 0, end)
+    outages = [*_spans(record, lambda it: it.lacks_nat)]
+    if texts and "NOT" in texts[-1] and len(outages) <= QUICK_ENDS:
+        yield Violation("no good news of the clients", end)
+    for node in NODES:
+        absences = [*_spans(record, lambda it, node=node: node in it.away)]
+        said = re.findall(rf"{node} is down|{node} is back|all clear", "\n".join(texts))
+        if len(absences) == 1 and said[-1:] == [f"{node} is down"]:
+            yield Violation("no good news of a machine", end)
 
 
 def _past_outages(record: Record) -> Iterator[Violation]:

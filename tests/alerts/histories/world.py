@@ -152,7 +152,7 @@ class World:
     @asynccontextmanager
     async def without(self, *names: str, has_power: bool = False) -> AsyncIterator[None]:
         self.say(f"{', '.join(names)}: {'cut off' if has_power else 'no power'}")
-        self.away = {*names}
+        self.away |= {*names}
         for name in names:
             self.nodes.isolate(name)
             if not has_power:
@@ -160,10 +160,12 @@ class World:
                 self.services.guards[name].end_all()
         yield
         self.nodes.heal()
+        for name in sorted(self.away - {*names}):
+            self.nodes.isolate(name)
         for name in names:
             if not has_power:
                 await self.nodes.restart(name)
-        self.away = set()
+        self.away -= {*names}
         self.say(f"{', '.join(names)}: back")
 
     async def keep_record(self) -> None:

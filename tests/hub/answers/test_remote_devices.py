@@ -75,6 +75,16 @@ def test_one_remote_device_hides_only_up_to_five_others(at_home, expected, moves
     assert office.active == {*expected}
 
 
+def test_the_device_that_an_outage_spares_does_not_end_it_by_waking():
+    office, [spared, *others] = site(at_home=7)
+    for each in others:
+        each.sleep()
+    office.at(office.now + 300, spared.sleep)
+    office.at(office.now + 900, spared.connect)
+    office.run(office.now + 1000)
+    assert office.active == {REMOTE}
+
+
 def test_a_device_that_connects_from_outside_shows_that_the_way_is_open():
     office, laptops = site()
     for each in laptops:
