@@ -22,6 +22,7 @@ from attrs import define, field
 
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
+from nefia.alerts.delivery import Receipt
 from nefia.alerts.message import ALERTS_LEVEL, Message
 from nefia.alerts.news import has_returned_before, is_return
 from nefia.alerts.servers import other_servers
@@ -177,11 +178,12 @@ class LostQuorum:
             if await self._has_another_told(channel):
                 loss.unreported.discard(channel.name)
                 return
-            if (message := self._message()) and await self._send(channel, message):
+            if (message := self._message()) and (receipt := await self._send(channel, message)):
                 loss.unreported.discard(channel.name)
                 loss.told.add(channel.name)
                 if not self._check():
                     loss.needs_all_clear = True
+                await self._channels.finish(channel, message, receipt, loss.is_over.is_set)
             pause = RETRY_SECONDS
         await loss.is_over.wait()
         if loss.needs_all_clear or not self._does_leader_tell(loss):
@@ -196,7 +198,8 @@ class LostQuorum:
             with suppress(NefiaError):
                 situation = await situation_of(self._node(), self._channels.now.cluster)
                 message = wording.quorum_back(situation, self._node_id, lasted, is_flapping)
-                if await self._send(channel, message):
+                if receipt := await self._send(channel, message):
+                    await self._channels.finish(channel, message, receipt, lambda: bool(self._loss))
                     return
             await sleep(self._clock, RETRY_SECONDS)
 
@@ -212,13 +215,12 @@ class LostQuorum:
         except NefiaError:
             return wording.node_failed(cluster, self._node_id, seconds)
 
-    async def _send(self, channel: Channel, message: Message) -> bool:
+    async def _send(self, channel: Channel, message: Message) -> Receipt | None:
         try:
-            await self._channels.send(channel, message)
+            return await self._channels.send(channel, message)
         except NefiaError as error:
             _log.warning("alert_not_sent", channel=channel.name, reason=error.message)
-            return False
-        return True
+            return None
 
     # A server that was only cut off.
 

@@ -150,7 +150,7 @@ class Reporter:
         """Return whether more of the same fault is about to be recorded."""
         situation = await situation_of(self._node)
         news = news_in(self._unread()) or News(utc_ms=0)
-        if any(each.key in situation.gone for each in news.begun):
+        if any(each.key in situation.gone for each in (*news.begun, *situation.open_outages)):
             return True
         ended = {each.key for each in (*news.ended, *news.passed)}
         return self._node.failovers.is_pending or any(

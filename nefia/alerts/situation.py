@@ -14,7 +14,9 @@ from nefia.api.remarks.causes import LacksRole
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
 from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.config.schema.services import KINDS
+from nefia.node.monitors.crash_loops import CRASHES
 from nefia.node.node import Node
+from nefia.services.supervisor import STABLE_SECONDS
 from nefia.state.cluster.conditions import open_conditions
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
@@ -135,12 +137,17 @@ def is_vital(service: ServiceStatus) -> bool:
     return service.kind not in KINDS or KINDS[service.kind].is_vital
 
 
+def is_crashing(service: ServiceStatus) -> bool:
+    """It has failed again and again right after its start, and this start has not lasted yet."""
+    return service.failures >= CRASHES and service.since_ms < 1000 * STABLE_SECONDS
+
+
 def is_serving(node: Node) -> bool:
     """Return whether the leader may call the heartbeat. Only a certain, whole outage stops that."""
     services = node.services
     if not (services.has_tenure and services.has_no_failure):
         return False
-    if any(is_vital(each) and not each.wanted for each in services.status()):
+    if any(not each.wanted or is_crashing(each) for each in filter(is_vital, services.status())):
         return False
     own = [Trouble(node.node_id, it) for it in node.conditions.current() if it.level != "ignored"]
     return not any(each.is_whole_outage for each in own)

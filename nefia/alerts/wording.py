@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from nefia.alerts.message import MAX_BODY_CHARACTERS, MAX_TITLE_CHARACTERS, Message, Tone
 from nefia.alerts.news import News
-from nefia.alerts.situation import Clients, Situation, is_vital
+from nefia.alerts.situation import Clients, Situation, is_crashing, is_vital
 from nefia.alerts.trouble import Trouble, safe
 from nefia.api.history import Failover
 from nefia.api.public import public_data
@@ -47,13 +47,14 @@ class _Item(NamedTuple):
 def report(situation: Situation, news: News) -> Message:
     """Return the one message for all of the news."""
     begun = sorted(news.begun, key=lambda each: _rank(situation, each))
+    ended = sorted(news.ended, key=lambda each: _rank(situation, each))
     items = [
         *(_beginning(situation, each) for each in begun),
-        *(_end(situation, each, was_told=True) for each in news.ended),
+        *(_end(situation, each, was_told=True) for each in ended),
         *(_end(situation, each, was_told=False) for each in news.passed),
     ]
     opening = [_service(situation, is_unproven=bool(news.unproven)), *_moves(news.failovers)]
-    if situation.is_last_majority and situation.clients is not Clients.NOT_SERVED:
+    if situation.is_last_majority:
         opening.append(LAST_MAJORITY)
     head = [" ".join(opening)]
     if news.failovers and not begun:
@@ -152,6 +153,8 @@ def _service(situation: Situation, *, is_unproven: bool = False) -> str:
         if devices := situation.missing_devices:
             return f"The services run on {leader}, but since their move only {devices}."
         return f"{leader} leads, and no client is seen to fail."
+    if crashing := _listed(each.name for each in situation.services if is_crashing(each)):
+        return f"Clients are served by {leader} for the moment, but {crashing} has kept failing."
     if situation.down:
         return f"Clients are served by {leader}, but {_down(situation)} does not run."
     return f"Clients are served by {leader}." if situation.services else f"{leader} leads."
@@ -276,11 +279,11 @@ def _end(situation: Situation, trouble: Trouble, *, was_told: bool) -> _Item:
     if trouble.kind.needs_traffic:
         return _Item(
             f"no longer seen: {trouble.headline()}",
-            f"No longer seen: {trouble.sentence()}. Either it works again, or nobody has tried "
+            f"No longer seen: {trouble.headline()}. Either it works again, or nobody has tried "
             f"since. To find out, run nefia tunnel test. [{code}]",
         )
     label = "No longer true" if was_told else "It came and went"
-    return _Item(f"over: {trouble.headline()}", f"{label}: {trouble.sentence()}. [{code}]")
+    return _Item(f"over: {trouble.headline()}", f"{label}: {trouble.headline()}. [{code}]")
 
 
 def _lists(situation: Situation, troubles: Sequence[Trouble]) -> Iterator[str]:
@@ -306,7 +309,9 @@ def _lists(situation: Situation, troubles: Sequence[Trouble]) -> Iterator[str]:
 def _brief(situation: Situation, trouble: Trouble) -> str:
     node = trouble.node_id
     if not trouble.is_dead_machine:
-        return " on ".join(filter(None, (trouble.condition.code, node)))
+        said = " on ".join(filter(None, (trouble.condition.code, node)))
+        names = safe(" ".join(each for each in trouble.subject if each != node))
+        return f"{said} ({names})" if names else said
     if trouble.key not in situation.holding:
         return f"{node} was away"
     return f"{node} is silent in maintenance" if node in situation.drained else f"{node} is down"

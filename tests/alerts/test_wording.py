@@ -252,3 +252,8 @@ def test_devices_that_have_not_answered_prevent_an_all_clear(now):
     message = told(ended=[DEAD], now=now)
     assert message.title == "office: node-1 is back"
     assert "are served" not in message.body
+
+
+def test_a_moment_between_two_crashes_is_no_plain_good_news():
+    body = told(replace(service("command"), failures=5), ended=[DEAD]).body
+    assert body.startswith("Clients are served by node-2 for the moment, but command has kept")

@@ -219,7 +219,8 @@ class ConditionRecorder:
             return self._members.is_fit(node_id)
         if is_of_member and self._reports.findings_of(node_id) is None:
             return False
-        is_known = key in self._last_seen or known.condition.level == "fault"
+        is_replicated = declaration_of(known.condition).is_replicated
+        is_known = key in self._last_seen or known.condition.level == "fault" or is_replicated
         seconds = clear_seconds if is_known else RELEARN_SECONDS
         return now >= self._gone_since.setdefault(key, now) + seconds
 
