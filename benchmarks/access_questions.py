@@ -21,36 +21,44 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from benchmarks.measure import machine
 from benchmarks.portal import add_peers, serving, sign_in, start_hubs
 from benchmarks.portal_pages import add_people
+from nefia.api.access_policy import Policy
+from nefia.hub.commands.tunnel.policy_file import document
 from tests.end_to_end.vpn import Hub
 
 DEVICES = 6_000
 GROUPS = 5
-ROUNDS = 5
+PEOPLE = 100
+"""Each assignment is a commit, so giving all devices a person would take minutes."""
+ROUNDS = 3
 PAGE_REPEATS = 8
-SAMPLE_SECONDS = 0.01
+SAMPLE_SECONDS = 0.02
 
 
 def policy(host: int) -> dict:
     """Each group has 200 rules, and all devices reach the office."""
     rules = []
     for group in (f"g{n}" for n in range(GROUPS)):
-        rules.append({"group": group, "to": "office"})
+        rules.append({"group": group, "to": "office", "excluded": ["payroll"]})
         rules.append({"group": group, "to": "group:g0", "ports": "631/tcp"})
         rules += [
             {"group": group, "to": f"10.1.{n}.{host}", "ports": f"{1 + n % 20}/tcp"}
             for n in range(198)
         ]
-    return {"default": "none", "names": {"office": ["10.99.0.0/24"]}, "rules": rules}
+    names = {"office": ["10.99.0.0/24"], "payroll": ["10.99.0.20"]}
+    expected = [{"group": f"g{n}", "to": "payroll", "reaches": False} for n in range(GROUPS)]
+    return {"default": "none", "names": names, "rules": rules, "expectations": expected}
 
 
 def requests(hub: Hub, directory: Path) -> dict[str, Callable[[], object]]:
     browser = sign_in(hub)
     csrf = re.findall(r'name="csrf" value="(.*?)"', browser.get("/").text)[0]
     other = directory / "other.yaml"
-    other.write_text(json.dumps(policy(host=3)))
+    other.write_text(json.dumps(document(msgspec.convert(policy(host=3), Policy))))
 
     def page(path: str, expected: str, **form: str) -> None:
         answer = browser.post(path, data=form | {"csrf": csrf}) if form else browser.get(path)
@@ -109,7 +117,7 @@ def main() -> None:
         hub = serving(hubs)
         term = hub.status()["term"]
         add_peers(hub, range(DEVICES), GROUPS)
-        add_people(hub, DEVICES)
+        add_people(hub, PEOPLE)
         assert hub.call("tunnel_access_apply", policy=policy(host=2))["in_effect"]
         follower = next(each for each in hubs if each is not hub)
         with ThreadPoolExecutor(1) as visitor:

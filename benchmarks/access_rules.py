@@ -19,7 +19,8 @@ from ipaddress import ip_address
 from benchmarks.per_packet import add_rounds_option, compare, udp_pair
 from tests.hub.access.access_network import SERVER, AccessNetwork, restriction
 
-PACKETS = 20_000
+PACKETS = 3_000
+"""Short rounds let all hubs meet the same changes in the machine's speed."""
 SENDER = "10.77.0.11"
 GROUPS = 5
 OTHERS = range(1, 200)

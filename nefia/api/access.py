@@ -274,7 +274,9 @@ class AccessAllow(_OnRules):
     default: Default = ""
     excluded: Targets = ()
     """Addresses, networks and names that these rules do not open. A rule that exists gets them
-    besides its other exceptions. Without any, it loses its exceptions."""
+    besides its other exceptions."""
+    reset_exceptions: bool = False
+    """A rule that exists loses its other exceptions."""
     dry_run: DryRun = False
 
     def check(self) -> Self:

@@ -45,12 +45,16 @@ class GroupMembers(Struct, frozen=True):
     """The names of the first 5 devices."""
     person_names: tuple[str, ...]
     """The names of the first 5 people."""
+    inactive_devices: int
+    """The number of its further devices that are disabled or expired, and may return."""
 
     def __str__(self) -> str:
-        devices = _counted(self.devices, "device", "devices", self.device_names)
-        if not self.people:
-            return devices
-        return f"{devices} of {_counted(self.people, 'person', 'people', self.person_names)}"
+        text = _counted(self.devices, "device", "devices", self.device_names)
+        if self.people:
+            text += f" of {_counted(self.people, 'person', 'people', self.person_names)}"
+        if self.inactive_devices:
+            text += f", besides {self.inactive_devices} disabled or expired"
+        return text
 
 
 def _counted(count: int, one: str, many: str, names: tuple[str, ...]) -> str:
@@ -84,7 +88,7 @@ class Effect(Struct, kw_only=True):
     edits: list[str]
     """A clause for each of the first 200 changes in the policy as it is written."""
     differences: list[AccessDifference]
-    """The first 200 gains and losses, beginning with the gains."""
+    """The gains, and then the losses. Of more than 200, each group has its share."""
     more_differences: int
     """The number of those that are left out."""
     groups: list[GroupMembers]

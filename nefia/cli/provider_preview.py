@@ -54,8 +54,8 @@ def _show_devices(setup: Setup, lifetime: Duration) -> None:
     if found.are_bound:
         line(
             f"warning: openid.lifetime is shorter, so {devices} will end "
-            f"{format_days(lifetime.ms / 1000)} after this push unless renewed by a sign-in: "
-            f"{found.devices}"
+            f"{format_days(lifetime.ms / 1000)} after this push unless renewed by a sign-in, "
+            f"even if you roll it back: {found.devices}"
         )
     else:
         line(

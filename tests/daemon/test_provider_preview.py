@@ -41,7 +41,7 @@ def test_the_preview_has_the_leaders_names(tmp_path_factory, answer, told):
     path = configured(tmp_path_factory)
     output, requests = preview(path, answer)
     assert [each for each in told if each not in output] == [], output
-    assert sent(requests[-1]) == {"issuer": ISSUER, "client_id": "42"}
+    assert sent(requests[-2]) == {"issuer": ISSUER, "client_id": "42"}
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,16 @@ def test_only_a_change_of_the_provider_is_previewed(
     path.write_text(path.read_text().replace(old, new))
     output, _ = preview(path, NAMES)
     assert "dry run" in output
+    assert "lifetime" not in output
     assert ("Anna" in output) == is_told
+
+
+def test_a_push_says_how_many_devices_a_shorter_lifetime_ends(tmp_path_factory):
+    path = configured(tmp_path_factory)
+    path.write_text(path.read_text().replace('"recheck"', '"lifetime": "720h", "recheck"'))
+    output, requests = preview(path, NAMES)
+    assert sent(requests[-1]) == {"lifetime": "720h"}
+    assert "2 devices will end 30d after this push" in output
 
 
 def configured(tmp_path_factory) -> Path:
@@ -76,6 +85,7 @@ def configured(tmp_path_factory) -> Path:
 
 def preview(path: Path, answer):
     answers = {"status": {"cluster_id": "c"}, "config_check": {}, "provider_preview": answer}
+    answers["lifetime_preview"] = {"devices": "pc, phone", "count": 2, "are_bound": True}
     with FakeDaemon(path.parent / "state", **answers) as fake:
         result = run("--config", str(path), "config", "push", "--dry-run")
     return result.output, fake.requests

@@ -123,7 +123,7 @@ ACCESS_MUTANTS = (
     _policy(
         "a name weakens an expectation",
         _SAFEGUARDS,
-        "bool(old_addresses - new_addresses)",
+        "bool(old_networks - new_networks)",
         "False",
         _PAGES,
     ),

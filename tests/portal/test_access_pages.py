@@ -100,11 +100,12 @@ async def test_the_daemon_refuses_what_the_portal_may_not_do(web, admin):
     for edit, cause in (
         ({"default": "unrestricted"}, "off"),
         ({"allow": [{"group": "a", "to": "any", "ports": "9700-9700/udp"}]}, "port 9700"),
-        ({"allow": [ops | {"excluded": []}]}, "port 9700"),
+        ({"remove": [ops], "allow": [ops | {"excluded": []}]}, "port 9700"),
         ({"includes": {"office": ["ops"]}}, "port 9700"),
         ({"default": "group:cloud"}, "link-local"),
         ({"names": {"wiki": ["169.254.77.7"]}}, "link-local"),
         ({"names": {"payroll": ["10.99.0.21"]}}, "weaken"),
+        ({"names": {"payroll": ["10.99.0.20/31"]}}, "weaken"),
         ({"names": {"payroll": []}}, "in use"),
         ({"names": {"wiki": ["10.99.0.16/28"]}}, "contractors must not reach"),
         ({"includes": {"contractors": ["office"]}}, "contractors must not reach"),

@@ -131,5 +131,6 @@ def test_a_restore_compares_what_names_and_included_groups_stand_for() -> None:
     then = TunnelAccess.of("wg0", POLICY)
     now = replace(then, names=(NamedNetworks("payroll", ("10.1.0.21/32",)),), expectations=())
     said = "\n".join(differences([then], [TunnelRights(now)], saved_ms=0))
-    assert "the group finance has since gained any except 10.1.0.21/32" in said
+    assert "the group finance has since gained 10.1.0.20/32." in said
+    assert "the group finance has since lost 10.1.0.21/32." in said
     assert "expectation removed: staff must not reach payroll on 22/tcp" in said

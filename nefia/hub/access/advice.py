@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from nefia.api import access as api
 from nefia.hub.access import safeguards
-from nefia.hub.access.blocks import Block, ports_of
+from nefia.hub.access.blocks import ALL_PORTS, Block
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import why
@@ -36,7 +36,7 @@ def _about_exception(
     targets = Spans.union(terrain.addresses_in(policy, rule.to) for rule in having)
     left_out = Block(
         addresses=terrain.addresses_in(policy, exception) & targets,
-        ports=Spans.union(ports_of(rule.ports) for rule in having),
+        ports=ALL_PORTS,
     )
     if not left_out.addresses:
         yield f"The exception {place} lies outside the target of its rule: {having[0]}."
@@ -50,7 +50,7 @@ def unknown_groups(policy: AccessPolicy, with_devices: Iterable[str]) -> Iterato
     with_rules = flatten(policy).by_group.keys()
     for each in policy.inclusions:
         if each.included not in with_rules:
-            yield f"The group {each}, which has no rules."
+            yield f"The group {each.group} includes {each.included}, which has no rules."
     expected = {each.group for each in policy.expectations}
     for group in sorted(expected - {"", *with_rules, *with_devices}):
         yield f"An expectation is about the group {group}, which has neither rules nor devices."

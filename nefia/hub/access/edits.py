@@ -20,10 +20,13 @@ from nefia.state.tunnels.validation import check_group_size
 _AS_SHOWN = "write targets and ports as nefia tunnel access show does"
 
 
-def allow(policy: AccessPolicy, new: Iterable[AccessRule]) -> AccessPolicy:
+def allow(
+    policy: AccessPolicy, new: Iterable[AccessRule], *, resets_exceptions: bool = False
+) -> AccessPolicy:
     """Add rules, each in place of those with the same group, target and ports.
 
-    A rule with exceptions keeps the earlier ones too, so that adding one never opens anything.
+    Their exceptions stay, unless they are to be reset. So adding an exception opens nothing, and
+    neither does a playbook that repeats an old rule.
     """
     rules = set(policy.rules)
     for rule in new:
@@ -31,7 +34,7 @@ def allow(policy: AccessPolicy, new: Iterable[AccessRule]) -> AccessPolicy:
             it for it in rules if (it.group, it.to, it.ports) == (rule.group, rule.to, rule.ports)
         }
         rules -= same
-        if rule.excluded and same:
+        if same and not resets_exceptions:
             rules |= {replace(it, excluded=_sorted((*it.excluded, *rule.excluded))) for it in same}
         else:
             rules.add(rule)

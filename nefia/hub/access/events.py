@@ -20,8 +20,8 @@ from nefia.state.records import AccessPolicy, AccessRule
 
 MAX_TOLD_RULES = 10
 """The most rules that one event lists."""
-MAX_EVENTS = 20
-"""The most events of one change, so that a large file does not push the rest out of the history."""
+MAX_EVENTS = 10
+"""The most events of each kind for one change, so that a large file does not flood the history."""
 
 
 def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[Happening]:
@@ -30,12 +30,15 @@ def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[H
     events: list[Happening] = []
     if before.default != after.default:
         events.append(AccessDefaultSet(service, after.default))
-    events += [AccessChanged(service, each) for each in edits.changed_definitions(before, after)]
-    events += [AccessRevoked(service, *it) for it in _by_group({*before.rules} - {*after.rules})]
-    events += [AccessAllowed(service, *it) for it in _by_group({*after.rules} - {*before.rules})]
-    if len(events) > MAX_EVENTS:
-        told = events[: MAX_EVENTS - 1]
-        return [*told, AccessChanged(service, f"{len(events) - len(told)} more changes")]
+    kinds: tuple[list[Happening], ...] = (
+        [AccessChanged(service, each) for each in edits.changed_definitions(before, after)],
+        [AccessRevoked(service, *each) for each in _by_group({*before.rules} - {*after.rules})],
+        [AccessAllowed(service, *each) for each in _by_group({*after.rules} - {*before.rules})],
+    )
+    for some in kinds:
+        events += some[:MAX_EVENTS]
+        if len(some) > MAX_EVENTS:
+            events.append(AccessChanged(service, f"{len(some) - MAX_EVENTS} more such changes"))
     return events
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
@@ -94,14 +94,25 @@ def differences(
     return gains + losses
 
 
+def fair_share(found: list[Difference], most: int) -> list[Difference]:
+    """Choose from each group's gains and losses in turn, so that no long list hides the others."""
+    counts: Counter[tuple[str, str]] = Counter()
+    ranked = []
+    for position, each in enumerate(found):
+        counts[each.group, each.change] += 1
+        ranked.append((counts[each.group, each.change], position))
+    chosen = sorted(position for _, position in sorted(ranked)[:most])
+    return [found[position] for position in chosen]
+
+
 def _beyond(
     terrain: Terrain, rules: Sequence[FlatRule], others: Sequence[FlatRule]
 ) -> Iterator[tuple[str, Block, bool]]:
     """Yield what `rules` open and `others` do not, with its target and whether it is protected.
 
     The protected part is yielded by itself. The other part can then read like a rule, without an
-    exception for each member's port. So is what `others` have as exceptions, which somebody has
-    cared about, and which would otherwise be only a gap in a list of networks.
+    exception for each member's port. An exception of `others` is yielded by itself too: somebody
+    has cared about it, and it would otherwise be only a gap in a list of networks.
     """
     shared = set(others)
     other_blocks = [terrain.block(each) for each in others]

@@ -48,18 +48,27 @@ def require_expectations(terrain: Terrain, before: AccessPolicy, after: AccessPo
     """
     if not after.is_restricted:
         after = AccessPolicy(names=before.names, expectations=before.expectations)
+    moved = terrain.after_failover()
     for expected in after.expectations:
-        found = violations(terrain, after, expected)
-        if found and expected in before.expectations:
-            found = without(found, violations(terrain, before, expected))
-        if found:
-            raise Conflict(
-                f"this would break the expectation that {expected}: afterwards, "
-                f"{explain(terrain, after, expected, found[0])}",
-                hint="if the expectation is out of date, an operator changes it with nefia tunnel "
-                "access export and apply",
-                entry=str(expected),
-            )
+        _require(terrain, before, after, expected, when="afterwards")
+        if not expected.reaches:
+            _require(moved, before, after, expected, when="once another machine is the hub")
+
+
+def _require(
+    terrain: Terrain, before: AccessPolicy, after: AccessPolicy, expected: Expectation, when: str
+) -> None:
+    found = violations(terrain, after, expected)
+    if found and expected in before.expectations:
+        found = without(found, violations(terrain, before, expected))
+    if found:
+        raise Conflict(
+            f"this would break the expectation that {expected}: {when}, "
+            f"{explain(terrain, after, expected, found[0])}",
+            hint="if it is out of date, an operator must first apply the present rules without it, "
+            "with nefia tunnel access export and apply",
+            entry=str(expected),
+        )
 
 
 def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> None:
@@ -67,7 +76,7 @@ def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: Acc
     if before.is_restricted and not after.is_restricted:
         raise Permission("the portal cannot switch the rules off", hint=_ASK_OPERATOR)
     for expected in before.expectations:
-        if _is_weakened(terrain, before, after, expected):
+        if _is_weakened(before, after, expected):
             cause = f"this would weaken the expectation that {expected}"
             raise Permission(cause, hint=_ASK_OPERATOR)
     old = flatten(before)
@@ -80,14 +89,13 @@ def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: Acc
                 raise Permission(cause, hint=_ASK_OPERATOR)
 
 
-def _is_weakened(
-    terrain: Terrain, before: AccessPolicy, after: AccessPolicy, expected: Expectation
-) -> bool:
+def _is_weakened(before: AccessPolicy, after: AccessPolicy, expected: Expectation) -> bool:
+    """Each network of its name must stay as it is. A wider one may name no link-local address."""
     if expected not in after.expectations:
         return True
-    old_addresses = terrain.addresses_in(before, expected.to)
-    new_addresses = terrain.addresses_in(after, expected.to)
-    return bool(old_addresses - new_addresses)
+    old_networks = set(before.resolved(expected.to))
+    new_networks = set(after.resolved(expected.to))
+    return bool(old_networks - new_networks)
 
 
 def _protected_in(rule: FlatRule, terrain: Terrain) -> str:

@@ -30,6 +30,7 @@ class Terrain:
         self._hub = hub
         self._in_tunnel = in_tunnel
         self._peers = peers
+        self._members = member_ports
         self._addresses: dict[str, Spans] = {}
         self._blocks: dict[FlatRule, Block] = {}
         self._member_ports = [
@@ -42,6 +43,14 @@ class Terrain:
         self.member_port_numbers = {port for _, port in member_ports}
         self.protected = [*self._member_ports, _LINK_LOCAL]
         """What only a rule that names it opens."""
+
+    def after_failover(self) -> Terrain:
+        """Return the terrain in which the other members' addresses are the hub's, and not ours."""
+        known = (ip for ip, _ in self._members if ip not in WILDCARDS)
+        members = Spans.of_networks(str(ip_network(ip)) for ip in known)
+        moving = self._hub - members
+        of_standbys = members - self._hub
+        return Terrain(moving | of_standbys, self._in_tunnel, self._peers, self._members)
 
     def addresses(self, target: str) -> Spans:
         """Return the addresses of a flat rule's target."""

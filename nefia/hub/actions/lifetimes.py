@@ -77,6 +77,9 @@ async def _apply_lifetime(gate: Gate) -> None:
     recorded_ms = recorded_lifetime_ms(gate, service)
     if lifetime_ms == recorded_ms:
         return
+    drift = gate.hubs.node.drift_monitor.keys_unlike_leader()
+    if any(key.endswith("openid.lifetime") for key in drift):
+        return  # A cut is for good, so a failover to a node with a local edit must not make one.
     if recorded_ms is not None and lifetime_ms < recorded_ms:
         devices = await outlasting(gate, service, lifetime_ms)
         await _commit_for(gate, devices, ShortenLifetimes(service, (), lifetime_ms))

@@ -81,7 +81,8 @@ class RuleAdmin:
             rules = edits.stored_rules(request.group, request.to, request.ports, request.excluded)
             default = policy.default if policy.is_restricted else api.NONE
             default = edits.spelled(request.default) or default
-            return replace(edits.allow(policy, rules), default=default)
+            allowed = edits.allow(policy, rules, resets_exceptions=request.reset_exceptions)
+            return replace(allowed, default=default)
 
         return await self._change(request, edit)
 
@@ -128,11 +129,12 @@ class RuleAdmin:
     async def end(self, request: api.AccessOff) -> api.AccessResult:
         await self._node.replica.read()
         name = request.service
-        if name in self._hubs.tunnels() or not self._stored(name).is_restricted:
+        if name in self._hubs.tunnels() or self._stored(name) == AccessPolicy():
             return await self._change(request, lambda _: AccessPolicy())
         # These are the rules of a tunnel that has been renamed or deleted. They bind nobody.
         if not request.dry_run:
-            await self._hubs.context.commit(EndAccess(name), request.request_id)
+            command = self._command(request, name, self._stored(name), AccessPolicy())
+            await self._hubs.context.commit(command, request.request_id)
             await self._hubs.record(AccessEnded(name))
         rules = api.AccessRules(name, None, 0, [])
         return api.AccessResult(rules, changed=not request.dry_run, in_effect=True)

@@ -60,17 +60,19 @@ class Census:
     @cached_property
     def _members_by_group(self) -> dict[str, GroupMembers]:
         by_group = defaultdict(list)
-        for each in self.active:
+        for each in self._devices:
             by_group[each.group].append(each)
         return {group: _members(group, devices) for group, devices in by_group.items()}
 
 
-def _members(group: str, devices: list[KnownPeer]) -> GroupMembers:
+def _members(group: str, peers: list[KnownPeer]) -> GroupMembers:
+    devices = [each for each in peers if each.state is PeerState.ACTIVE]
     people = {each.identity: each.person_name for each in devices if each.identity}
     return GroupMembers(
         group=group or None,
         devices=len(devices),
         people=len(people),
+        inactive_devices=len(peers) - len(devices),
         device_names=tuple([each.name for each in devices[:MAX_NAMED_MEMBERS]]),
         person_names=tuple(sorted(people.values())[:MAX_NAMED_MEMBERS]),
     )

@@ -101,7 +101,7 @@ class Survey:
 
     def effect(self, before: AccessPolicy, after: AccessPolicy) -> answers.Effect:
         found = questions.differences(self.terrain, before, after, self._groups(before, after))
-        first = found[: answers.MAX_DIFFERENCES]
+        first = questions.fair_share(found, answers.MAX_DIFFERENCES)
         wording = Wording(self.terrain, after, before)
         return answers.Effect(
             edits=[*islice(edits.changes(before, after), answers.MAX_DIFFERENCES)],

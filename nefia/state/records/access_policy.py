@@ -20,7 +20,7 @@ from msgspec import UNSET, msgpack
 from nefia.api import access
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import validation
-from nefia.state.levels import Since
+from nefia.state.levels import Since, trimmed
 from nefia.state.records.record import Value
 from nefia.state.tunnels import validation as tunnel_validation
 
@@ -121,7 +121,7 @@ class AccessPolicy(Value, frozen=True):
     @property
     def digest(self) -> str:
         """Log entries carry it, so a later field must not change it while that is unset."""
-        return sha256(msgpack.encode(self)).hexdigest()
+        return sha256(msgpack.encode(trimmed(self))).hexdigest()
 
     @property
     def networks_by_name(self) -> dict[str, tuple[str, ...]]:

@@ -34,9 +34,14 @@ class UncheckedPerson(TunnelRecord, frozen=True):
 
 
 class DeviceLifetime(TunnelRecord, frozen=True):
-    """The portal's `lifetime` as a leader saw it last, by which a later one notices a cut."""
+    """The portal's `lifetime` as a leader saw it last, by which a later one notices a cut.
 
-    stored = Stored("device_lifetime", type_byte=111, level=8, key=TUNNEL, restore=Restore.KEEP)
+    A restore brings it back with the expiries that it has given, so that those are cut again.
+    """
+
+    stored = Stored(
+        "device_lifetime", type_byte=111, level=8, key=TUNNEL, restore=Restore.PREFER_SAVED
+    )
 
     service: str
     lifetime_ms: int

@@ -94,7 +94,9 @@ def test_who_names_the_devices_and_the_rules(survey, seeds):
             let_in = {it for it in GROUPS if model.reaches(policy, it, address, service)}
             devices = sorted(name for name, (group, _) in model.DEVICES.items() if group in let_in)
             assert [each.name for each in found.devices] == devices, (seed, address, service)
-            assert not let_in & {group or "" for group in found.kept_out}
+            kept_out = {group or "" for group in found.kept_out}
+            assert not let_in & kept_out
+            assert let_in | kept_out >= set(SOURCES.values())
             for rule in (way.rule for each in found.groups for way in each.ways if way.rule):
                 assert model.opens(policy, msgspec.to_builtins(rule), address, service)
             if not model.is_protected(address, service):

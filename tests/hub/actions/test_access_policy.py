@@ -9,7 +9,7 @@ from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound, TooLarge
 from nefia.hub.actions.rule_admin import RuleAdmin
-from tests.hub.actions.office import Office, new_key
+from tests.hub.actions.office import MEMBER_PORT, Office, new_key
 
 POLICY = {
     "default": "none",
@@ -56,6 +56,7 @@ async def test_commands_keep_staff_from_payroll_and_let_finance_in(office):
     assert result["effect"]["warnings"] == []
     assert await stored(office) | {"expectations": POLICY["expectations"]} == POLICY
 
+    assert not (await office.tunnel("access_allow", group="staff", to=["office"]))["changed"]
     wide = await office.tunnel("access_allow", group="staff", to=["any"], dry_run=True)
     assert told(wide)[-2:] == [
         "staff gains 10.99.0.20 (payroll)",
@@ -94,7 +95,12 @@ async def test_a_refused_change_changes_nothing(office):
     many = [f"10.{number}.0.0/16" for number in range(200)]
     for command, asked, error, cause in (
         ("off", {}, Conflict, "staff must not reach payroll"),
-        ("allow", {"group": "staff", "to": ["office"]}, Conflict, "staff must not reach payroll"),
+        (
+            "allow",
+            {"group": "staff", "to": ["office"], "reset_exceptions": True},
+            Conflict,
+            "staff must not reach payroll",
+        ),
         ("revoke", {"group": "finance"}, Conflict, "finance must reach payroll"),
         ("include", {"group": "staff", "included": ["finance"]}, InvalidArgument, "each other"),
         ("include", {"group": "a", "included": ["a"]}, InvalidArgument, "itself"),
@@ -134,8 +140,10 @@ async def test_who_lists_the_active_devices_page_by_page(office):
     assert fred["person_name"] == "Fred"
     assert branch["allowed_ips"] == ["10.77.0.3/32", "192.168.7.0/24"]
     assert first["kept_out"] == ["staff"]
+    assert first["groups"][0]["members"]["inactive_devices"] == 1
     [way] = first["groups"][-1]["ways"]
     assert way["text"] == "finance may reach payroll on 443/tcp, and the default is group:finance"
+    assert way["only"]["text"] == "10.99.0.20 (payroll) on 443/tcp"
     last = await office.tunnel("access_who", to="payroll", cursor=first["cursor"])
     assert [each["name"] for each in last["devices"]] == ["printer"]
     assert last["cursor"] is None
@@ -172,3 +180,20 @@ async def test_an_older_member_never_gets_a_rule_without_its_exception(unformed)
     ):
         result = await office.tunnel(f"access_{command}", **asked)
         assert result["access"]["policy"] == await stored(office)
+
+
+async def test_an_expectation_also_holds_once_a_standby_is_the_hub(office):
+    standby, _ = MEMBER_PORT
+    for forbidden, opened in ((standby, "hub"), ("hub", standby)):
+        expected = {"group": "guests", "to": forbidden, "reaches": False}
+        await office.tunnel("access_apply", policy={"default": "none", "expectations": [expected]})
+        with pytest.raises(Conflict, match="once another machine is the hub"):
+            await office.tunnel("access_allow", group="guests", to=[opened])
+
+
+async def test_many_gains_hide_no_loss(office):
+    await office.tunnel("access_allow", group="staff", to=["hub"])
+    rules = [{"group": "guests", "to": f"10.2.{number}.1"} for number in range(200)]
+    result = await office.tunnel("access_apply", policy={"default": "none", "rules": rules})
+    assert told(result)[-1] == "staff loses hub"
+    assert result["effect"]["more_differences"] == 1

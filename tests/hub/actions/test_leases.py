@@ -336,3 +336,23 @@ async def test_a_shorter_lifetime_waits_for_a_leader_that_runs_the_tunnel(three)
     three.is_up = True
     await push_lifetime(three, hours=8)
     assert hours_left(three, key) == 8
+
+
+async def test_a_lifetime_that_only_the_leader_has_cuts_nothing(three):
+    key = (await (await three.sign_in("anna")).add_device("phone"))["public_key"]
+    await push_lifetime(three, hours=24)
+    for name, member in three.cluster.up.items():
+        own = "8h" if name == three.cluster.leader else "24h"
+        member.node.drift_monitor.update({"services[1].openid.lifetime": own})
+    await trio.sleep(2)
+    await push_lifetime(three, hours=8)
+    assert hours_left(three, key) == 24
+
+
+async def test_a_restore_from_before_a_cut_is_cut_again(office):
+    await push_lifetime(office, hours=24)
+    saved = save(office)
+    await push_lifetime(office, hours=8)
+    await restore(office, saved)
+    await push_lifetime(office, hours=8)
+    assert sum("cut to 8h" in what for what, _ in await office.history()) == 2

@@ -59,6 +59,7 @@ RULE = "default: none\nrules:\n- group: staff\n  to: hub\n"
         ("rules: []", 1, "default: is missing"),
         (RULE + "  exept: 10.0.0.1", 5, "the keys here are group, to, except, ports"),
         (RULE + "  except:", 5, "has no value"),
+        (RULE + "  except: []", 5, "empty list"),
         (RULE + "  ports: []", 5, "empty list"),
         (RULE + "  ports:\n  - 22/tcp\n  - 443", 7, "names no protocol"),
         (RULE + "  ports: 22/tcp, 80/tcp", 5, "in brackets"),

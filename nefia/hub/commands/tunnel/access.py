@@ -83,6 +83,7 @@ def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -
 @click.argument("to", nargs=-1, required=True, metavar="TARGET...")
 @port_option
 @list_option("--except", "TARGET", str, "Leave out these addresses, networks or names.")
+@click.option("--reset-exceptions", is_flag=True, help="Drop the earlier exceptions of this rule.")
 @click.option(
     "--default",
     default="",
@@ -98,8 +99,7 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
     """Let a group's peers open connections to the targets.
 
     A TARGET is an address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`.
-    If the group has the rule already, --except adds to its exceptions. Without --except, it loses
-    them.
+    If the group has the rule already, that keeps its exceptions, and --except adds to them.
     """
     excluded = asked.pop("except")
     if excluded == ():  # An empty variable in a script must not open the whole target.
@@ -282,6 +282,8 @@ def _change(setup: Setup, request: api.PolicyChange) -> None:
             note("Nothing was changed.")
     for warning in result.effect.warnings if result.effect else ():
         note(f"warning: {warning}")
+    if isinstance(request, api.AccessAllow) and not request.excluded:
+        access_output.note_kept_exceptions(request.check(), result.access)
     require_in_effect(setup, in_effect=result.in_effect)
     if result.effect is None:  # An older leader has to be asked for its warnings.
         check_name_servers(setup, result.access.service)

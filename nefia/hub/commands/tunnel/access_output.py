@@ -87,6 +87,16 @@ def note_likely_mistakes(rules: api.AccessRules) -> None:
         )
 
 
+def note_kept_exceptions(asked: api.AccessAllow, rules: api.AccessRules) -> None:
+    for rule in rules.policy.rules if rules.policy else ():
+        is_asked = rule.group == asked.group and rule.to in asked.to
+        if is_asked and rule.ports in (asked.ports or ("",)) and rule.excluded:
+            note(
+                f"The rule for {rule.to} still leaves out {', '.join(rule.excluded)}. "
+                "To open that too, add --reset-exceptions."
+            )
+
+
 def show_effect(effect: Effect) -> None:
     for edit in effect.edits:
         line(f"{edit[0].upper()}{edit[1:]}.")

@@ -169,8 +169,8 @@ class PolicyFile:
         return tuple(found)
 
     def _pairs(self, item: Values, targets: str, key: str) -> Iterator[tuple[str, str]]:
-        """Pair each target with each port. A template's empty list must not stand for all ports."""
-        for name in (targets, "ports"):
+        """Pair each target with each port. A template's empty list must not widen a rule."""
+        for name in (targets, "ports", "except"):
             if name in item and not item[name]:
                 self._report.add(f"{key}.{name}", "is an empty list; write at least one value")
         return product(_as_tuple(item[targets]), _as_tuple(item.get("ports")) or ("",))
