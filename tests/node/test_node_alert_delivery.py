@@ -149,3 +149,15 @@ async def test_each_server_sends_the_test(nodes: Cluster, phone: Phone) -> None:
         await phone.probes["n1"].alerts_test_url(AlertsTestUrl(MAIL.url, "office"))
     with pytest.raises(Permission):
         await phone.probes["n1"].alerts_test(AlertsTest(MAIL.name))
+
+
+@slow
+async def test_a_lost_quorum_reaches_a_greylisted_recipient(nodes: Cluster, phone: Phone) -> None:
+    phone.refusing["bob"] = 450
+    for name in ("n1", "n2"):
+        nodes.crash(name)
+    await trio.sleep(120)
+    phone.refusing.clear()
+    await trio.sleep(60)
+    assert len(phone.inboxes["alice"]) == 1
+    assert phone.inboxes["bob"] == phone.inboxes["alice"]
