@@ -848,6 +848,7 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
         "cluster status` there prints the commands."
     )
     is_outage = True
+    is_certain = False  # The traffic may be denied on purpose.
     service: Public[str]
     packets: int
     """The packets that have tried to open a connection."""

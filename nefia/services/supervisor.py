@@ -25,6 +25,7 @@ from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.services.interface import HealthSource, Interruptible, Service, ServiceState, Tenure
 from nefia.services.supervised import Supervised
+from nefia.state.cluster.placement import AUTO_FAILURES
 
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
@@ -101,11 +102,11 @@ class Supervisor:
                 term=each.term or None,
                 error=each.error or self.why_not_launched(each) or None,
                 failures=each.failures,
-                stop_timeout_ms=round(planned_stop_seconds(each.service.config) * 1000),
+                stop_timeout_ms=round(self._stop_seconds(each) * 1000),
                 awaits_jobs=self._awaits_jobs(each),
                 detail=each.service.status() if each.state is ServiceState.RUNNING else None,
             )
-            for each in (*self.all, *removed.values())
+            for each in (*map(self._in_force, self.all), *removed.values())
         ]
 
     def why_not_launched(self, each: Supervised) -> str:
@@ -154,7 +155,8 @@ class Supervisor:
 
     def is_started(self, name: str) -> bool:
         states = (ServiceState.STARTING, ServiceState.RUNNING)
-        return any(each.name == name and each.state in states for each in self.all)
+        in_force = map(self._in_force, self.all)
+        return any(each.name == name and each.state in states for each in in_force)
 
     def find(self, name: str) -> Supervised:
         """Return the service with that name. Raises NotFound."""
@@ -219,13 +221,38 @@ class Supervisor:
 
     def _awaits_jobs(self, each: Supervised) -> bool:
         """Return whether the service is down only until some worker's jobs have ended."""
-        if each.state is ServiceState.RUNNING or each.has_failed:
+        if each.state is ServiceState.RUNNING:
             return False
+        if each.has_failed:  # Unless it keeps failing, only the pause prevents its restart.
+            return self.is_paused(each) and each.failures < AUTO_FAILURES
         if each.is_in_planned_stop:
             return each.is_worker
         if not (self._term and each.is_wanted):
             return False
+        if each.scope is None and self._outgoing:
+            return True
         return self.is_paused(each) or self._follows_removed_worker(each)
+
+    @property
+    def _outgoing(self) -> list[Supervised]:
+        """The removed services that serve on, because a removed worker's jobs may need them.
+
+        That lasts only while all of them work. Otherwise their replacements must not wait.
+        """
+        if not (self._all_have_run and any(each.may_have_jobs for each in self._removed)):
+            return []
+        launched = [it for it in self._removed if it.scope is not None and not it.is_worker]
+        all_work = all(it.state is ServiceState.RUNNING and not it.has_failed for it in launched)
+        return launched if all_work else []
+
+    def _in_force(self, each: Supervised) -> Supervised:
+        """Return the outgoing service that still runs under this one's name, or else this one."""
+        return next((other for other in self._outgoing if other.name == each.name), each)
+
+    def _stop_seconds(self, each: Supervised) -> float:
+        """A replaced worker's jobs have the old `stop_timeout`, which may be the longer one."""
+        namesakes = (it for it in (each, *self._removed) if it.name == each.name)
+        return max(planned_stop_seconds(it.service.config) for it in namesakes)
 
     def _follows_removed_worker(self, each: Supervised) -> bool:
         """A new worker may be a removed one under another name, and so waits for its jobs."""
@@ -261,6 +288,8 @@ class Supervisor:
             else:
                 is_wanted = config.name not in stopped
                 each = Supervised(make(config), since=self._clock.now(), is_wanted=is_wanted)
+                if config.name in before:  # An operator's request must reach an outgoing one.
+                    each.restart = before[config.name].restart
                 started.append(each)
             self.all.append(each)
         for each in reversed(removed.values()):
@@ -320,7 +349,7 @@ class Supervisor:
                     if each in self.all:
                         self._give_task(nursery, each, partial(self._keep_running, each, tenure))
                 while True:
-                    await self._stop_removed(nursery)
+                    await self._stop_removed(nursery, tenure)
                     with trio.CancelScope() as self._until_replaced:
                         await self._launch(nursery, tenure)
                         await trio.sleep_forever()
@@ -350,12 +379,13 @@ class Supervisor:
         for each in services:
             each.failures, each.error = 0, ""
             each.has_failed = False
+            each.is_in_planned_stop = False
             each.scope, each.unblocks_next, each.has_run = None, trio.Event(), False
             if each.is_wanted:
                 self._enter(each, ServiceState.WAITING, self._term)
 
-    async def _stop_removed(self, nursery: trio.Nursery) -> None:
-        """Stop the removed services in turn. Workers only begin to, since their jobs may last."""
+    async def _stop_removed(self, nursery: trio.Nursery, tenure: Tenure) -> None:
+        """Stop the removed services in turn. The workers begin first, and may still be stopping."""
         while True:
             for each in self._removed:
                 has_task = each.scope is not None and not each.scope.cancel_called
@@ -364,12 +394,32 @@ class Supervisor:
             others = [each for each in self._removed if not each.is_worker]
             if not others:
                 return
-            async with others[0].task_lock:
-                await self._remove(others[0])
+            if outgoing := self._outgoing:
+                with trio.CancelScope() as self._until_replaced:
+                    await self._watch_outgoing(outgoing, tenure)
+                if self._until_replaced.cancelled_caught:
+                    continue  # A worker has stopped, or the list has changed again.
+            for each in others:
+                async with each.task_lock:
+                    await self._remove(each)
+
+    async def _watch_outgoing(self, outgoing: Sequence[Supervised], tenure: Tenure) -> None:
+        """Wait until one of them fails, or an operator stops or restarts it."""
+
+        async def watch(each: Supervised) -> None:
+            async with each.task_lock:
+                if failure := await self._failure_or_restart(each, tenure):
+                    self._failed(each, failure.message)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for each in outgoing:
+                nursery.start_soon(watch, each)
 
     async def _remove(self, each: Supervised) -> None:
         await self._stop_as_planned(each, "the configuration has changed")
         self._removed.remove(each)
+        self._until_replaced.cancel()
 
     async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
         """Give each service that has no task one, when the earlier services are ready."""
@@ -548,11 +598,10 @@ class Supervisor:
         self._removed.clear()
 
     async def _stop_as_planned(self, each: Supervised, reason: str) -> None:
+        """A cancellation leaves the mark, since the guard goes on with the stop."""
         each.is_in_planned_stop = True
-        try:
-            await self._stop(each, reason)
-        finally:
-            each.is_in_planned_stop = False
+        await self._stop(each, reason)
+        each.is_in_planned_stop = False
 
     async def _stop(self, each: Supervised, reason: str) -> None:
         self._enter(each, ServiceState.STOPPING, each.term)
@@ -581,6 +630,7 @@ class Supervisor:
         """
         for each in (*self._removed, *self.all):
             each.is_kept = each.state is ServiceState.RUNNING and self._keeps(each.name)
+            each.is_in_planned_stop = False
             if each.is_kept:
                 continue
             # The guard cannot tell that a service still waits for its peers or for its check.

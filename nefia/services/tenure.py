@@ -406,7 +406,7 @@ class TenureManager(LeaderServices):
     # A planned stop.
 
     async def stand_down(self, reason: str) -> bool:
-        term = self._replica.raft.term
+        term = self._replica.raft.term  # If the wait outlasts it, no later term must be stopped.
         with self.job_wait.begun(reason):
             await self.job_wait.until_over()
             return await self._stop_as_planned(term, reason)

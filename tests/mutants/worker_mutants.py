@@ -61,6 +61,13 @@ WORKER_MUTANTS = (
         f"{JOB_TESTS}::test_the_services_stay_if_the_successor_is_gone_after_the_wait",
     ),
     _mutant(
+        "no service starts again during the wait for jobs",
+        "nefia/services/supervisor.py",
+        "self._pause_reason is not None and each.is_worker",
+        "self._pause_reason is not None",
+        f"{JOB_TESTS}::test_a_service_that_dies_during_the_wait_is_reported_and_restarted",
+    ),
+    _mutant(
         "an orphan leaves its attempt",
         "nefia/base/keeper.py",
         "    become_subreaper()\n",

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from nefia.api.faults import services_down
 from nefia.api.remarks.faults import WorkerAwaitsJobs
-from nefia.base.errors import ServiceFailed
+from nefia.base.errors import ChangeInProgress, ServiceFailed
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.services.checks.eligibility import CONFIRM_SECONDS, FILES_SECONDS
@@ -125,15 +125,34 @@ async def test_a_virtual_ip_that_an_operator_has_stopped_is_no_outage(nodes, nur
     assert not site.on_n1["job"].interruptions
 
 
-async def test_a_reload_replaces_the_virtual_ip_while_a_removed_workers_job_goes_on(nodes, nursery):
+async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nursery):
     site = await Site(nodes, nursery, WORKER, IP).form()
     await site.services.reload("n1", evolve(IP, address="192.0.2.11/24"))
-    await trio.sleep(0.1)
-    assert not site.on_n1["ip"].runs
-    assert site.running_on() == {"job": "n1", "ip": "n1"}
+    await trio.sleep(1)
+    assert site.faults() == [WorkerAwaitsJobs("job", "n1")]
     await trio.sleep(JOB_SECONDS)
+    assert site.ended("job") < site.ended("ip") < trio.current_time()
     assert site.running_on() == {"ip": "n1"}
-    assert not site.on_n1["job"].interruptions
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("event", ["failure", "restart"])
+async def test_a_changed_service_is_replaced_at_once_if_it_has_to_restart(nodes, nursery, event):
+    site = await Site(nodes, nursery, WORKER, APP).form()
+    for seconds in (1, 2):
+        changed = (evolve(each, stop_timeout=seconds) for each in (WORKER, APP))
+        await site.services.reload("n1", *changed)
+        await trio.sleep(0.5)
+    assert site.on_n1["app"].runs
+    assert nodes.up["n1"].node.services.view("job").stop_timeout_ms == 601_000
+    if event == "failure":
+        site.on_n1["app"].fail()
+    else:
+        await nodes.ask("n1", "service_restart", name="app")
+    await trio.sleep(0.5)
+    assert not site.on_n1["app"].runs
+    assert site.on_n1["job"].runs
+    assert site.running_on() == {"job": "n1", "app": "n1"}
 
 
 async def test_a_worker_whose_job_finishes_is_not_reported_as_down(nodes, nursery):
@@ -365,3 +384,43 @@ async def test_only_a_lasting_error_of_systemd_moves_the_services_and_after_the_
     assert site.running_on() == {"job": leader}
     assert len(site.on_n1["job"].tenures) == 1
     assert not site.on_n1["job"].interruptions
+
+
+@pytest.mark.release
+async def test_a_reload_during_the_wait_never_hides_the_job(nodes, nursery):
+    site, _ = await waiting(nodes, nursery, "drain")
+    await site.services.reload("n1", IP, APP, evolve(WORKER, stop_timeout=601))
+    for _ in range(20):
+        assert nodes.up["n1"].node.services.job_wait.holds_up_stop()
+        await trio.lowlevel.checkpoint()
+    site.break_for_good("app")
+    await trio.sleep(2)
+    assert site.running_on() == {"ip": "n2", "app": "n2", "job": "n2"}
+
+
+@pytest.mark.release
+async def test_a_worker_that_has_just_crashed_does_not_make_the_wait_downtime(nodes, nursery):
+    site = await Site(nodes, nursery, IP, WORKER, evolve(WORKER, name="other")).form()
+    site.on_n1["other"].fail()
+    await trio.sleep(0.1)
+    await nodes.ask("n1", "transfer_leader")
+    await trio.sleep(1)
+    assert site.last_failover().downtime_ms < 200
+
+
+@pytest.mark.release
+async def test_a_second_switchover_is_refused_during_the_wait(nodes, nursery):
+    await waiting(nodes, nursery)
+    for to in ("n1", "n3"):
+        with pytest.raises(ChangeInProgress):
+            await nodes.ask("n1", "transfer_leader", to=to)
+    assert await nodes.new_leader("n1") == "n2"
+
+
+@pytest.mark.release
+async def test_a_dead_target_does_not_delay_the_move_of_a_failed_service(nodes, nursery):
+    site, _ = await waiting(nodes, nursery)
+    nodes.crash("n2")
+    site.break_for_good("app")
+    await trio.sleep(2)
+    assert site.running_on() == {"ip": "n3", "app": "n3", "job": "n3"}

@@ -70,6 +70,8 @@ class Client:
     def __init__(self, world: World) -> None:
         self.patience = MOVE_SECONDS
         """For how long it may go unserved in this round."""
+        self.tolerance = REPORT_SECONDS
+        """For recorded downtimes. A dead worker counts in those, although no client misses it."""
         self._world = world
         self._first_served: dict[int, float] = {}
         self._last_served: dict[int, float] = {}
@@ -109,7 +111,7 @@ class Client:
                 real = self._first_served[event.term] - max(before)
                 recorded = math.inf if record.downtime_ms is None else record.downtime_ms / 1000
                 require(
-                    abs(recorded - real) <= REPORT_SECONDS,
+                    abs(recorded - real) <= self.tolerance,
                     f"a downtime of {real:.2f} s is recorded as {recorded:.2f} s",
                 )
 
@@ -168,6 +170,7 @@ class LongJobs(Simulation):
         plans += [self._lose_preference, self._restart_worker, self._reload]
         steps = random.sample(plans, random.choice([0, 1, 1, 1, 2]))
         failures = [self._kill_service, self._break_service, self._pull_cable, self._crash]
+        failures.append(self._kill_worker)
         failure = random.choice([None, None, *failures, self._kill_service, self._break_service])
         self.client.patience = MOVE_SECONDS
         async with trio.open_nursery() as nursery:
@@ -178,6 +181,9 @@ class LongJobs(Simulation):
                 each.job_seconds = 0.0
         if failure is None:
             require(not any(each.interruptions for each in workers), "a job ends for no reason")
+            moves = (self._switch_over, self._hang_up, self._drain, self._exit)
+            if len(steps) == 1 and steps[0] in moves:
+                require(self.world.leader != leader, "a planned move does not happen")
         await self._repair(leader)
         self.client.check_downtimes(await self.world.new_leader())
 
@@ -271,6 +277,10 @@ class LongJobs(Simulation):
     async def _kill_service(self, node: str) -> None:
         self.client.patience += RESTART_SECONDS
         stub_of(self.world, node, self.random.choice(SERVED)).fail()
+
+    async def _kill_worker(self, node: str) -> None:
+        self.client.tolerance = REPORT_SECONDS + RESTART_SECONDS
+        self.random.choice(self._workers_of(node)).fail()
 
     async def _break_service(self, node: str) -> None:
         self.client.patience += GIVE_UP_SECONDS

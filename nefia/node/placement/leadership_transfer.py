@@ -85,6 +85,7 @@ class LeadershipTransfer:
             if self.services().job_wait.holds_up_stop():
                 wait_began = self.clock.now()
                 await await_jobs(self.replica, self.services())
+                self._require_answers(to)
                 check_began = self.clock.now()
                 phases["jobs_ms"] = _milliseconds(check_began - wait_began)
                 target, enough = await check()
@@ -146,6 +147,14 @@ class LeadershipTransfer:
         if able:
             self._require_able(target, enough)
         return target, enough
+
+    def _require_answers(self, to: str | None) -> None:
+        """Give up a dead target at once, since a failed service may be waiting for another."""
+        if to is not None and to not in followers.answering(self.replica.raft, self.clock.now()):
+            raise PeerUnreachable(
+                f"{to} no longer answers, so the switchover to it is called off",
+                hint="see nefia cluster members -o wide",
+            )
 
     def _require_able(self, target: str, enough: int) -> None:
         raft = self.replica.raft

@@ -12,7 +12,7 @@ from nefia.api.cluster import ServiceChanged
 from nefia.api.history import Drained, Happening, ServiceSwitched, Undrained
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
-from nefia.base.errors import NefiaError, NotMember
+from nefia.base.errors import ChangeInProgress, NefiaError, NotMember
 from nefia.node.cluster import followers
 from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
@@ -44,6 +44,11 @@ class PlacementRequests:
         Raises like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
         """
         self._replica.require_leader()
+        if self._placement.switchovers and self._transfers.services().are_jobs_finishing:
+            raise ChangeInProgress(
+                "another switchover is waiting for the running jobs",
+                hint="wait for it, or end the jobs with nefia queue list and nefia queue cancel",
+            )
         if to == self._replica.raft.node_id:
             return Transferred(to, self._replica.raft.term)
         target, _ = await self._transfers.require_successor(to, able=True)

@@ -173,8 +173,8 @@ def restart_during_job(hub: Hub) -> None:
 
 def patch_in_turn(hub: Hub) -> None:
     before, after = (block.text for block in blocks("docs/operate/patching.md"))
-    upgrade, last_line = before.splitlines()
-    assert last_line == "systemctl reboot"
+    upgrade, last_command = before.rsplit("&&", 1)
+    assert last_command.strip() == "systemctl reboot"
     leader = hub.settled()
     term = status_of(leader)["term"]
     for machine in sorted(hub.machines, key=lambda each: each is leader):
@@ -200,7 +200,7 @@ def patch_day(hub: Hub) -> None:
     form_gateway(hub)
     with ExitStack() as stack:
         measure = partial(pause_of, hub, log_in(hub, stack))
-        measure(lambda: update_all_at_once(hub))
+        in_update = measure(lambda: update_all_at_once(hub))
         measure(lambda: update_without_exemption(hub))
         switchovers = []
         restarts = []
@@ -212,9 +212,13 @@ def patch_day(hub: Hub) -> None:
             f"medians: switchover {median(switchovers):.2f} s, restart {median(restarts):.2f} s"
         )
         assert median(restarts) <= 2 * median(switchovers)
-        measure(partial(hub.type, hub.settled(), SLOW_RESTART))
-        measure(lambda: restart_during_job(hub))
-        measure(lambda: kill_unit_during_job(hub))
+        assert in_update < min(switchovers) / 2
+        further_restarts = (
+            measure(partial(hub.type, hub.settled(), SLOW_RESTART)),
+            measure(lambda: restart_during_job(hub)),
+            measure(lambda: kill_unit_during_job(hub)),
+        )
+        assert max(further_restarts) <= 2 * max(switchovers)
         measure(lambda: patch_in_turn(hub))
     for machine in hub.machines:
         assert not has_stopped_guard_first(machine)
