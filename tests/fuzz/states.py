@@ -31,8 +31,10 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import (
+    AccessPolicy,
     AccessRule,
     ClientSettings,
+    DeviceLifetime,
     Grant,
     GrantKind,
     Identity,
@@ -45,6 +47,7 @@ from nefia.state.records import (
 )
 from nefia.state.restore import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
+from tests.state.wire_records import POLICY
 from tests.state.words import Words
 
 T = TypeVar("T")
@@ -84,6 +87,7 @@ SENSIBLE: dict[str, Sequence[object]] = {
     "group": ("", "staff"),
     "default_lifetime_ms": (0, 1_000),
     "default": ("", "any", "group:a"),
+    "replaces": ("", AccessPolicy().digest),
     "reuse_after_ms": (0, 1_000),
     "sealed_key": (b"", bytes(48)),
     "endpoint": ("", "[::1]:7"),
@@ -92,7 +96,10 @@ SENSIBLE: dict[str, Sequence[object]] = {
 }
 """Values by field name that are likely to pass validation."""
 ACCESS_PARTS: dict[str, Sequence[object]] = {
-    "rules": ((), (AccessRule("staff", "hub"),), (AccessRule("", "\n", "0/tcp"),)),
+    "rules": ((), (AccessRule("staff", "hub"),), (AccessRule("", "\n", "0/tcp"),), POLICY.rules),
+    "names": ((), POLICY.names),
+    "inclusions": ((), POLICY.inclusions),
+    "expectations": ((), POLICY.expectations),
     "targets": ((), ("hub", "::/0"), ("\n",)),
     "ports": ((), ("22/tcp",), ("\n",)),
 }
@@ -104,6 +111,8 @@ CLIENTS = (
 )
 NESTED = {
     "grant": (Grant,),
+    "policy": (AccessPolicy,),
+    "lifetime": (DeviceLifetime,),
     "enrolled": (Passkey,),
     "sign_in": (commands.AddGrant,),
     "addition": (commands.AddTunnelPeerV4,),

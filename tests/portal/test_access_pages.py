@@ -64,6 +64,7 @@ async def test_a_preview_of_another_policy_is_shown_again(web, admin):
     assert "were changed" in (await admin.press(again, "Confirm")).text
 
 
+@pytest.mark.release
 async def test_each_form_makes_its_change(web, admin):
     await web.office.tunnel("access_apply", policy={"default": "none"})
     await web.office.tunnel("access_off")

@@ -326,6 +326,7 @@ async def test_an_upgrade_alone_shortens_no_lifetime(unformed):
     assert hours_left(office, key) == 7
 
 
+@pytest.mark.release
 async def test_a_shorter_lifetime_waits_for_a_leader_that_runs_the_tunnel(three):
     key = (await (await three.sign_in("anna")).add_device("phone"))["public_key"]
     await push_lifetime(three, hours=24)
@@ -338,6 +339,7 @@ async def test_a_shorter_lifetime_waits_for_a_leader_that_runs_the_tunnel(three)
     assert hours_left(three, key) == 8
 
 
+@pytest.mark.release
 async def test_a_lifetime_that_only_the_leader_has_cuts_nothing(three):
     key = (await (await three.sign_in("anna")).add_device("phone"))["public_key"]
     await push_lifetime(three, hours=24)
@@ -349,6 +351,7 @@ async def test_a_lifetime_that_only_the_leader_has_cuts_nothing(three):
     assert hours_left(three, key) == 24
 
 
+@pytest.mark.release
 async def test_a_restore_from_before_a_cut_is_cut_again(office):
     await push_lifetime(office, hours=24)
     saved = save(office)
