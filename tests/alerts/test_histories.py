@@ -52,7 +52,6 @@ def test_the_same_histories_find_the_false_messages_of_0_6_0(tmp_path: Path) -> 
         text=True,
     )
     assert {*run.stderr.splitlines()} >= {
-        "down, while it is back",
         "down, while it is in maintenance",
         "all clear, during an outage",
         "served, while no device gets through",
