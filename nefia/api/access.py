@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Annotated, Self, TypeAlias
@@ -163,11 +163,14 @@ class Rule(Struct, frozen=True):
     """The networks that this rule does not open. Present if there are some."""
 
 
-def described(rules: Iterable[Rule]) -> str:
+def described(rules: Sequence[Rule]) -> str:
     """Return what these rules open, such as `10.1.0.0/16 (22/tcp, icmp), hub`."""
     ports: dict[str, list[str | None]] = {}
+    # An exception that another rule opens whole would read as if it were closed.
+    whole = {rule.to for rule in rules if not rule.ports and not rule.excluded}
     for rule in rules:
-        but = f" except {' and '.join(rule.excluded)}" if rule.excluded else ""
+        excluded = [each for each in rule.excluded or () if each not in whole]
+        but = f" except {' and '.join(excluded)}" if excluded else ""
         ports.setdefault(rule.to + but, []).append(rule.ports)
     parts = (
         to if None in some else f"{to} ({', '.join(filter(None, some))})"

@@ -193,7 +193,7 @@ def written(rule: WrittenRule) -> str:
     """Return what a rule opens, such as `office except payroll (443/tcp)`."""
     text = access.in_short(rule.to)
     if rule.excluded:
-        text += f" except {places(rule.excluded)}"
+        text += f" except {' and '.join(map(access.in_short, rule.excluded))}"
     return f"{text} ({rule.ports})" if rule.ports else text
 
 

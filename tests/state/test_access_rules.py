@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from nefia.api.access import MAX_GROUP_RULES, MAX_RULES, Rule
+from nefia.api.access import MAX_GROUP_RULES, MAX_RULES, Rule, described
 from nefia.base.errors import DataDamaged
 from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess, SetAccess
@@ -134,3 +134,9 @@ def test_a_restore_compares_what_names_and_included_groups_stand_for() -> None:
     assert "the group finance has since gained 10.1.0.20/32." in said
     assert "the group finance has since lost 10.1.0.21/32." in said
     assert "expectation removed: staff must not reach payroll on 22/tcp" in said
+
+
+def test_an_exception_that_another_rule_opens_is_not_described_as_closed() -> None:
+    office = Rule("10.1.0.0/24", excluded=("10.1.0.20/32",))
+    assert described([office]) == "10.1.0.0/24 except 10.1.0.20/32"
+    assert described([office, Rule("10.1.0.20/32")]) == "10.1.0.0/24, 10.1.0.20/32"

@@ -55,7 +55,10 @@ def _edited(edit: PolicyEdit, policy: AccessPolicy) -> AccessPolicy:
     removed = [*map(edits.stored_rule, edit.remove)]
     for rule in removed:
         if rule not in policy.rules:
-            raise NotFound(f"this rule was changed or removed meanwhile: {rule}")
+            raise NotFound(
+                "this rule was changed or removed meanwhile",
+                hint="open Access again, and change the rule as it is now",
+            )
     policy = edits.allow(edits.remove(policy, removed), map(edits.stored_rule, edit.allow))
     for name, networks in edit.names.items():
         if networks:

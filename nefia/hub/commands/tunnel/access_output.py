@@ -105,6 +105,8 @@ def show_effect(effect: Effect) -> None:
         for each in effect.differences:
             if each.group == members.group:
                 line(f"  {each}")
+    if any(each.what.excluded for each in effect.differences):
+        line('What follows "except" there stays as it is, whether the group reaches it or not.')
     if effect.more_differences:
         line(f"There are {effect.more_differences} more gains and losses.")
     if not effect.differences:
