@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from random import Random
 
@@ -193,8 +192,10 @@ class LongJobs(Simulation):
             what = step.__name__.replace("_", " ").strip()
             self.journal.record("op", f"{what}: {node}")
             self.journal.count(f"fault {what}")
-            with suppress(NefiaError):  # The other steps may make this one impossible.
+            try:
                 await step(node)
+            except NefiaError as error:  # The other steps may make this one impossible.
+                self.journal.record("op", f"{what}: {error.message}")
 
     def _workers_of(self, node: str) -> list[StubWorker]:
         return [stub_of(self.world, node, name) for name in self.workers]
@@ -236,8 +237,8 @@ class LongJobs(Simulation):
     # What is planned.
 
     async def _switch_over(self, node: str) -> None:
-        to = self.random.choice([None, self._other_than(node)])
-        await self.world.order(node, "transfer_leader", to=to)
+        target = self.random.choice([{}, {"to": self._other_than(node)}])
+        await self.world.order(node, "transfer_leader", **target)
 
     async def _hang_up(self, node: str) -> None:
         with trio.move_on_after(self.random.uniform(0.5, STAGGER_SECONDS)):
