@@ -274,6 +274,7 @@ MESSAGES = {
     "alerts_wait": "Cannot queue an alert yet; retrying.",
     "alert_not_worded": "Could not word an alert; please report this bug.",
     "alert_not_sent": "Could not send the alert about a lost quorum.",
+    "alert_missed": "An alert has not reached all recipients of a channel.",
     "heartbeat_failed": "Could not call a heartbeat URL.",
 }
 

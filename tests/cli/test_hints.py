@@ -20,7 +20,6 @@ RUN_BY_SETUP = ("tunnel init", "portal init", "cluster init")
 NOT_UNDER_SETUP = {
     "--endpoint": "setup always gives a virtual IP",
     "--listen": "setup asks for the certificate itself",
-    "--port": "no other hub can have the port of the first",
     "--replace": "setup creates no hub where one exists",
 }
 """Options in the hints of those commands, each with the reason why `setup` never shows it."""

@@ -42,12 +42,26 @@ EVERY_DEPENDENCY = (
 )
 """Between them these tests use every dependency."""
 
+PATRONI = "tests/end_to_end/test_patroni.py"
+PATRONI_TOOLS = (
+    debian("patroni"),
+    debian("etcd-server", "etcd"),
+    library("postgresql"),
+    library("python3-etcd"),
+)
+
 TESTS = (
     Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK, alone=True),
     *shards(
         "tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{24|$N}}", SUITE
     ),
-    *shards("tests", 2, f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --shard $I/{{30|$N}}", SUITE),
+    *shards(
+        "tests",
+        3,
+        f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --ignore {PATRONI} --shard $I/{{30|$N}}",
+        SUITE,
+    ),
+    Stage("tests-patroni", [f"pytest {PLUGIN} --quiet {PATRONI}"], NETWORK + PATRONI_TOOLS),
     Stage(
         "properties",
         [f"pytest {PARALLEL} -m hypothesis --hypothesis-profile thorough {{--shard 1/20|}}"],
@@ -89,6 +103,9 @@ SIMULATIONS = (
     Stage(
         "seeds-daemon",
         [f"{SIMULATE} daemon --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|10}}"],
+    ),
+    Stage(
+        "seeds-jobs", [f"{SIMULATE} jobs --seconds 40 --seeds {{4|200|2000}} --hash-seeds {{1|4}}"]
     ),
     Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{1|20|300}}"]),
     Stage(
@@ -218,10 +235,19 @@ DAEMONS = (
 )
 
 COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
+SSH = (debian("openssh-server", "sshd"), debian("openssh-client", "ssh-keygen"))
+PROXY = (debian("tinyproxy-bin", "tinyproxy"),)
 DEBIAN = (
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
-    Stage("alerts", ["tests.trials.alerts"], COMPANY),
+    Stage(
+        "alerts", ["tests.trials.alerts lose_leader lose_two stall_disks look_for_secrets"], COMPANY
+    ),
+    Stage(
+        "alerts-delivery",
+        ["tests.trials.alerts go_through_proxy back_up_nightly"],
+        COMPANY + SSH + PROXY,
+    ),
     Stage(
         "containers",
         ["tests.trials.containers"],
@@ -231,9 +257,9 @@ DEBIAN = (
         Stage(
             f"docker-{name}",
             [f"tests.trials.under_docker {name}"],
-            (*COMPANY, *HISTORY, debian("conntrack"), debian("openssh-client", "ssh-keygen")),
+            (*COMPANY, *HISTORY, debian("conntrack"), *SSH, *PROXY),
         )
-        for name in ("life", "upgrade", "wg-easy", "harm")
+        for name in ("life", "upgrade", "wg-easy", "harm", "nightly")
     ),
     Stage("migration", ["tests.trials.from_wg_easy"], COMPANY),
     Stage("installer-python", ["tests.trials.installer_python 3.14"], CONTAINERS),
@@ -259,6 +285,7 @@ DEBIAN = (
     Stage(
         "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
     ),
+    Stage("machines-patching", [f"{SCENARIOS} patching"], CONTAINERS + SSH),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
     Stage(
         "guest",
@@ -328,7 +355,6 @@ def end_to_end(*names: str) -> str:
 
 HUBS = "tests/kernel/test_stock_kernel.py"
 LAST_DEVICE = "tests/lab/test_last_device.py"
-MANY_DEVICES = "tests/kernel/test_many_devices.py"
 UNDER_LOAD = "deletes or thousand or outlasts"
 """Its tests with many peers or a large ruleset."""
 CONNECTIONS = end_to_end("open_connections")
@@ -340,7 +366,7 @@ COPIES = f"not ({SURVIVAL} or {CLIENTS} or {ONLY_ON_THE_HOST})"
 KERNEL = (
     kernel("guard", for_guest_in("tests/guard/"), sample="kernel_lease"),
     kernel("tables", for_guest_in("tests/hub/"), sample="inherited_entries"),
-    kernel("system", f"tests/kernel --ignore {HUBS} --ignore {MANY_DEVICES}", sample="module"),
+    kernel("system", f"tests/kernel --ignore {HUBS}", sample="module"),
     kernel("host", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
     kernel("access", end_to_end("access", "flows"), sample="flows"),
     kernel("gateway", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
@@ -351,7 +377,6 @@ KERNEL = (
     kernel("copies", f"{CONNECTIONS} -k '{COPIES}'", sample="inherited"),
     kernel("lost-packets", f"{LAST_DEVICE} -k TestOffice", sample="confirmation"),
     kernel("roll-call", f"{LAST_DEVICE} -k 'not TestOffice'", sample="provider"),
-    kernel("cookies", MANY_DEVICES, sample="cookie"),
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 

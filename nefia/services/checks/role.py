@@ -46,9 +46,9 @@ class RoleMonitor:
                 await self._members.changed.wait()
 
     def remarks(self) -> Iterator[Remark]:
-        if self._members.replica.feature_level < ROLES_LEVEL:
+        if not self._service or self._members.replica.feature_level < ROLES_LEVEL:
             return
-        if self._service and (fault := self._fault(self._service.name)):
+        if fault := self._fault(self._service.name):
             has_lasted = self._clock.now() >= self._wrong_since + self._service.role_grace
             yield fault if has_lasted else PendingWarning(fault.coded())
 
