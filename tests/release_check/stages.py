@@ -241,7 +241,9 @@ DEBIAN = (
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
     Stage(
-        "alerts", ["tests.trials.alerts lose_leader lose_two stall_disks look_for_secrets"], COMPANY
+        "alerts-faults",
+        ["tests.trials.alerts lose_leader lose_two stall_disks look_for_secrets"],
+        COMPANY,
     ),
     Stage(
         "alerts-delivery",
