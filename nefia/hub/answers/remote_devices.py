@@ -89,7 +89,7 @@ class RemoteDevices:
         self._heard_at = -math.inf
         """When any device was last heard, also a local one."""
         self._arrived_at = -math.inf
-        """When a remote device last connected anew, other than by following the move."""
+        """When a remote device last reconnected, other than by following the move."""
         self._spared: set[str] = set()
         """The remote devices that are heard despite the outage. Their return proves nothing."""
         self.outage = inherited

@@ -1,7 +1,7 @@
 """Reports the services that start well, and then fail again and again.
 
 A command that crashes half a minute after each start is back within a second. So it is never down
-for long enough to be a fault, and its back-off begins anew each time. The failures are counted from
+for long enough to be a fault, and its back-off starts over each time. The failures are counted from
 the history, so that a move of the service does not reset the count either.
 """
 
