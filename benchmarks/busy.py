@@ -39,12 +39,12 @@ from benchmarks.virtual_ip import (
     summary,
 )
 from tests import ROOT
-from tests.end_to_end.cluster import Daemon
-from tests.end_to_end.nspawn import Machine, base_image
-from tests.hosts import Host
+from tests.lab.cluster import Daemon
+from tests.lab.hosts import Host
+from tests.lab.machines.images import image_of_checkout
+from tests.lab.machines.nspawn import Machine, base_image
 from tests.processes import state_of
 from tests.releases import RELEASES
-from tests.trials.images import image_of_checkout
 from tests.waiting import until
 
 FAULTS = {"switchover": "switchover", "kill": "`kill -9`", "vanish": "power loss"}

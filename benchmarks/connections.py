@@ -25,9 +25,9 @@ from typing import NamedTuple
 
 from benchmarks.measure import TUNNEL_PROGRAMS, machine, positive, require_programs, table
 from benchmarks.peers.keepalived_hub import KeepalivedOffice
-from tests.end_to_end.conversations import Conversation
 from tests.end_to_end.office import EVENTS, NefiaOffice, Office, lost_among
-from tests.end_to_end.ssh import SSH_PROGRAMS, ssh, start_sshd
+from tests.lab.conversations import Conversation
+from tests.lab.ssh import SSH_PROGRAMS, ssh, start_sshd
 from tests.releases import RELEASES
 from tests.waiting import until
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from benchmarks.virtual_ip import VIP, Nefia
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
 from tests.releases import RELEASES
 from tests.waiting import at_leisure, until
 

@@ -40,9 +40,9 @@ from benchmarks.measure import (
     table,
 )
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.end_to_end.conversations import Conversation, socket_on, udp_pair
 from tests.end_to_end.office import IPV4, NefiaOffice, lost_among
-from tests.end_to_end.tunnels import MASQUERADE
+from tests.lab.conversations import Conversation, socket_on, udp_pair
+from tests.lab.tunnels import MASQUERADE
 from tests.waiting import at_leisure, until
 
 PEERS = 1000

@@ -18,7 +18,7 @@ from nefia.admin.client import AdminClient
 from nefia.cli.bench import Calls, Pushes
 from nefia.cli.bench.load import Exchange, Load, LoadPlan
 from nefia.state.records import TaskState
-from tests.end_to_end.cluster import Daemon, new_cluster
+from tests.lab.cluster import Daemon, new_cluster
 from tests.opened import Opened
 from tests.releases.installed import ReleaseDaemon
 

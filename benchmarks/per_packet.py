@@ -8,8 +8,8 @@ import statistics
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 
-from tests.hosts import Host
 from tests.hub.access.access_network import AccessNetwork
+from tests.lab.hosts import Host
 
 
 def add_rounds_option(parser: argparse.ArgumentParser) -> None:

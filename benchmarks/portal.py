@@ -23,10 +23,10 @@ import httpx2
 import trio
 
 from benchmarks.measure import machine
-from tests.end_to_end.cluster import Cluster
-from tests.end_to_end.tunnels import PORT, new_pair, write_tunnel
 from tests.end_to_end.vpn import Hub
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster
+from tests.lab.hosts import Host, Switch
+from tests.lab.tunnels import PORT, new_pair, write_tunnel
 from tests.waiting import at_leisure, until
 
 SIZES = (100, 10_000)

@@ -36,12 +36,12 @@ from benchmarks.measure import (
     table,
 )
 from tests.end_to_end.office import lost_among
-from tests.end_to_end.ssh import SSH_PROGRAMS
 from tests.lab.cloud import Provider
 from tests.lab.devices import Devices
 from tests.lab.faults import FAULTS
 from tests.lab.links import Link
 from tests.lab.site import Site
+from tests.lab.ssh import SSH_PROGRAMS
 from tests.lab.typing_users import start_server, typing_users
 from tests.releases import RELEASES
 

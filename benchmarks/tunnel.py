@@ -19,9 +19,9 @@ from pathlib import Path
 
 from benchmarks.measure import positive
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import write_tunnel
-from tests.hosts import Host
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host
+from tests.lab.tunnels import write_tunnel
 from tests.waiting import until
 
 PATIENCE_SECONDS = 600

@@ -32,9 +32,9 @@ from pathlib import Path
 from attrs import frozen
 
 from benchmarks.measure import machine, positive, require_known, table
-from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.virtual_ip_watch import holders
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 from tests.releases import RELEASES
 from tests.releases.installed import ReleaseDaemon, install

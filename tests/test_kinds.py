@@ -14,7 +14,7 @@ from nefia.config import kinds as config_kinds
 from nefia.config.schema.services import KINDS
 from nefia.guard.kinds import factory as guard_kinds
 from nefia.services import kinds as daemon_kinds
-from tests.test_layers import MODULES, tree_of, within
+from tests.source_modules import MODULES, tree_of, within
 
 DECLARATIONS = (
     "nefia.config.schema.services",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import graphlib
+import re
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -13,13 +14,10 @@ from pathlib import Path
 import pytest
 
 from tests import ROOT
+from tests.source_modules import MODULES, tree_of, within
 
 pytestmark = pytest.mark.slow
 
-MODULES = {
-    ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
-    for path in sorted((ROOT / "nefia").rglob("*.py"))
-}
 
 LAYERS = {
     "nefia": 0,  # the version
@@ -160,10 +158,6 @@ OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})
 OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
-def within(module: str, package: str) -> bool:
-    return module == package or (package != "nefia" and module.startswith(package + "."))
-
-
 def package_of(module: str) -> str:
     """A feature's commands are part of the command line."""
     return "nefia.cli" if within(module, "nefia.hub.commands") else ".".join(module.split(".")[:2])
@@ -238,11 +232,6 @@ def uses_of_trio_time(tree: ast.AST) -> list[str]:
             case ast.Attribute(value=ast.Name(id="trio"), attr=attribute):
                 names.add(attribute)
     return sorted(names & TRIO_TIME)
-
-
-@functools.cache
-def tree_of(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(), str(path))
 
 
 def test_imports_go_down() -> None:
@@ -388,3 +377,11 @@ class TestTheseTestsNotice:
 
     def test_an_import_cycle(self) -> None:
         assert import_cycle({"a": {"b"}, "b": {"c"}, "c": {"a"}}) != []
+
+
+def test_no_module_imports_from_a_file_of_tests() -> None:
+    """What several files of tests share belongs in a module of its own."""
+    statement = re.compile(r"(?m)^ *(?:from [\w.]+ import \(?\s*|(?:from|import) [\w.]*\.)test_\w+")
+    directories = ("tests", "benchmarks", "tools")
+    paths = [path for each in directories for path in (ROOT / each).rglob("*.py")]
+    assert [path for path in paths if statement.search(path.read_text())] == []

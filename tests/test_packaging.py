@@ -20,32 +20,11 @@ from packaging.utils import canonicalize_name
 
 from nefia import __version__
 from tests import DEVELOPMENT_LOCK, PLAIN_FILES, ROOT
+from tests.packaged import INSTALLED, LOCK, PACKAGING
 from tools import manual
 
 pytestmark = pytest.mark.release
 
-PACKAGING = ROOT / "packaging"
-LOCK = PACKAGING / "requirements.txt"
-INSTALLED = {
-    "share/man/man1/nefia.1": "nefia.1",
-    "share/bash-completion/completions/nefia": "completions/nefia.bash",
-    "share/zsh/site-functions/_nefia": "completions/nefia.zsh",
-    "share/fish/vendor_completions.d/nefia.fish": "completions/nefia.fish",
-    **{
-        f"share/nefia/{name}": name
-        for name in (
-            "nefia.service",
-            "nefia-guard.service",
-            "nefia-stop-order.service",
-            "nefia-files.socket",
-            "nefia-files@.service",
-            "needrestart.conf",
-            "prometheus-alerts.yaml",
-            "grafana-dashboard.json",
-        )
-    },
-}
-"""The installed files, each with its source in packaging/."""
 COMPLETE = """
 source "$1"
 COMP_WORDS=(nefia cluster st) COMP_CWORD=2

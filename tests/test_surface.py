@@ -16,8 +16,7 @@ import pytest
 
 import nefia
 from tests import ROOT
-from tests.end_to_end.cluster import PATIENT, new_cluster
-from tests.end_to_end.test_power_loss import configure
+from tests.lab.cluster import PATIENT, configure, new_cluster
 from tests.manual.pages import blocks, commands, misuse
 from tools import surface
 

@@ -12,7 +12,7 @@ import trio.testing
 
 from nefia.admin.protocol import AdminRequest, Reply, Stream
 from nefia.base.errors import ShuttingDown
-from tests.admin.test_admin_server import Client, connected, line, serving
+from tests.admin.raw_client import Client, connected, line, serving
 
 
 class Source:

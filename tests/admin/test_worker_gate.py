@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
-from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
-from nefia.admin.worker_gate import SERVED, WorkerGate
+from nefia.admin.worker_gate import SERVED
 from nefia.api.action import declarations
 from nefia.base.errors import NoLeader, Permission
 from nefia.state.queue.senders import key_from
+from tests.admin.gated import QUEUES, parsed, through_gate, to
 
 REFUSED_MODULES = {
     "access",
@@ -50,8 +48,6 @@ REFUSED_ACTIONS = {
     "queue_retry_all",
     "queue_stats",
 }
-QUEUES = {"1": "build", "2": "reports", "3": "payroll", "4": "_reactor"}
-"""The queue of each task. The gate grants claims for the first, and pushes for the second."""
 
 
 def module_of(declared):
@@ -63,30 +59,6 @@ REFUSED = sorted(
     for name, declared in declarations().items()
     if name in REFUSED_ACTIONS or module_of(declared) in REFUSED_MODULES
 )
-
-
-async def through_gate(request, *, local=QUEUES, leader_error=None):
-    """Return "passed" if the request reaches the daemon's handler, and else the gate's error."""
-    results = []
-
-    async def ask_leader(line):
-        if leader_error is not None:
-            return json.dumps({"ok": False, "error": leader_error.to_json()}).encode()
-        task = {"queue": QUEUES[json.loads(line)["id"]]}
-        return json.dumps({"ok": True, "result": {"task": task}}).encode()
-
-    gate = WorkerGate(
-        lambda _, reply: reply("passed"), ask_leader, local.get, ["build"], ["reports"]
-    )
-    await gate(request, results.append)()
-    [result] = results
-    return result
-
-
-def parsed(action, **params):
-    request = parse_request(json.dumps({"action": action, **params}).encode())
-    assert isinstance(request, AdminRequest), request
-    return request
 
 
 def test_every_action_is_classified():
@@ -133,10 +105,6 @@ async def test_a_task_of_an_unknown_queue_is_not_served():
     result = await through_gate(ack, local={}, leader_error=NoLeader("an election"))
     assert isinstance(result, NoLeader)
     assert result.changed is False
-
-
-def to(queue):
-    return {"payload": 1, "queue": queue}
 
 
 @pytest.mark.parametrize(

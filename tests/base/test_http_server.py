@@ -8,19 +8,13 @@ from socket import SO_LINGER, SOL_SOCKET, create_connection
 import pytest
 import structlog
 import trio
-from starlette.responses import PlainTextResponse
 from trio.testing import wait_all_tasks_blocked
 
 from nefia.base.http_server import HttpServer
 from nefia.portal import server
+from tests.base.echo_app import app
 
 pytestmark = pytest.mark.timeout(30)
-
-
-async def app(scope, receive, send):
-    if scope["path"] != "/":
-        raise ValueError(scope["path"])
-    await PlainTextResponse(f"from {scope['client'][0]}.")(scope, receive, send)
 
 
 @pytest.fixture

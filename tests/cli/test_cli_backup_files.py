@@ -29,10 +29,10 @@ from nefia.tls.certificates import CA_LIFETIME, make_ca
 from nefia.tls.keystore import CA, CA_KEY, OPERATOR_KEY, OPERATOR_PIN
 from nefia.tls.operator_key import new_files, require_key, require_pin
 from nefia.tls.own_ca import key_of, load_ca, parse_certificate
+from tests.cli.backups import Machine, state_of_three_days_ago
+from tests.cli.backups import machine as machine
+from tests.cli.backups import open_directory as open_directory
 from tests.cli.fake_daemon import follower, run
-from tests.cli.test_cli_backup import Machine, state_of_three_days_ago
-from tests.cli.test_cli_backup import machine as machine
-from tests.cli.test_cli_backup import open_directory as open_directory
 from tests.hub.actions.office import PORTAL
 
 pytestmark = pytest.mark.slow

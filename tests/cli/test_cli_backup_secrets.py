@@ -22,10 +22,10 @@ from nefia.base.errors import DataDamaged, InvalidArgument
 from nefia.base.memory import spare_bytes
 from nefia.storage.backup import archive, encryption, passphrase_mode
 from nefia.storage.backup.recipients import parse_identities, parse_recipients
+from tests.cli.backups import Machine
+from tests.cli.backups import machine as machine
+from tests.cli.backups import open_directory as open_directory
 from tests.cli.fake_daemon import run
-from tests.cli.test_cli_backup import Machine
-from tests.cli.test_cli_backup import machine as machine
-from tests.cli.test_cli_backup import open_directory as open_directory
 
 pytestmark = pytest.mark.slow
 

@@ -31,7 +31,7 @@ from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.state import limits
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import TASK, Answer, FakeDaemon, run
-from tests.end_to_end.cluster import Daemon
+from tests.lab.cluster import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -5,8 +5,8 @@ import pytest
 
 from nefia.cli.framework import commands_of
 from nefia.cli.root import HEADINGS, SHORTCUTS, root
+from tests.cli.answers import MEMBERS, STATUS
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.cli.test_cli import MEMBERS, STATUS
 
 
 def visible(group):

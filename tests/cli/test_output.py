@@ -17,22 +17,14 @@ from nefia.base.errors import NoLeader, ServiceFailed
 from nefia.base.text import without_controls
 from nefia.cli import output
 from nefia.cli.formats import to_json, to_yaml
-from nefia.cli.framework import commands_of
-from nefia.cli.root import root
 from tests import ROOT
+from tests.cli.command_tree import leaves
 from tests.cli.fake_daemon import ask, run
 
 DIRECTION_MARKS = "\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
 C0_DEL_C1 = "".join(c for c in map(chr, range(0x100)) if unicodedata.category(c) == "Cc")
 CONTROLS = {*C0_DEL_C1, *DIRECTION_MARKS} - {"\n", "\t"}
 NOISY = f"before{''.join(sorted(CONTROLS))}\x1b[2Jafter"
-
-
-def leaves(command: click.Command = root, path: str = "") -> dict[str, click.Command]:
-    if not isinstance(command, click.Group):
-        return {path.strip(): command}
-    found = (leaves(each, f"{path} {name}") for name, each in commands_of(command).items())
-    return {name: leaf for each in found for name, leaf in each.items()}
 
 
 class TestJson:

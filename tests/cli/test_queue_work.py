@@ -14,25 +14,14 @@ import nefia
 from nefia.admin.worker import AttemptFailed
 from nefia.cli.tasks import task_command
 from nefia.cli.tasks.pool import Pool
-from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets, TaskCommand
+from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import plan_of
 from nefia.node.settings import script_digests
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
+from tests.cli.jobs import HELD, command, task
 from tests.waiting import until
-
-HELD = SimpleNamespace(held=True)
-
-
-def command(script, **settings):
-    usual = dict.fromkeys(("time_limit", "retry_on", "retry_after"))
-    usual |= {"secrets": Secrets(os.environ, ()), "is_raw": False, "lease_seconds": 1}
-    return TaskCommand(**{"argv": ("sh", "-c", script)} | usual | settings)
-
-
-def task(**fields):
-    return nefia.Task.from_json(TASK | fields)
 
 
 def failure_of(failing, lease=HELD):

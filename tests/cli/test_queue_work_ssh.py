@@ -9,8 +9,7 @@ import pytest
 
 from nefia.admin.worker import AttemptFailed
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
-from tests.cli.test_queue_work import HELD, command, task
-from tests.cli.test_session_exec import AWKWARD, SHELLS
+from tests.cli.jobs import AWKWARD, HELD, SHELLS, command, task
 
 CONNECT = 'for line; do :; done; exec "$SHELL" -c "$line"'
 

@@ -15,17 +15,13 @@ from nefia.cli import framework
 from nefia.cli.sessions import execution
 from nefia.cli.sessions.ssh import ReportFilter
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.cli.jobs import AWKWARD, SHELLS
 
 SSH = """#!/bin/sh
 printf '%s\\n' "$@" >"$HOME/../arguments"
 for line; do :; done
 cd && exec "$SHELL" -c "$line"
 """
-AWKWARD = "-a b'\"$(touch pwned)`touch pwned`\\\\'!%s*é\n"
-SHELLS = [
-    pytest.param(name, marks=pytest.mark.skipif(not shutil.which(name), reason=f"needs {name}"))
-    for name in ("sh", "bash", "zsh", "fish")
-]
 
 
 class Remote:

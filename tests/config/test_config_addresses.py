@@ -12,7 +12,7 @@ from nefia.guard.kinds.factory import from_section, to_section
 from nefia.node.placement.member_health import HealthReport
 from nefia.node.settings import config_digests
 from nefia.state.cluster.placement import PlacementState
-from tests.config.test_config_checks import Workspace
+from tests.config.workspace import Workspace
 
 ROUTE = {"to": "default", "via": "192.0.2.1"}
 

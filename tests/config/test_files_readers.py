@@ -22,7 +22,7 @@ from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.service_files import File
-from tests.config.test_files import Pair, as_root, configure
+from tests.config.pushed_files import Pair, as_root, configure
 
 ACCOUNTS = ("root", "daemon", "bin")
 """Each has a group of the same name."""

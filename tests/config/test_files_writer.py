@@ -18,7 +18,7 @@ from nefia.config.files import writer
 from nefia.config.push.bundle import KIND, Bundle, check_audience, digest_of
 from nefia.tls import operator_key
 from nefia.tls.keystore import write_files
-from tests.config.test_files import Pair
+from tests.config.pushed_files import Pair
 
 CLUSTER = "c0ffee"
 

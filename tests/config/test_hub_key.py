@@ -5,7 +5,7 @@ from attrs import evolve
 
 from nefia.config.tunnel.hub_key import HubKeys
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from tests.state.test_state_tunnels import key
+from tests.state.peers import key
 
 FIRST, SECOND, THIRD = map(key, "123")
 

@@ -6,36 +6,19 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import load
 from nefia.config.kinds import advice, problems
 from nefia.config.parsing import portal_files
 from nefia.services.checks.eligibility import why_unreadable
 from tests.cli.conftest import environment as environment
 from tests.cli.fake_daemon import run
+from tests.config.portal_hub import hub as hub
+from tests.config.portal_hub import loaded
 from tests.services.reactor.certificates import certified
 
 USER = ("--user", "nobody") if os.geteuid() == 0 else ()
 PLAIN = "url: https://a.example, listen: '127.0.0.1:80'"
 ACME = "acme: {directory: 'https://ca.invalid'}"
 CLIENT = "issuer: 'https://i', client_id: c"
-
-
-@pytest.fixture
-def hub(tmp_path, monkeypatch):
-    """A nefia.yaml with a tunnel."""
-    for tool in ("wg", "ip", "bash"):
-        (tmp_path / tool).touch(mode=0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr("nefia.hub.commands.tunnel_init._own_addresses", dict)
-    (etc := tmp_path / "etc").mkdir()
-    (etc / "nefia.yaml").write_text("# A hub.\n")
-    options = ("--config", str(etc / "nefia.yaml"), "--directory", str(etc))
-    assert run("tunnel", "init", *options, "--endpoint", "a.example:1").exit_code == 0
-    return etc / "nefia.yaml"
-
-
-def loaded(path):
-    return load(path, state_dir=str(path.parent), environ={}, is_root=False)
 
 
 def init(hub, url, cert, key):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import grp
 import json
 import os
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -20,16 +19,9 @@ from nefia.config.push.store import PushStore, Version
 from nefia.config.service_files import MAX_SCRIPT_BYTES, File, files_of
 from nefia.daemon.startup import finish_push
 from nefia.tls.keystore import CA_KEY, KEY, MODES
+from tests.config.pushed_files import open_directory as open_directory
 
 KEYS = [f"{letter * 42}A=" for letter in "abcd"]
-
-
-@pytest.fixture
-def open_directory():
-    """A directory that all users can enter, unlike `tmp_path`."""
-    with tempfile.TemporaryDirectory(prefix="nefia-") as name:
-        Path(name).chmod(0o755)
-        yield Path(name)
 
 
 def node(directory, *services, **keys):

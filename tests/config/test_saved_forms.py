@@ -12,7 +12,6 @@ import pytest
 from nefia.admin import MAX_LINE_BYTES
 from nefia.base.errors import InvalidConfiguration, TLSFailed
 from nefia.cli.cluster.join import _read_token
-from nefia.config import load
 from nefia.config.parsing.reactor_files import read_tokens, server_context
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.parsing.services_block import services_block, with_services_of
@@ -26,6 +25,7 @@ from nefia.tls.invitation import Token
 from nefia.tls.openssl import serialization
 from tests.cli.conftest import environment as environment
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.config.workspace import loaded
 from tests.tls.certificates import bake, write
 
 CLEAN = """\
@@ -53,12 +53,6 @@ ENCODINGS = [
 ]
 RULE = "services: [{name: r, kind: reactor, rules: [{name: a, match: %s, do: [%s]}]}]"
 TOKEN = "0123456789abcdef" * 4
-
-
-def loaded(directory, content):
-    path = directory / "nefia.yaml"
-    path.write_bytes(content if isinstance(content, bytes) else content.encode())
-    return load(path, state_dir=None, environ={}, is_root=False)
 
 
 @pytest.mark.parametrize(

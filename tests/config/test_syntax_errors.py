@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
-from tests.config.test_saved_forms import loaded
+from tests.config.workspace import loaded
 
 CLEAN = """\
 cluster:

@@ -14,8 +14,8 @@ from nefia.guard.kinds.wireguard import POST_UP
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import PeerRegistry, admit
 from nefia.services.guarded.hook_script import build_hook_script
-from tests.config.test_config_checks import Workspace
-from tests.config.test_config_checks import workspace as workspace
+from tests.config.workspace import Workspace
+from tests.config.workspace import workspace as workspace
 
 OTHER_KEY = "B" * 42 + "A="
 PEERS = [{"id": "n2", "address": "198.51.100.2:9700"}]

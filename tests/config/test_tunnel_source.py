@@ -6,8 +6,8 @@ import pytest
 
 from nefia.guard.kinds.factory import from_section, to_section
 from nefia.node.settings import config_digests
-from tests.config.test_config_checks import Workspace
-from tests.config.test_config_checks import workspace as workspace
+from tests.config.workspace import Workspace
+from tests.config.workspace import workspace as workspace
 
 V4, V6 = "192.0.2.10", "2001:db8:1::10"
 ADDRESSES = {"name": "ip", "kind": "address", "addresses": [f"{V4}/24", f"{V6}/64"]}

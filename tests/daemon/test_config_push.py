@@ -7,7 +7,6 @@ import os
 import shlex
 from datetime import timedelta
 from functools import partial
-from pathlib import Path
 
 import pytest
 import trio
@@ -23,9 +22,8 @@ from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
 from nefia.tls.openssl import ed25519
 from nefia.tls.operator_key import new_files
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.daemon.commands import TOKEN, add_reactor, nefia
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
-from tests.processes import free_ports
-from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import Cluster, new_ca, soon, tls_cluster
 
 pytestmark = [
@@ -33,19 +31,6 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="only root may push"),
     pytest.mark.slow,
 ]
-TOKEN = "t" * 40
-
-
-async def nefia(config, *words):
-    return await run_blocking(partial(run, "--config", str(config), *words))
-
-
-def add_reactor(member):
-    path, [port] = Path(member.setup.config), free_ports(1)
-    (member.directory / "token").write_text(TOKEN)
-    (member.directory / "token").chmod(0o600)
-    reactor = {"name": "r", "kind": "reactor", "listen": f"127.0.0.1:{port}", "token_file": "token"}
-    path.write_text(json.dumps(json.loads(path.read_text()) | {"services": [reactor]}))
 
 
 async def joined(inviter, directory, *options):

@@ -6,157 +6,35 @@ The member is a stub that knows its configuration. The new machine runs the comm
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Container
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
-from types import SimpleNamespace
-from typing import cast
 
 import pytest
 import trio
-from attrs import define, field
 
-from nefia.api.cluster import AddPeer
-from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import (
     AlreadyMember,
     NefiaError,
     NoLeader,
-    NotLeader,
-    PeerUnreachable,
     Permission,
     TLSFailed,
 )
 from nefia.base.text import format_second
 from nefia.cli.cluster.join_client import ask
-from nefia.config import Config, load
-from nefia.config.push.store import Version
-from nefia.node.cluster.invitations import InvitationStep
-from nefia.node.node import Node
 from nefia.provisioning import invitations
-from nefia.provisioning.invitations import Inviter
 from nefia.provisioning.join_answer import JoinAnswer
-from nefia.provisioning.surroundings import Surroundings
-from nefia.raft.configuration import Configuration, Member, RevokedName
+from nefia.raft.configuration import RevokedName
 from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME, describe, parse_certificates
 from nefia.tls.invitation import Token, is_vouched
-from nefia.tls.keystore import CA, CA_KEY, MODES, tls_paths, write_file
-from nefia.tls.openssl import ec
-from tests.daemon.simulated import simulated_machine
-from tests.processes import free_ports
+from nefia.tls.keystore import CA, CA_KEY, MODES, write_file
+from tests.daemon.inviting import CLUSTER, Key, Member1, Scene, new_key
+from tests.daemon.inviting import scene as scene
 from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import new_ca, write_credentials
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.simulated, pytest.mark.slow]
-
-CLUSTER = "c0ffee"
-Key = ec.EllipticCurvePrivateKey
-
-
-@define
-class Member1:
-    """A node as the inviter sees it. `runs` lists the new machines whose daemons run."""
-
-    leads: bool = True
-    members: list[str] = field(factory=lambda: ["node-1"])
-    runs: set[str] = field(factory=set)
-    forwarded: list[AddPeer] = field(factory=list)
-    first_second: int = 0
-    locks: tuple[RevokedName, ...] = ()
-    cluster_id: str = CLUSTER
-    recorded: list[InvitationStep] = field(factory=list)
-
-    @property
-    def replica(self) -> SimpleNamespace:
-        return SimpleNamespace(require_member=lambda: None)
-
-    @property
-    def configuration(self) -> Configuration:
-        members = (Member(each, f"{each}:9700", voter=True) for each in self.members)
-        return Configuration(members, revoked_names=self.locks)
-
-    prober = membership = forwarder = invitations = property(lambda self: self)
-    machine = SimpleNamespace(history_after=lambda number: [])
-    drift_monitor = SimpleNamespace(keys_unlike_leader=list)
-
-    async def record(self, step: InvitationStep) -> int:
-        self.recorded.append(step)
-        return max((each.index for each in self.locks), default=1)
-
-    async def look(self, address: str, node_id: str, seconds: float) -> SimpleNamespace:
-        if node_id not in self.runs:
-            raise PeerUnreachable("nothing listens there")
-        return SimpleNamespace(cluster_id="")
-
-    async def add(
-        self, node_id: str, address: str, *, wait: bool, first_second: int, reason: str
-    ) -> None:
-        if not self.leads:
-            raise NotLeader("another leads")
-        self.first_second = first_second
-        self.members.append(node_id)
-
-    async def ask_leader(self, request: AddPeer) -> None:
-        self.forwarded.append(request)
-        self.members.append(request.id)
-
-
-@define
-class Scene:
-    directory: Path
-    member: Member1
-    inviter: Inviter = field(init=False)
-    config: Config = field(init=False)
-    listeners: Container[str] = field(init=False)
-
-    @property
-    def now(self) -> float:
-        return Surroundings(TrioNodeClock()).utc().timestamp()
-
-    def reload(self) -> None:
-        path = self.directory / "nefia.yaml"
-        self.config = load(path, state_dir=str(self.directory), environ={}, is_root=False)
-
-    def restarted(self) -> Inviter:
-        outside = Surroundings(TrioNodeClock())
-        return Inviter(outside, lambda: (self.config, Version()), lambda: cast(Node, self.member))
-
-    async def invite(self, node_id: str = "node-2") -> tuple[str, Token]:
-        invited = await self.inviter.invite(node_id)
-        return invited.address, Token.parse(invited.token)
-
-
-@pytest.fixture
-async def scene(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Scene]:
-    with simulated_machine() as network:
-        made = new_scene(tmp_path, nursery)
-        made.listeners = network.listeners
-        yield made
-
-
-def new_scene(tmp_path: Path, nursery: trio.Nursery) -> Scene:
-    from nefia.cli.cluster.bootstrap import certify
-
-    certify(tmp_path, "node-1")
-    [port] = free_ports(1)
-    address = f"127.0.0.1:{port}"
-    own = {"enabled": True, "node_id": "node-1", "bind_addr": address, "advertise_addr": address}
-    services = [{"name": "a", "kind": "command", "run": ["true"]}]
-    cluster = own | {"tls_enabled": True} | tls_paths(tmp_path)
-    path = tmp_path / "nefia.yaml"
-    path.write_text(json.dumps({"cluster": cluster, "services": services}))
-    made = Scene(tmp_path, Member1())
-    made.reload()
-    made.inviter = made.restarted()
-    nursery.start_soon(made.inviter.run)
-    return made
-
-
-def new_key() -> Key:
-    return ec.generate_private_key(ec.SECP256R1())
 
 
 async def join(address: str, token: Token, key: Key | None = None) -> JoinAnswer:

@@ -23,7 +23,7 @@ from nefia.cli.cluster.join_client import Line, ask
 from nefia.provisioning.join_answer import JoinAnswer
 from nefia.tls.invitation import Token
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, write_file
-from tests.daemon.test_invitations import Scene, new_key, new_scene
+from tests.daemon.inviting import Scene, new_key, new_scene
 
 
 @pytest.fixture

@@ -25,8 +25,8 @@ from nefia.provisioning.join_answer import Owner
 from nefia.state.cluster.statements import encode_statement
 from nefia.state.records import Statement
 from nefia.tls.keystore import CERT, KEY, STATEMENTS, write_file
-from tests.daemon.test_config_push import TOKEN, add_reactor, nefia
-from tests.daemon.test_invitations import scene  # noqa: F401 - a fixture
+from tests.daemon.commands import TOKEN, add_reactor, nefia
+from tests.daemon.inviting import scene  # noqa: F401 - a fixture
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
 from tests.processes import free_ports
 from tests.tls.cluster import soon, tls_cluster

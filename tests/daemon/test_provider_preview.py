@@ -15,7 +15,7 @@ from nefia.config.push.bundle import SALT_BYTES, pack
 from nefia.config.push.store import PushStore
 from nefia.tls.tunnel_keys import new_private_key
 from tests.cli.fake_daemon import FakeDaemon, run, sent
-from tests.end_to_end.tunnels import write_tunnel
+from tests.lab.tunnels import write_tunnel
 from tests.tls.cluster import Cluster, new_ca
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may push")

@@ -16,6 +16,7 @@ import nefia
 from nefia.base.errors import InvalidConfiguration, NotFound, Permission
 from nefia.cli.framework import Setup
 from nefia.config import load
+from tests.daemon.commands import alone
 from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import error_of, tls_cluster
 
@@ -38,13 +39,6 @@ def call(function, *arguments, **options):
 
 def mode_of(path):
     return stat.S_IMODE(path.stat().st_mode)
-
-
-async def alone(cluster):
-    member = cluster.members[0]
-    await member.start()
-    await member.ask("init")
-    return await cluster.leader()
 
 
 @simulated

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 from tests.disturbed.site import NefiaSite
-from tests.end_to_end.cluster import CALL_SECONDS, Daemon, all_tasks
 from tests.end_to_end.virtual_ip_watch import repeating
+from tests.lab.cluster import CALL_SECONDS, Daemon, all_tasks
 from tests.opened import Opened
 
 CHANGE_SECONDS = 0.5

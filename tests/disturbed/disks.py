@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 
 BLOCK_BYTES = 4096
 MOUNT = """

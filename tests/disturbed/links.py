@@ -17,8 +17,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
-from tests.end_to_end.traffic import socket_on
-from tests.hosts import Switch
+from tests.lab.hosts import Switch
+from tests.lab.traffic import socket_on
 from tests.opened import Opened
 
 LOSS_PERCENT = 5

@@ -18,9 +18,9 @@ from itertools import pairwise
 
 from attrs import Factory, define
 
-from tests.end_to_end.traffic import socket_on
 from tests.end_to_end.virtual_ip_watch import repeating
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.traffic import socket_on
 from tests.opened import Opened
 
 PROBE_SECONDS = 0.01

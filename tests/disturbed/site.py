@@ -24,10 +24,10 @@ from attrs import frozen
 from tests.disturbed.disks import Disk
 from tests.disturbed.links import Links
 from tests.disturbed.probes import Pinger, Probe, Probing, prepare, takeovers
-from tests.end_to_end.cluster import Cluster, certified
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, VIRTUAL_IP, new_pair, write_tunnel
 from tests.end_to_end.vpn import Hub, address_service
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster, certified
+from tests.lab.hosts import Host, Switch
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, VIRTUAL_IP, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.processes import cpu_wait_seconds
 from tests.releases.installed import ReleaseDaemon

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.disturbed.site import NefiaSite
-from tests.hosts import needs_hosts
+from tests.lab.hosts import needs_hosts
 from tests.waiting import until
 
 pytestmark = [pytest.mark.release, pytest.mark.netns]

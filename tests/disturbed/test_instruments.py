@@ -18,7 +18,7 @@ from tests.disturbed.probes import (
     silences,
     takeovers,
 )
-from tests.hosts import TOOLS, Host, Switch, needs, needs_hosts
+from tests.lab.hosts import TOOLS, Host, Switch, needs, needs_hosts
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -27,10 +27,10 @@ from nefia.services.conntrack.conntrackd import (
     SyncLink,
     configuration,
 )
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.traffic import Traffic
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
-from tests.hosts import TOOLS, Host, Switch, needs
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import TOOLS, Host, Switch, needs
+from tests.lab.traffic import Traffic
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.waiting import at_leisure
 

@@ -12,8 +12,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, certified
-from tests.hosts import Host, Switch
+from tests.lab.cluster import PATIENT, Cluster, Daemon, certified
+from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import until
 

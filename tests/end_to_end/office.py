@@ -30,11 +30,11 @@ from nefia.hub.connections.connection import (
     Connection,
 )
 from nefia.hub.link.matches import label
-from tests.end_to_end.cluster import Cluster
-from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
-from tests.end_to_end.tunnels import PORT, new_pair, write_tunnel
 from tests.end_to_end.vpn import Hub, address_service
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster
+from tests.lab.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
+from tests.lab.hosts import Host, Switch
+from tests.lab.tunnels import PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.releases.installed import ReleaseDaemon
 from tests.waiting import LIMIT_SECONDS, at_leisure, until

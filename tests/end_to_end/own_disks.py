@@ -16,8 +16,8 @@ from typing import Any
 
 from ruamel.yaml import YAML
 
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
-from tests.end_to_end.test_joining import votes
+from tests.end_to_end.joining import votes
+from tests.lab.cluster import PATIENT, Cluster, Daemon
 from tests.processes import free_ports
 from tests.releases.installed import program_of
 from tests.waiting import at_leisure, until

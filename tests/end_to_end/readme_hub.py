@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
-from tests.hosts import Host, Hosts
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host, Hosts
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.waiting import at_leisure
 

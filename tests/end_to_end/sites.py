@@ -14,8 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 
 OUTSIDE = "192.0.2.1"

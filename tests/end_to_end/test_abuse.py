@@ -20,17 +20,21 @@ from nefia.net.handshake import ASK, RAFT, Hello, encode
 from nefia.raft.messages import AppendEntries, Message
 from nefia.raft.timing import EPOCH_SHIFT
 from nefia.state.codec import MESSAGES
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.end_to_end.raw_connections import (
+    ENTRIES,
+    MAX_GROWTH_KIB,
+    admin,
+    dial,
+    frame,
+    read_to_the_end,
+)
+from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib, open_files, wait_idle
 from tests.waiting import until
 
 STRANGERS = 60
 FRAME_BEGINNING_BYTES = 6 << 20
 WAVES = 4
-ENTRIES = b"\xdd" + (900_000).to_bytes(4, "big") + b"\x93\x01\x01\xc0" * 900_000
-"""A msgpack list of 900,000 times [1, 1, nil]."""
-MAX_GROWTH_KIB = 48 * 1024
-"""Bad input may cost memory for buffers in flight, but not for all that was sent."""
 
 pytestmark = [pytest.mark.executes, pytest.mark.realtime]
 
@@ -45,21 +49,9 @@ def cluster() -> Iterator[Cluster]:
         yield three.form()
 
 
-def dial(daemon: Daemon) -> socket.socket:
-    host, port = daemon.address.rsplit(":", 1)
-    return socket.create_connection((host, int(port)), timeout=10)
-
-
 def send_quietly(connection: socket.socket, data: bytes) -> None:
     with suppress(OSError):  # The daemon may close the connection midway, which is acceptable.
         connection.sendall(data)
-
-
-def read_to_the_end(connection: socket.socket) -> None:
-    """Read until the peer closes or resets the connection. Raises TimeoutError."""
-    with suppress(ConnectionError):
-        while connection.recv(65536):
-            pass
 
 
 GARBAGE = {
@@ -189,10 +181,6 @@ def test_large_frames_full_of_small_values_cost_little(cluster: Cluster, purpose
     assert memory_kib(leader.pid) - before < MAX_GROWTH_KIB
 
 
-def frame(kind: FrameKind, body: bytes) -> bytes:
-    return header(kind, body) + body
-
-
 LIES: dict[str, dict[str, int]] = {
     "a term that nobody can follow": {"term": 2**64 - 1},
     "a term in an epoch far ahead": {"term": 17 << EPOCH_SHIFT},
@@ -227,13 +215,6 @@ def test_a_forged_message_costs_only_its_connection(cluster: Cluster, lie: str) 
         until(lambda why=garbage["last"], it=daemon: why in it.log_text, "the log has it")
     assert leader.status()["is_leader"]
     assert leader.status()["term"] == term
-
-
-def admin(daemon: Daemon) -> socket.socket:
-    connection = socket.socket(socket.AF_UNIX)
-    connection.settimeout(15)
-    connection.connect(str(daemon.socket))
-    return connection
 
 
 BAD_LINES = {

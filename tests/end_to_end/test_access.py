@@ -13,18 +13,14 @@ from pathlib import Path
 import pytest
 
 from nefia.base.text import parse_address
-from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.traffic import socket_on
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, needs_wireguard
-from tests.hosts import Host
-from tests.trials.tunnel_peers import Office, reaches
+from tests.lab.hosts import Host
+from tests.lab.tcp import connects, listen
+from tests.lab.traffic import socket_on
+from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard
+from tests.trials.tunnel_peers import ALLOWED, DENIED, SERVER, Office, reaches
 from tests.waiting import IN_GUEST, LIMIT_SECONDS, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
-
-SERVER = "10.77.0.11"
-"""A peer of the tunnel's file."""
-ALLOWED, DENIED = 5001, 5002
 
 
 class Probe:

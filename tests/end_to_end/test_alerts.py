@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.alerts.servers import HOOK, PASSWORD, MailServer, WebServer
-from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
 from tests.end_to_end.own_disks import machines
+from tests.lab.cluster import PATIENT, Daemon, new_cluster
 from tests.waiting import at_leisure
 
 pytestmark = [

@@ -13,9 +13,9 @@ from pyrage.x25519 import Identity
 
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.cli.test_output import leaves
-from tests.end_to_end.tcp import connects
-from tests.hosts import TOOLS, needs
+from tests.cli.command_tree import leaves
+from tests.lab.hosts import TOOLS, needs
+from tests.lab.tcp import connects
 from tests.manual.machines import Machine, Site
 from tests.waiting import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.end_to_end.lan import SERVICE, V4, Lan
-from tests.hosts import TOOLS, needs
+from tests.lab.hosts import TOOLS, needs
 from tests.waiting import until
 
 pytestmark = [pytest.mark.netns, needs(*TOOLS)]

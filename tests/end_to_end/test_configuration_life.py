@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from nefia.tls.keystore import STATEMENTS
-from tests.config.test_files import as_root, with_namespaces
-from tests.end_to_end.cluster import Cluster
+from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import Machine, machines
+from tests.lab.cluster import Cluster
 from tests.processes import free_ports
 from tests.waiting import at_leisure
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
-from tests.hosts import Host, needs_hosts
+from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

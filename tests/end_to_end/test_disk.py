@@ -2,60 +2,35 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.disks import (
+    SLOW,
+    hung_disk,
+    needs_mount,
+    needs_strace,
+    small_disk,
+)
 from tests.trials.failover_time import next_change
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
 
-FILE_SYSTEM_MIB = 40
 PAYLOAD = "x" * 100_000
 MAX_PUSHES = 2000
 
-SLOW = ("pwrite64,fdatasync,fsync:delay_enter=30000000",)
-"""All writes take 30 s, or until strace exits."""
 
 ERROR_SECONDS = 4.0
 BACK_SECONDS = 15.0
 """Twice the longest backoff after four seconds of errors, plus time for a busy machine."""
-
-needs_strace = pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("strace") is None,
-    reason="needs root and strace, to delay another process's system calls",
-)
-needs_mount = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount a file system")
-
-
-@contextmanager
-def small_disk(directory: Path) -> Iterator[None]:
-    """Temporarily mount a small ext4 file system from an image file."""
-    image = directory.with_suffix(".img")
-    with image.open("wb") as file:
-        file.truncate(FILE_SYSTEM_MIB << 20)
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    subprocess.run(["mkfs.ext4", "-q", "-m", "0", str(image)], check=True)
-    mounted = subprocess.run(
-        ["mount", "-o", "loop", str(image), str(directory)], capture_output=True, text=True
-    )
-    if mounted.returncode:
-        pytest.skip(f"cannot mount here: {mounted.stderr.strip()}")
-    directory.chmod(0o700)
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
 def push_until_refused(daemon: Daemon) -> tuple[list[str], dict[str, Any]]:
@@ -158,20 +133,6 @@ def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(workdir: Path
             first.kill()
 
 
-@contextmanager
-def hung_disk(daemon: Daemon, *faults: str) -> Iterator[None]:
-    """Inject `faults` into the writes that the daemon starts within this context."""
-    injected = [option for fault in faults for option in ("-e", f"inject={fault}")]
-    command = ["strace", "-f", "-qq", "-o", os.devnull, *injected, "-p", str(daemon.pid)]
-    tracer = subprocess.Popen(command)
-    try:
-        until(lambda: _is_traced(daemon), "strace is attached")
-        yield
-    finally:
-        tracer.terminate()
-        tracer.wait()
-
-
 @needs_strace
 @pytest.mark.alone
 def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> None:
@@ -187,12 +148,6 @@ def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> N
     cluster.wait_equal()
     assert follower.log_text.count("event=node_restarts") > 1
     assert time.monotonic() - began < BACK_SECONDS
-
-
-def _is_traced(daemon: Daemon) -> bool:
-    """Return whether all its threads are traced, since any of them may be the one that syncs."""
-    statuses = [path.read_text() for path in Path(f"/proc/{daemon.pid}/task").glob("*/status")]
-    return bool(statuses) and not any("TracerPid:\t0\n" in status for status in statuses)
 
 
 @needs_strace

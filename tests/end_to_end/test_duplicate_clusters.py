@@ -14,8 +14,8 @@ import pytest
 
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import ClusterClaim, encode, tls_required
-from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon
-from tests.end_to_end.test_joining import Machine, votes
+from tests.end_to_end.joining import Machine, votes
+from tests.lab.cluster import CALL_SECONDS, Cluster, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -15,7 +15,7 @@ import pytest
 from attrs import evolve
 
 from tests.end_to_end.lan import SERVICE, V4, Lan
-from tests.hosts import TOOLS, needs
+from tests.lab.hosts import TOOLS, needs
 from tests.trials.eligibility import KINDS, Scene, attempt, kill_others
 from tests.waiting import until
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import NefiaError, Refused
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.end_to_end.embedded import COUNTER
+from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.manual.pages import program
 from tests.waiting import until
 

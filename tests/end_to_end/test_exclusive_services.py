@@ -15,10 +15,10 @@ import pytest
 
 from nefia.guard.linux.syscalls import boottime
 from tests import ROOT
-from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.patched import patched_tree, planted
-from tests.end_to_end.test_disk import hung_disk, needs_strace
-from tests.hosts import needs_hosts
+from tests.lab.cluster import PATIENT
+from tests.lab.disks import hung_disk, needs_strace
+from tests.lab.hosts import needs_hosts
+from tests.lab.patched import patched_tree, planted
 from tests.trials.failover_mutants import MUTANTS, Mutant
 from tests.trials.failovers import (
     FAST,

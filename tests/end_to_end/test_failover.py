@@ -12,8 +12,8 @@ from uuid import uuid4
 import pytest
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import PATIENT, Cluster, all_tasks, new_cluster, paused
-from tests.hosts import Hosts, needs_hosts
+from tests.lab.cluster import PATIENT, Cluster, all_tasks, new_cluster, paused
+from tests.lab.hosts import Hosts, needs_hosts
 from tests.trials.failover_time import form_on_hosts, next_change
 from tests.waiting import until
 

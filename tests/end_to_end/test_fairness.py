@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from nefia.cli.processes import cpu_seconds
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib, open_files, wait_idle
-from tests.trials.reactor_load import with_reactors
+from tests.trials.reactor_load import UPGRADE, running_reactor, with_reactors
 from tests.waiting import until
 
 WAITING = 40
@@ -35,10 +35,6 @@ MAX_GROWTH_KIB = 200 * 1024
 
 FLOODING_BEACONS = 20
 FLOOD_SECONDS = 2.0
-UPGRADE = (
-    b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-)
 TEXT, CONTINUATION = b"\x01\x80mask", b"\x00\x80mask"
 """Empty WebSocket frames."""
 
@@ -177,8 +173,3 @@ def test_beacons_that_send_endless_empty_frames_delay_no_client(cluster: Cluster
             longest = max(longest, worked(leader) - began)
     assert longest < FLOOD_SECONDS / 4
     assert leader.status()["term"] == term
-
-
-def running_reactor(leader: Daemon) -> dict[str, Any] | None:
-    [reactor] = leader.status()["services"]
-    return reactor if reactor["state"] == "running" else None

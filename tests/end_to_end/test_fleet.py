@@ -10,8 +10,8 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
-from tests.end_to_end.cluster import PATIENT, new_cluster
-from tests.hosts import TOOLS, Host, needs
+from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.hosts import TOOLS, Host, needs
 from tests.manual.pages import blocks
 from tests.waiting import until
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from nefia.services.conntrack.conntrackd import PORT, TABLE
-from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.gateways import CONNTRACKD, NefiaGateways, needs_conntrackd, signal_all
-from tests.end_to_end.traffic import socket_on
+from tests.lab.cluster import PATIENT
+from tests.lab.traffic import socket_on
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]

@@ -12,10 +12,10 @@ import pytest
 
 from nefia.hub.gateway.keeper import RECHECK_SECONDS
 from tests import ROOT
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.tunnels import MASQUERADE, Network, needs_wireguard
-from tests.hosts import needs
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import needs
+from tests.lab.tcp import connects, listen
+from tests.lab.tunnels import MASQUERADE, Network, needs_wireguard
 from tests.waiting import SLOWDOWN, until
 
 pytestmark = [

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 import pytest
 
 from nefia.tls.tunnel_keys import new_private_key
-from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.own_disks import Machine
-from tests.hosts import TOOLS, Host, Switch, needs
+from tests.lab.cluster import Cluster
+from tests.lab.hosts import TOOLS, Host, Switch, needs
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "wg", "iptables")]

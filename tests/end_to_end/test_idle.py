@@ -9,7 +9,7 @@ import pytest
 from attrs import frozen
 
 from nefia.cli.processes import cpu_seconds
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib
 
 pytestmark = pytest.mark.realtime

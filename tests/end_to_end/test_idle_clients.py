@@ -5,9 +5,9 @@ tests/kernel has the same on the kernel's WireGuard, and benchmarks.tunnel_failo
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.vpn import Vpn
 from tests.end_to_end.vpn_network import needs_vpn
+from tests.lab.cluster import PATIENT
 
 pytestmark = [pytest.mark.netns, needs_vpn]
 

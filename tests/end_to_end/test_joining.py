@@ -13,26 +13,14 @@ import pytest
 
 from nefia.base.errors import AlreadyMember, TLSFailed
 from nefia.tls.keystore import CA_KEY, KEY
-from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.joining import Machine, votes
+from tests.lab.cluster import Cluster, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
 
 SECRET_MODE = 0o600
-
-
-class Machine(Daemon):
-    """A daemon whose nefia.yaml and certificates are in a directory of its own."""
-
-    def __init__(self, directory: Path, node_id: str, address: str) -> None:
-        super().__init__(directory, node_id, address)
-        self.config.unlink()
-        self.config = self.state_dir / "nefia.yaml"
-
-
-def votes(machine: Machine) -> bool:
-    return (machine.ask("status") or {}).get("state") in ("Follower", "Leader")
 
 
 def test_three_machines_become_a_cluster_with_tls(workdir: Path) -> None:

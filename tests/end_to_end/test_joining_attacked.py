@@ -15,8 +15,8 @@ import pytest
 
 from nefia.cli.cluster.join import PENDING_KEY
 from nefia.tls.keystore import CA, CERT, KEY
-from tests.end_to_end.cluster import Cluster
-from tests.end_to_end.test_joining import Machine, votes
+from tests.end_to_end.joining import Machine, votes
+from tests.lab.cluster import Cluster
 from tests.processes import free_ports
 from tests.tls.certificates import bake
 from tests.waiting import until

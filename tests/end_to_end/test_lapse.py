@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.end_to_end.tunnels import needs_wireguard
+from tests.lab.tunnels import needs_wireguard
 from tests.trials.tunnel_outage import Tunnelled
 from tests.waiting import IN_GUEST, until
 

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, Cluster
-from tests.end_to_end.tunnels import new_pair
 from tests.end_to_end.vpn import Hub
 from tests.end_to_end.vpn_network import needs_vpn, shell
-from tests.hosts import Host
 from tests.kernel.unit_hub import UnitHub
+from tests.lab.cluster import PATIENT, Cluster
+from tests.lab.hosts import Host
+from tests.lab.tunnels import new_pair
 from tests.opened import Opened
 from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure, until
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.end_to_end.cluster import Cluster, Daemon, paused
+from tests.lab.cluster import Cluster, Daemon, paused
 
 pytestmark = pytest.mark.realtime
 

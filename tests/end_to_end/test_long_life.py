@@ -15,9 +15,9 @@ from nefia.state.records import LoggedConnection, LogRetention
 from nefia.state.tunnels.connection_log import room_bytes
 from nefia.storage.file_store import open_store
 from nefia.storage.snapshot.format import Encoder
-from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.lan import Lan
-from tests.hosts import TOOLS, needs
+from tests.lab.cluster import PATIENT
+from tests.lab.hosts import TOOLS, needs
 from tests.processes import memory_kib
 from tests.waiting import until
 

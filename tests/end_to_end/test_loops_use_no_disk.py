@@ -11,8 +11,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, new_cluster, paused
-from tests.end_to_end.test_disk import needs_strace
+from tests.lab.cluster import PATIENT, new_cluster, paused
+from tests.lab.disks import needs_strace
 from tests.processes import free_ports
 from tests.waiting import until
 

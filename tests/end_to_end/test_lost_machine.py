@@ -8,10 +8,8 @@ import socket
 import pytest
 
 from nefia.config.tunnel.hub_key import HubKeys
-from tests.end_to_end.test_portal_files import CLUSTER
-from tests.end_to_end.test_wg_easy import connected, on
-from tests.hosts import TOOLS, needs
-from tests.manual.machines import Site
+from tests.lab.hosts import TOOLS, needs
+from tests.manual.machines import CLUSTER, Site, connected, on
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure
 

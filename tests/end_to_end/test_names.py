@@ -9,8 +9,8 @@ import pytest
 
 from nefia.base.errors import NefiaError
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, certified
-from tests.hosts import Host, needs, needs_hosts
+from tests.lab.cluster import PATIENT, Cluster, Daemon, certified
+from tests.lab.hosts import Host, needs, needs_hosts
 from tests.waiting import at_leisure, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_hosts]

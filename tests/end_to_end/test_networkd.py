@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from nefia.guard.linux.netlink import DUMP, attribute, message, packed
-from tests.end_to_end.cluster import new_cluster
 from tests.end_to_end.lan import SERVICE, V4, V6, Lan
+from tests.lab.cluster import new_cluster
 from tests.waiting import IN_GUEST, until
 
 pytestmark = [

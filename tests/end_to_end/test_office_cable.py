@@ -5,10 +5,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.tunnels import VIRTUAL_IP, Network, needs_wireguard
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host, Switch
+from tests.lab.tcp import connects, listen
+from tests.lab.tunnels import VIRTUAL_IP, Network, needs_wireguard
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]

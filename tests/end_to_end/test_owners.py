@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from tests.end_to_end.cluster import Daemon
+from tests.lab.cluster import Daemon
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="a daemon of another user may run less"),

@@ -17,7 +17,7 @@ from ruamel.yaml import YAML
 from nefia.config.alert_channels import Channel, Channels
 from tests.alerts.servers import WebServer
 from tests.end_to_end.lan import V4, Lan
-from tests.hosts import TOOLS, needs
+from tests.lab.hosts import TOOLS, needs
 from tests.manual.pages import blocks
 from tests.waiting import at_leisure, until
 

@@ -7,9 +7,9 @@ import pytest
 from nefia.guard.kinds.virtual_ip.service import ANNOUNCED_AFTER_SECONDS
 from tests.end_to_end.lan import SERVICE, V4, V6
 from tests.end_to_end.paused_leader import PausableLan
-from tests.end_to_end.tunnels import PORT, VIRTUAL_IP, needs_wireguard
-from tests.guard.test_address import known_mac
-from tests.hosts import needs_hosts
+from tests.guard.addresses import known_mac
+from tests.lab.hosts import needs_hosts
+from tests.lab.tunnels import PORT, VIRTUAL_IP, needs_wireguard
 from tests.trials.tunnel_outage import Tunnelled
 from tests.waiting import IN_GUEST, at_leisure, until
 

@@ -8,10 +8,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.end_to_end.test_access import ALLOWED, SERVER
-from tests.end_to_end.traffic import socket_on
-from tests.end_to_end.tunnels import needs_wireguard
-from tests.trials.tunnel_peers import Office, reaches
+from tests.lab.traffic import socket_on
+from tests.lab.tunnels import needs_wireguard
+from tests.trials.tunnel_peers import ALLOWED, SERVER, Office, reaches
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, pytest.mark.release, needs_wireguard]

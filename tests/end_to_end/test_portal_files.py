@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.hosts import TOOLS, needs
-from tests.manual.machines import Site
+from tests.lab.hosts import TOOLS, needs
+from tests.manual.machines import CLUSTER, Site
 from tests.services.reactor.certificates import certified
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg", "wireguard-go")]
 
-CLUSTER = """cluster:
-  enabled: true
-  node_id: "node-1"
-  bind_addr: "10.99.0.1:9700"
-  advertise_addr: "10.99.0.1:9700"
-"""
 CERTIFICATE = "/etc/nefia/portal-cert.pem"
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 from collections.abc import Iterator
@@ -11,17 +10,12 @@ from pathlib import Path
 import pytest
 
 from nefia.services.guarded import promotion_file
-from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
+from tests.lab.cluster import PATIENT, Daemon, configure, new_cluster
 from tests.processes import lives
-from tests.services.test_guard_client import guard_of
+from tests.services.real_guard import guard_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
-
-
-def configure(daemon: Daemon, *services: dict[str, object]) -> None:
-    config = json.loads(daemon.config.read_text()) | {"services": services}
-    daemon.config.write_text(json.dumps(config))
 
 
 def said(daemon: Daemon) -> list[str]:

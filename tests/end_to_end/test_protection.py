@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, new_cluster
-from tests.hosts import needs
+from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.hosts import needs
 from tests.processes import pid_in, rollup_kib
 from tests.trials.failovers import guard_of
 from tests.waiting import until

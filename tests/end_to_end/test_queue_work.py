@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, all_tasks, new_cluster
+from tests.lab.cluster import PATIENT, all_tasks, new_cluster
 from tests.trials.memory import configure
 from tests.waiting import until
 

@@ -21,7 +21,7 @@ from trio_websocket import ConnectionClosed
 
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
-from tests.end_to_end.cluster import (
+from tests.lab.cluster import (
     PATIENT,
     Cluster,
     Daemon,

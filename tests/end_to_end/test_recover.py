@@ -14,7 +14,7 @@ from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import epoch_of
 from nefia.storage.file_store import open_store
 from nefia.storage.wal.log_files import DIRECTORY
-from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import PATIENT, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

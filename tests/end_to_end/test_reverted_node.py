@@ -11,7 +11,7 @@ import pytest
 from nefia.base.errors import EXIT_DEGRADED
 from nefia.storage.commit_mark import FILE_NAME as MARK
 from nefia.storage.loss_file import FILE_NAME
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
+from tests.lab.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

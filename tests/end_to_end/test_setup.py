@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster
+from tests.lab.cluster import PATIENT, Cluster, new_cluster
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, all_tasks
-from tests.hosts import needs_hosts
+from tests.lab.cluster import PATIENT, all_tasks
+from tests.lab.hosts import needs_hosts
 from tests.trials.failovers import KINDS, staged
 
 pytestmark = [pytest.mark.realtime, pytest.mark.smoke]

@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
+from tests.lab.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
 from tests.waiting import as_soon_as, until
 
 pytestmark = pytest.mark.realtime

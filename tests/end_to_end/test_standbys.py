@@ -6,7 +6,7 @@ import pytest
 
 from nefia.base.errors import EXIT_DEGRADED
 from tests.end_to_end.lan import V4, Lan
-from tests.hosts import needs_hosts
+from tests.lab.hosts import needs_hosts
 from tests.waiting import until
 
 pytestmark = [needs_hosts, pytest.mark.realtime]

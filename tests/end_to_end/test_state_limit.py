@@ -9,8 +9,8 @@ from urllib.request import urlopen
 import pytest
 
 from nefia.base.errors import Overloaded
-from tests.end_to_end.cluster import PATIENT, new_cluster
-from tests.hosts import needs
+from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.hosts import needs
 from tests.processes import free_ports
 from tests.trials.memory import MIB, configure
 from tests.waiting import until

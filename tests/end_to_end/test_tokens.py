@@ -13,8 +13,8 @@ from attrs import frozen
 
 from nefia.provisioning.invitations import FILE_NAME
 from nefia.tls.invitation import SECRET_BYTES, Token
-from tests.end_to_end.cluster import Cluster
-from tests.end_to_end.test_joining import Machine, votes
+from tests.end_to_end.joining import Machine, votes
+from tests.lab.cluster import Cluster
 from tests.processes import free_ports
 from tests.waiting import until
 

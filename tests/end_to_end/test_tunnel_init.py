@@ -11,9 +11,9 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.tls.tunnel_keys import new_preshared_key
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import VIRTUAL_IP, Network, needs_wireguard
-from tests.hosts import Host
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host
+from tests.lab.tunnels import VIRTUAL_IP, Network, needs_wireguard
 from tests.trials.tunnel_peers import reaches
 from tests.waiting import until
 

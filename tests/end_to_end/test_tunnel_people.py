@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from nefia.config.tunnel.wg_quick import read_tunnel_file
-from tests.end_to_end.tunnels import needs_wireguard
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.tunnels import needs_wireguard
 from tests.trials.tunnel_peers import Office, reaches
 from tests.waiting import until
 

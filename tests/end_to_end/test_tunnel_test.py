@@ -13,11 +13,11 @@ import pytest
 
 from nefia.hub.answers.watches import POLL_SECONDS
 from nefia.hub.gateway import keeper
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
-from tests.end_to_end.tcp import listen
-from tests.end_to_end.tunnels import PORT, VIRTUAL_IP, Network, needs_wireguard, new_pair
 from tests.end_to_end.vpn import address_service
-from tests.hosts import ADD_SECONDS, needs
+from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.hosts import ADD_SECONDS, needs
+from tests.lab.tcp import listen
+from tests.lab.tunnels import PORT, VIRTUAL_IP, Network, needs_wireguard, new_pair
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, needs("setpriv")]

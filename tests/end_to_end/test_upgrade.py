@@ -13,8 +13,8 @@ from nefia.base.errors import EXIT_CODES, NewerFormat
 from nefia.cli.drill.observers import Pusher
 from nefia.cli.node_client import NodeClient
 from nefia.state.codec import FEATURES
-from tests.end_to_end.cluster import CALL_SECONDS, PATIENT, Cluster, Daemon, all_tasks, new_cluster
-from tests.end_to_end.patched import Patch, patched_tree
+from tests.lab.cluster import CALL_SECONDS, PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.patched import Patch, patched_tree
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.end_to_end.lan import SERVICE, V4, V6, Lan
-from tests.guard.test_address import known_mac, mac_of
-from tests.hosts import Host, needs_hosts
+from tests.guard.addresses import known_mac, mac_of
+from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import until
 
 pytestmark = [needs_hosts, pytest.mark.realtime]

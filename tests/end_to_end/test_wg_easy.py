@@ -4,37 +4,19 @@ from __future__ import annotations
 
 import socket
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 
 from nefia.tls.tunnel_keys import public_key_of
-from tests.end_to_end.test_portal_files import CLUSTER
-from tests.hosts import TOOLS, needs
 from tests.hub.wg_easy.data import HOST, HUB_KEY, OFFICE, PORT, WRITERS, Client, company
-from tests.manual.machines import ROUTER, Site
+from tests.lab.hosts import TOOLS, needs
+from tests.manual.machines import CLUSTER, ROUTER, Site, connected, on
 from tests.manual.pages import blocks
-from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg-quick", "wireguard-go")]
 
 PORTS = 443, 22
-
-
-def on(host, function, *arguments):
-    with ThreadPoolExecutor(1, initializer=host.move_thread_here) as thread:
-        return thread.submit(function, *arguments).result()
-
-
-@contextmanager
-def connected(laptop, file: str):
-    laptop.install("/run/old.conf", file, 0o600)
-    laptop.host.run("wg-quick", "up", "/run/old.conf")
-    yield
-    laptop.host.run("ip", "link", "delete", "old")
-    # wireguard-go removes its socket a moment later, and the next one would find it in use.
-    until(lambda: not laptop.path("/run/wireguard/old.sock").exists(), "wireguard-go has ended")
 
 
 def assert_reach(laptop, client, version, ports):

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from nefia.base.errors import EXIT_DEGRADED
-from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster, paused
-from tests.end_to_end.test_disk import needs_mount, small_disk
+from tests.lab.cluster import PATIENT, Cluster, new_cluster, paused
+from tests.lab.disks import needs_mount, small_disk
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from nefia.config.tunnel.wg_quick import read_tunnel_file
-from tests.end_to_end.tunnels import needs_wireguard, new_pair
+from tests.lab.tunnels import needs_wireguard, new_pair
 from tests.trials.tunnel_outage import MAX_LOSS_SECONDS, Tunnelled
 from tests.trials.tunnel_peers import Office, reaches
 from tests.waiting import until

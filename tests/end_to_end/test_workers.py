@@ -17,7 +17,7 @@ import pytest
 from attrs import define, field, frozen
 
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, paused
+from tests.lab.cluster import Cluster, Daemon, all_tasks, paused
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -11,7 +11,7 @@ import pytest
 from nefia.tls.certificates import CA_LIFETIME, NODE_LIFETIME, make_ca, make_node
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, TlsFiles, write_files
 from tests import faked_time
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import PATIENT, Cluster, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.waiting import SLOWDOWN
 
 SAMPLE_SECONDS = 0.01 * SLOWDOWN

@@ -13,7 +13,6 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.gateways import signal_all
 from tests.end_to_end.vpn_network import (
     CLIENTS,
@@ -26,7 +25,8 @@ from tests.end_to_end.vpn_network import (
     VpnNetwork,
     await_reply,
 )
-from tests.hosts import Host
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host
 from tests.opened import Opened
 from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure
 

@@ -20,9 +20,9 @@ from pathlib import Path
 
 from attrs import frozen
 
-from tests.end_to_end.traffic import socket_on
-from tests.end_to_end.tunnels import new_pair
-from tests.hosts import TOOLS, Host, Switch, needs
+from tests.lab.hosts import TOOLS, Host, Switch, needs
+from tests.lab.traffic import socket_on
+from tests.lab.tunnels import new_pair
 from tests.opened import Opened
 from tests.waiting import until
 

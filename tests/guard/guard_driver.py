@@ -33,7 +33,7 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
 from tests import fork_server
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.waiting import LIMIT_SECONDS, until
 
 PROGRAM = ("-m", "nefia.guard")

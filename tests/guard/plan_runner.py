@@ -34,7 +34,7 @@ from nefia.hub.link.device import Device
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.services.guarded.hook_script import build_hook_script
 from nefia.state.records import PeerSighting
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.opened import Opened
 
 RENEWAL_SECONDS = 0.1

@@ -16,8 +16,9 @@ from nefia.guard.kinds.virtual_ip.announcements import advertisement_frame, arp_
 from nefia.guard.kinds.virtual_ip.service import ANNOUNCED_AFTER_SECONDS
 from nefia.guard.linux.netlink import packed
 from nefia.guard.plan import Do
+from tests.guard.addresses import known_mac, mac_of
 from tests.guard.plan_runner import Runner
-from tests.hosts import Host, Switch, needs_hosts
+from tests.lab.hosts import Host, Switch, needs_hosts
 
 pytestmark = pytest.mark.realtime
 
@@ -164,15 +165,6 @@ def three_hosts() -> Iterator[tuple[Host, Host, Host]]:
             switch.plug_in(host, f"10.231.8.{number}/24")
             host.run("ip", "address", "add", f"2001:db8:8::{number}/64", "dev", "eth0", "nodad")
         yield first, second, neighbour
-
-
-def mac_of(host: Host) -> str:
-    return host.run("ip", "-brief", "link", "show", "eth0").split()[2]
-
-
-def known_mac(neighbour: Host, ip: str) -> str:
-    words = neighbour.run("ip", "neighbour", "show", ip).split()
-    return words[words.index("lladdr") + 1] if "lladdr" in words else ""
 
 
 def pings(host: Host, ip: str) -> bool:

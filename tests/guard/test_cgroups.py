@@ -4,7 +4,6 @@ attribute."""
 from __future__ import annotations
 
 import os
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,21 +14,18 @@ from nefia.guard.ipc import MAX_LEASE_SECONDS, Ask, Statuses
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
-from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.guard.test_loop import NO_CGROUPS, NO_WATCHDOG, detaching, without
+from tests.guard.guard_driver import guard, hook, shell
+from tests.guard.hidden_processes import (
+    NO_CGROUPS,
+    NO_WATCHDOG,
+    needs_cgroups,
+    start_hidden,
+    survives,
+    without,
+)
 from tests.processes import lives, pid_in
 from tests.waiting import until
 
-
-def why_no_cgroups() -> str:
-    try:
-        cgroups.ServiceGroups(f"test-{os.getpid()}")
-    except OSError as error:
-        return str(error)
-    return ""
-
-
-needs_cgroups = pytest.mark.skipif(bool(why_no_cgroups()), reason="needs a writable cgroup v2")
 pytestmark = [needs_cgroups, pytest.mark.realtime]
 
 
@@ -47,20 +43,6 @@ def other_cgroup() -> Iterator[Path]:
     cgroups.kill(group)
     until(lambda: not cgroups.is_populated(group), "it is empty")
     cgroups.remove(group)
-
-
-def start_hidden(process: GuardProcess) -> int:
-    """Start a process that leaves its session and parent, and clears its environment."""
-    assert process.begin() == ""
-    assert process.start(shell(detaching(process.state_dir / "pid", "unmarked"))) == ""
-    pid_in(process.state_dir / "pid.main")
-    return pid_in(process.state_dir / "pid")
-
-
-def survives(pid: int) -> bool:
-    if found := lives(pid):
-        os.kill(pid, signal.SIGKILL)
-    return found
 
 
 def test_a_hidden_process_ends_with_its_service(tmp_path: Path, has_cgroups: bool) -> None:

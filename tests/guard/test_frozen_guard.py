@@ -21,10 +21,10 @@ from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
 from nefia.services.guard_client.client import open_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.guard.test_loop import NO_WATCHDOG, without
+from tests.guard.hidden_processes import NO_WATCHDOG, without
 from tests.processes import lives, pid_in
+from tests.services.real_guard import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.services.remarks import warning_of
-from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -34,7 +34,7 @@ from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
 from nefia.services.guard_client.client import UNIT_ONLY
 from tests import ROOT
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import LIMIT_SECONDS, until
 
 pytestmark = pytest.mark.realtime

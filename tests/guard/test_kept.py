@@ -25,10 +25,10 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
+from tests.guard.addresses import V4, Lan
 from tests.guard.guard_driver import LEADER, guard, shell
-from tests.guard.test_address_fencing import V4, Lan
-from tests.guard.test_loop import NO_CGROUPS, without
-from tests.hosts import needs_hosts
+from tests.guard.hidden_processes import NO_CGROUPS, without
+from tests.lab.hosts import needs_hosts
 from tests.processes import lives, pid_in
 from tests.waiting import SLOWDOWN, until
 

@@ -10,7 +10,7 @@ import pytest
 
 from nefia.guard.linux.nftables import table_name
 from tests import ROOT
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 
 pytestmark = pytest.mark.realtime
 

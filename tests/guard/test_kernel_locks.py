@@ -18,10 +18,10 @@ from nefia.guard.ipc import Answered, Ask, End, Fence, Fenced, Gone, HubFacts, O
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.linux.syscalls import boottime
+from tests.guard.addresses import BOTH, V4, V6, Lan
 from tests.guard.guard_driver import LEADER, guard, shell
-from tests.guard.test_address_fencing import BOTH, V4, V6, Lan
-from tests.guard.test_loop import without
-from tests.hosts import needs_hosts
+from tests.guard.hidden_processes import without
+from tests.lab.hosts import needs_hosts
 from tests.processes import lives, pid_in
 from tests.waiting import SLOWDOWN, until
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.tunnels import PORT, Network, needs_wireguard, new_pair, write_tunnel
-from tests.guard.test_wireguard import LONG_LEASE, hub, reaches, until_no_process, with_hooks
-from tests.guard.test_wireguard import network as network
-from tests.hosts import Host
+from tests.guard.tunnels import LONG_LEASE, hub, reaches, until_no_process, with_hooks
+from tests.guard.tunnels import network as network
+from tests.lab.hosts import Host
+from tests.lab.tunnels import PORT, Network, needs_wireguard, new_pair, write_tunnel
 
 pytestmark = [pytest.mark.realtime, needs_wireguard]
 

@@ -31,32 +31,11 @@ from nefia.guard.linux.processes import EXIT_TOO_LATE, MAX_OUTPUT_BYTES, Childre
 from nefia.guard.linux.syscalls import boottime
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
+from tests.guard.hidden_processes import NO_CGROUPS, NO_WATCHDOG, detaching, without
 from tests.processes import lives, obeys_a_stop, pid_in
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
-
-DETACH = """
-import os, sys, time
-if os.fork():
-    os._exit(0)
-os.setsid()
-parent = os.getpid()
-if os.fork():
-    os._exit(0)
-while os.getppid() == parent:  # Until then, the guard could attribute it by its parent.
-    time.sleep(0.001)
-environment = {} if sys.argv[2] == "unmarked" else dict(os.environ)
-script = f"echo $$ > {sys.argv[1]}; exec sleep 1000"
-os.closerange(3, 100)
-os.execve("/bin/sh", ["sh", "-c", script], environment)
-"""
-"""This program daemonizes in the classic way, and writes its pid."""
-
-
-NO_CGROUPS = "launch.cgroups.directory_of = lambda pid: open('/no/cgroup')"
-NO_WATCHDOG = "launch.Watchdog.start = lambda _: None"
-"""Arguments for `without`."""
 
 
 @pytest.fixture(params=["cgroups", "proc"])
@@ -81,12 +60,6 @@ def alone(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Gu
     """The same without a watchdog, which would make up for other mechanisms."""
     without(monkeypatch, NO_WATCHDOG)
     return request.getfixturevalue("running")
-
-
-def detaching(path: Path, how: str = "marked", *, name: str = "app") -> str:
-    program = path.parent / "detach.py"
-    program.write_text(DETACH)
-    return f"{sys.executable} -S {program} {path} {how}; echo $$ > {path}.main; exec sleep 1000"
 
 
 @pytest.mark.usefixtures("either_way")
@@ -467,16 +440,6 @@ class TestListeningGuard:
             process.connect()
             process.welcome()
             assert (tmp_path / "demoted").exists()
-
-
-def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
-    """Remove a mechanism from the guards that start from now on."""
-    program = (
-        "import sys; from nefia.guard import __main__ as launch, loop; "
-        "from nefia.guard.linux import cgroups, processes, syscalls; "
-        f"{mechanism}; sys.exit(launch.main(sys.argv[1:]))"
-    )
-    monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", program))
 
 
 def test_a_slow_census_does_not_keep_it_from_reaping(

@@ -22,7 +22,7 @@ from nefia.guard.linux.netlink import (
     message,
     packed,
 )
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 
 UNKNOWN_KIND = 9998
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.guard.guard_driver import guard, hook
-from tests.guard.test_loop import without
+from tests.guard.hidden_processes import without
 
 
 def test_sigterm_for_a_command_just_forked_is_not_for_the_guard(

@@ -6,21 +6,20 @@ import math
 
 import pytest
 
-from nefia.base.commitment import SECRET_BYTES, commitment_of
-from nefia.guard.effects import Census, KillAll, SendToDaemon, Spawn, TakeCensus, Terminate
-from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, FromGuard, LeaseHeld, Pledged
-from nefia.guard.lifecycle import MAX_SERVICES, ServiceSpec
+from nefia.base.commitment import commitment_of
+from nefia.guard.effects import Census, KillAll, Spawn, TakeCensus, Terminate
+from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, LeaseHeld, Pledged
+from nefia.guard.lifecycle import MAX_SERVICES
 from nefia.guard.plan import Plan, Run
 from nefia.guard.state_machine import LEASE_ENDED, TenureMachine
 from nefia.services.interface import Tenure
 from tests.guard.guard_mutants import MUTANTS, Mutant, mutated
 from tests.guard.guard_world import Violation, simulate
+from tests.guard.orders import APP, SECRET, order, said
 
 SEEDS = 150
 MUTANT_SEEDS = 400
 STEPS = 200
-APP = Plan(main=("app",))
-SECRET = b"s" * SECRET_BYTES
 
 
 def test_nothing_is_violated() -> None:
@@ -44,14 +43,6 @@ def violates(seed: int, machine: type[TenureMachine]) -> bool:
     except Violation:
         return True
     return False
-
-
-def said(machine: TenureMachine) -> list[FromGuard]:
-    return [effect.message for effect in machine.take() if isinstance(effect, SendToDaemon)]
-
-
-def order(name: str = "app", plan: Plan = APP) -> ServiceSpec:
-    return ServiceSpec(name, plan, {"NEFIA_ROLE": "leader"}, start_timeout=5.0, stop_timeout=5.0)
 
 
 @pytest.fixture

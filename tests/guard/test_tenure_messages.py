@@ -17,7 +17,7 @@ from nefia.guard.effects import (
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, Fenced, LeaseHeld, Over, Pledged
 from nefia.guard.plan import Plan, Run
 from nefia.guard.state_machine import TenureMachine, extension_of
-from tests.guard.test_state_machine import SECRET, order, said
+from tests.guard.orders import SECRET, order, said
 
 HOOK = Plan(after=(Run(("after",)),))
 LEFTOVERS = Plan(leftovers=(Run(("remove",)),))

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests import ROOT
-from tests.hosts import needs_hosts
+from tests.lab.hosts import needs_hosts
 
 pytestmark = [needs_hosts, pytest.mark.realtime]
 

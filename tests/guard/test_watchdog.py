@@ -20,13 +20,20 @@ from nefia.guard.watchdog import TITLE
 from nefia.services.guard_client import client as guard_client
 from nefia.services.guard_client.client import open_guard
 from nefia.services.interface import Remains
-from tests.freezer import has_freezer, unkillable
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, guard, shell
-from tests.guard.test_cgroups import needs_cgroups, start_hidden, survives
-from tests.guard.test_loop import NO_CGROUPS, NO_WATCHDOG, detaching, without
+from tests.guard.hidden_processes import (
+    NO_CGROUPS,
+    NO_WATCHDOG,
+    detaching,
+    needs_cgroups,
+    start_hidden,
+    survives,
+    without,
+)
+from tests.lab.freezer import has_freezer, unkillable
 from tests.processes import lives, pid_in
-from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
+from tests.services.real_guard import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import SLOWDOWN, eventually, until
 
 pytestmark = pytest.mark.realtime

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +22,19 @@ from nefia.guard.linux import nftables
 from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Plan, Run, Step
 from nefia.services.guarded.hook_script import build_hook_script
-from tests.end_to_end.tunnels import (
-    HUB_IN_TUNNEL,
+from tests.guard.plan_runner import Runner
+from tests.guard.tunnels import (
+    LONG_LEASE,
+    SOON_SECONDS,
+    hub,
+    processes,
+    reaches,
+    until_no_process,
+    with_hooks,
+)
+from tests.guard.tunnels import network as network
+from tests.lab.hosts import Host, needs_hosts
+from tests.lab.tunnels import (
     PORT,
     VIRTUAL_IP,
     Network,
@@ -34,64 +44,19 @@ from tests.end_to_end.tunnels import (
     new_pair,
     write_tunnel,
 )
-from tests.guard.plan_runner import Runner
-from tests.hosts import Host, needs_hosts
 from tests.waiting import at_leisure
 
 pytestmark = pytest.mark.realtime
 
 NOWHERE = "10.231.8.99"
 LEASE_SECONDS = 0.5
-LONG_LEASE = "60"
-"""In seconds. Unlike a guard, the runner does not renew the lease while it starts a tunnel."""
 SLACK_SECONDS = 0.25
 """How late the kernel's timer, and a ping on a busy machine, may be."""
-SOON_SECONDS = 5.0
-
-
-@pytest.fixture
-def network(tmp_path: Path) -> Iterator[Network]:
-    """Two hubs and two hosts whose tunnels are down."""
-    with Network(tmp_path, hubs=2, with_nat=False) as made:
-        yield made
 
 
 def plan_of(path: Path, **values: Any) -> Plan:
     config = WireguardConfig(name="tunnel", config=path, **values)
     return wireguard.plan_of(config, build_hook_script(config, read_tunnel_file(path)))
-
-
-def hub(network: Network, number: int = 0, **values: object) -> Runner:
-    config = {"kind": "wireguard", "config": str(network.hub_file)} | values
-    return Runner(network.hubs[number], **config)
-
-
-def reaches(host: Host, seconds: float = SOON_SECONDS) -> bool:
-    """Return whether the hub soon answers through the tunnel."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if ", 0% packet loss" in host.run("ping", "-nc1", "-W0.2", HUB_IN_TUNNEL, check=False):
-            return True
-    return False
-
-
-def processes(host: Host) -> list[int]:
-    """Return the host's wireguard-go processes, if it uses any."""
-    return [pid for pid in host.processes() if name_of(pid).startswith("wireguard")]
-
-
-def name_of(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/comm").read_text()
-    except OSError:
-        return ""
-
-
-def until_no_process(host: Host) -> None:
-    deadline = time.monotonic() + SOON_SECONDS
-    while processes(host) and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert processes(host) == []
 
 
 def until_all_threads_end(pids: list[int]) -> None:
@@ -292,11 +257,6 @@ trio.run(main)
 def test_the_routes_of_hooks_come_back_with_a_deleted_address() -> None:
     with Host() as host:
         assert host.run(sys.executable, "-c", RESTORE_ROUTES).splitlines()[-1] == "10.3.0.0/16"
-
-
-def with_hooks(network: Network, hooks: str) -> None:
-    text = network.hub_file.read_text()
-    network.hub_file.write_text(text.replace("[Interface]\n", f"[Interface]\n{hooks}\n"))
 
 
 @needs_wireguard

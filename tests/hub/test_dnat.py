@@ -15,7 +15,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.execute import execute
 from nefia.hub.diverted_ports import DivertedPorts, lost_ports
 from nefia.hub.dnat import Packet, diversions
-from tests.hosts import Host, needs
+from tests.lab.hosts import Host, needs
 
 pytestmark = [pytest.mark.realtime, needs("nft", "iptables-nft", "nsenter", "unshare")]
 

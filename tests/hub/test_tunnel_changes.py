@@ -17,10 +17,10 @@ from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS, attendance
 from nefia.node.outages.attendance import Attendance
 from nefia.state.commands import RecordSightings
 from nefia.state.records import PeerSighting
-from tests.hub.test_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
-from tests.hub.test_tunnel import inner as inner
-from tests.hub.test_tunnel_hooks import link as link
-from tests.state.test_state_tunnels import add, key, remove
+from tests.hub.fake_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
+from tests.hub.fake_tunnel import inner as inner
+from tests.hub.hooked_link import link as link
+from tests.state.peers import add, key, remove
 
 NEW = key("new")
 

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from nefia.base.errors import ServiceFailed
-from tests.hub.test_tunnel import inner as inner
-from tests.hub.test_tunnel import simulated, started
-from tests.hub.test_tunnel_hooks import link as link
-from tests.hub.test_tunnel_hooks import with_post_up
+from tests.hub.fake_tunnel import inner as inner
+from tests.hub.fake_tunnel import simulated, started
+from tests.hub.hooked_link import link as link
+from tests.hub.hooked_link import with_post_up
 
 NETWORK = "192.168.7.0/24"
 

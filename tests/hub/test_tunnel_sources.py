@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from tests.hub.test_tunnel import A, simulated, started, watch
-from tests.hub.test_tunnel import inner as inner
-from tests.hub.test_tunnel_hooks import link as link
+from tests.hub.fake_tunnel import A, simulated, started, watch
+from tests.hub.fake_tunnel import inner as inner
+from tests.hub.hooked_link import link as link
 
 V4, V6 = "192.0.2.10", "2001:db8::10"
 

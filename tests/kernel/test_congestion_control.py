@@ -5,9 +5,9 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.end_to_end.cluster import Cluster
-from tests.hosts import Hosts
 from tests.kernel.unit_hub import UnitHub, needs_guest
+from tests.lab.cluster import Cluster
+from tests.lab.hosts import Hosts
 from tests.waiting import at_leisure
 
 pytestmark = needs_guest

@@ -10,7 +10,7 @@ import trio
 from nefia.raft.effects import Write
 from nefia.storage.file_store import open_store
 from nefia.storage.interface import Mark
-from tests.end_to_end.test_stalled_disks import outlast
+from tests.end_to_end.stalled_disks import outlast
 from tests.kernel.unit_hub import needs_guest
 from tests.storage.logs import marked
 from tests.waiting import eventually

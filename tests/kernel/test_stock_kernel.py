@@ -12,8 +12,8 @@ import pytest
 from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.end_to_end.vpn import FAULTS, Vpn, address_service
 from tests.end_to_end.vpn_network import IPV4, VpnNetwork
-from tests.hosts import Host
 from tests.kernel.unit_hub import UnitHub, needs_guest
+from tests.lab.hosts import Host
 from tests.trials import ruleset
 from tests.waiting import as_soon_as
 

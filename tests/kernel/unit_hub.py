@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests import ROOT
-from tests.end_to_end.nspawn import end_group, own_group
-from tests.end_to_end.systemd import BOOT, BUS, SYSTEM_UNITS, TARGETS, only_child
 from tests.end_to_end.vpn import Hub
 from tests.end_to_end.vpn_network import shell
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.machines.nspawn import end_group, own_group
+from tests.lab.systemd import BOOT, BUS, SYSTEM_UNITS, TARGETS, only_child
 from tests.processes import lives
 from tests.waiting import IN_GUEST, until
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from tests.end_to_end.tunnels import PORT
 from tests.lab.site import Site
+from tests.lab.tunnels import PORT
 
 NOT_MOVED = f"""table ip cloud {{ chain through {{
     type filter hook forward priority 0; udp dport {PORT} drop

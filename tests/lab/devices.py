@@ -17,9 +17,9 @@ from pathlib import Path
 from attrs import field, frozen
 
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
-from tests.end_to_end.traffic import socket_on
-from tests.end_to_end.tunnels import write_tunnel
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.traffic import socket_on
+from tests.lab.tunnels import write_tunnel
 from tests.lab.wire import Handshake, Wire
 from tests.waiting import LIMIT_SECONDS, until
 

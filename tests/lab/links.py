@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from random import Random
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 
 TUNSETIFF = 0x400454CA
 TAP_WITHOUT_HEADER = 0x1002

@@ -12,13 +12,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.office import IPV4, Node
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.end_to_end.vpn import address_service
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster
 from tests.lab.devices import Device, Devices
+from tests.lab.hosts import Host, Switch
 from tests.lab.links import Link
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.waiting import at_leisure
 

@@ -9,15 +9,15 @@ import time
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.office import lost_among
-from tests.end_to_end.ssh import SSH_PROGRAMS
-from tests.end_to_end.tunnels import needs_wireguard
-from tests.hosts import needs
 from tests.lab import faults
 from tests.lab.cloud import Provider
+from tests.lab.cluster import PATIENT
+from tests.lab.hosts import needs
 from tests.lab.links import Link
 from tests.lab.site import Site
+from tests.lab.ssh import SSH_PROGRAMS
+from tests.lab.tunnels import needs_wireguard
 from tests.lab.typing_users import start_server, typing_users
 from tests.lab.wire import PACKETS
 from tests.waiting import at_leisure

@@ -10,11 +10,11 @@ from contextlib import ExitStack
 import pytest
 
 from tests.alerts.servers import WebServer
-from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.tunnels import needs_wireguard
 from tests.lab import faults
+from tests.lab.cluster import PATIENT
 from tests.lab.links import Link
 from tests.lab.site import SERVER, Site
+from tests.lab.tunnels import needs_wireguard
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, pytest.mark.timeout(900)]

@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
-from tests.end_to_end.conversations import Conversation
-from tests.end_to_end.ssh import ssh_from, start_sshd
+from tests.lab.conversations import Conversation
 from tests.lab.devices import Devices
 from tests.lab.site import Site
+from tests.lab.ssh import ssh_from, start_sshd
 
 COPIED_SECONDS = 3.0
 """A crash may end the connections that are younger."""

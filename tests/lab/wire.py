@@ -8,7 +8,7 @@ from collections import defaultdict
 
 from attrs import define
 
-from tests.end_to_end.tunnels import PORT
+from tests.lab.tunnels import PORT
 
 PACKETS = ("call", "answer", "confirmation")
 INITIATION, RESPONSE, COOKIE, TRANSPORT = 1, 2, 3, 4

@@ -15,13 +15,14 @@ import re
 import shlex
 import signal
 import sys
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from ruamel.yaml import YAML
 
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
-from tests.hosts import Host, Switch
+from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import until
 
@@ -170,3 +171,26 @@ class Site(Opened):
     def lead_with(self, node: Machine) -> None:
         self.cluster.lead_with(node)
         self.serving()
+
+
+CLUSTER = """cluster:
+  enabled: true
+  node_id: "node-1"
+  bind_addr: "10.99.0.1:9700"
+  advertise_addr: "10.99.0.1:9700"
+"""
+
+
+def on(host, function, *arguments):
+    with ThreadPoolExecutor(1, initializer=host.move_thread_here) as thread:
+        return thread.submit(function, *arguments).result()
+
+
+@contextmanager
+def connected(laptop, file: str):
+    laptop.install("/run/old.conf", file, 0o600)
+    laptop.host.run("wg-quick", "up", "/run/old.conf")
+    yield
+    laptop.host.run("ip", "link", "delete", "old")
+    # wireguard-go removes its socket a moment later, and the next one would find it in use.
+    until(lambda: not laptop.path("/run/wireguard/old.sock").exists(), "wireguard-go has ended")

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 from tests.manual import fake_cloud
 from tests.manual.machines import parse
 from tests.manual.pages import blocks, program

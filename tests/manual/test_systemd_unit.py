@@ -10,11 +10,11 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.services.systemd_units import DROP_INS
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
-from tests.end_to_end.systemd import Systemd, only_child
-from tests.hosts import TOOLS, needs
+from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.hosts import TOOLS, needs
+from tests.lab.systemd import Systemd, only_child
 from tests.manual.pages import blocks
-from tests.services.test_guard_client import guard_of
+from tests.services.real_guard import guard_of
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]

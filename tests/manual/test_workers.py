@@ -11,7 +11,7 @@ from shutil import which
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
+from tests.lab.cluster import PATIENT, Daemon, new_cluster
 from tests.trials.workers import at_work, finished, workers
 from tests.waiting import until
 

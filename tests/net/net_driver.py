@@ -10,7 +10,7 @@ import trio
 from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.streams import Network
+from nefia.base.streams import Network, TcpNetwork
 from nefia.net.call import RAW, Call
 from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import ClusterView, Hello, LocalIdentity, Welcome
@@ -21,6 +21,7 @@ from nefia.net.trust import Trust
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries, Message, TimeoutNow
 from tests.net.net_memory import MemoryNetwork, NodeNetwork
+from tests.processes import free_ports
 from tests.waiting import eventually
 
 CLUSTER = "c1"
@@ -257,3 +258,10 @@ def large(sender: str, recipient: str, term: int = 1, size_bytes: int = 1_000_00
         commit_index=0,
         round=0,
     )
+
+
+NET = TcpNetwork(10.0)
+
+
+def tcp_node(name: str) -> Node:
+    return Node(name, NET, address=f"127.0.0.1:{free_ports(1)[0]}")

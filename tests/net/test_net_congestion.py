@@ -21,8 +21,7 @@ from nefia.net.repeats import ANSWER_SECONDS, BACKLOG_BYTES, RepeatFilter
 from nefia.node.outages.failovers import with_congestion
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries
-from tests.net.net_driver import connect, large
-from tests.net.test_net_tcp import tcp_node
+from tests.net.net_driver import connect, large, tcp_node
 from tests.waiting import eventually
 
 

@@ -13,19 +13,13 @@ import pytest
 import trio
 
 from nefia.base.errors import PeerUnreachable
-from nefia.base.streams import TcpNetwork, remote_name
+from nefia.base.streams import remote_name
 from nefia.net.interfaces import PeerTarget
 from nefia.net.lane import STABLE_SECONDS
 from tests import ROOT
-from tests.net.net_driver import LANES, Node, connect, large, small
+from tests.net.net_driver import LANES, NET, Node, connect, large, small, tcp_node
 from tests.processes import free_ports
 from tests.waiting import eventually
-
-NET = TcpNetwork(10.0)
-
-
-def tcp_node(name: str) -> Node:
-    return Node(name, NET, address=f"127.0.0.1:{free_ports(1)[0]}")
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "[::1]"])

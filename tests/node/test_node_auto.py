@@ -9,9 +9,9 @@ from nefia.base.errors import GuardLost
 from nefia.raft.effects import Role
 from nefia.state.cluster.events import shown
 from tests.admin.statuses import received
+from tests.node.configurations import A, B, C, D
+from tests.node.moving import break_on, known, leaders, run_on, stub
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_placement import known, run_on
-from tests.node.test_node_reload import A, B, C, D
 
 pytestmark = pytest.mark.slow
 
@@ -35,23 +35,9 @@ async def fitness(services):
     return [each["fitness"] for each in (await services.cluster.ask("n3", "members"))["members"]]
 
 
-def stub(services, node, name):
-    return next(each for each in services.guards[node].services if each.config.name == name)
-
-
-def break_on(services, name, *nodes):
-    for node in nodes:
-        stub(services, node, name).broken = "iptables: command not found"
-        stub(services, node, name).fail()
-
-
 def repair(services, name):
     for node in services.guards:
         stub(services, node, name).broken = ""
-
-
-def leaders(services):
-    return [each.node_id for each in services.cluster.leaderships]
 
 
 async def test_a_node_that_cannot_start_a_service_makes_way(services):

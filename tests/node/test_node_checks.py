@@ -11,13 +11,10 @@ from nefia.state.cluster.placement import FAULTS, Faults, text_of
 from nefia.state.codec import Codec
 from nefia.state.commands import Remember
 from tests.admin.statuses import received
+from tests.node.moving import NODES, fail, known, leaders, run_on
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
-from tests.node.test_node_auto import leaders
-from tests.node.test_node_placement import known, run_on
 
 pytestmark = pytest.mark.slow
-
-NODES = ("n1", "n2", "n3")
 
 
 async def form(nodes, nursery, **weights):
@@ -29,12 +26,6 @@ async def form(nodes, nursery, **weights):
     await nodes.form(*NODES)
     await run_on(services, "n1")
     return services
-
-
-async def fail(services, check, *names):
-    for name in names:
-        services.failing[name].add(check)
-        await trio.sleep(1)
 
 
 def priorities(services, seen_by):

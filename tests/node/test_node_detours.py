@@ -4,9 +4,8 @@ import pytest
 import trio
 from attrs import evolve
 
+from tests.node.moving import break_on, known, leaders, run_on
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_auto import break_on, leaders
-from tests.node.test_node_placement import known, run_on
 
 pytestmark = pytest.mark.slow
 

@@ -9,19 +9,14 @@ from nefia.api.remarks.causes import DaemonStopping
 from nefia.base.errors import CannotServe
 from nefia.node.placement.member_health import REPORTS, MemberHealth
 from tests.admin.statuses import received
+from tests.node.configurations import configure
+from tests.node.moving import run_on
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_placement import run_on
 
 pytestmark = pytest.mark.slow
 
 OLD = {"cluster.raft.max_pool": "3", "services[0].address": "old"}
 NEW = OLD | {"services[0].address": "new"}
-
-
-async def configure(cluster, **settings):
-    for name, digests in settings.items():
-        cluster.up[name].node.drift_monitor.update(digests)
-    await trio.sleep(0.1)
 
 
 @pytest.fixture

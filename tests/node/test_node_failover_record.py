@@ -8,7 +8,6 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from nefia.api.history import HistoryEvent
 from nefia.api.remarks.causes import NotTold, WriteFailed
 from nefia.api.status import Status
 from nefia.base.errors import Overloaded
@@ -19,9 +18,9 @@ from nefia.node.outages.attendance import Attendance
 from nefia.services.reactor.cluster_events import event_of
 from nefia.state.cluster.events import shown, what_happened
 from nefia.state.commands import RecordEvent
+from tests.node.configurations import A, B
+from tests.node.moving import history_of, run_on
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_placement import run_on
-from tests.node.test_node_reload import A, B
 
 pytestmark = pytest.mark.slow
 
@@ -114,11 +113,6 @@ async def test_a_switchover_counts_from_the_first_stop(services, leaves):
         await services.cluster.ask("n1", "transfer_leader", reason="a new kernel")
     reason = "the daemon is stopping" if leaves else "a new kernel"
     assert await only_record(services, since) == f"n1 to n2: switchover ({reason})"
-
-
-async def history_of(services):
-    answer = await services.cluster.ask(services.cluster.leader, "history")
-    return [msgspec.convert(each, HistoryEvent).sentence for each in answer["events"]]
 
 
 @pytest.mark.release

@@ -4,8 +4,8 @@ import pytest
 import trio
 
 from nefia.api.remarks import causes
-from tests.node.test_node_auto import leaders
-from tests.node.test_node_stuck import THREE, form, nothing_moves, serving, stall, warning
+from tests.node.moving import leaders
+from tests.node.stuck_disks import THREE, form, nothing_moves, serving, stall, warning
 
 pytestmark = pytest.mark.slow
 

@@ -2,39 +2,21 @@
 
 from __future__ import annotations
 
-import time
-
 import msgspec
 import pytest
 import trio
 
 from nefia.api.history import HistoryEvent
-from nefia.node.cluster.from_backup import restore_cluster
 from nefia.raft.timing import epoch_of
 from nefia.state.cluster import placement
 from nefia.state.commands import PutStatement, Remember
 from nefia.state.records import Statement
-from nefia.storage.snapshot.backup import Summary
-from tests.node.cluster import Cluster, PausableClock
+from tests.node.cluster import Cluster
+from tests.node.recovering import restore_n1
 from tests.node.service_stubs import ServiceCluster
-from tests.storage.memory_store import Disk, open_memory
+from tests.storage.memory_store import Disk
 
 pytestmark = pytest.mark.slow
-
-
-async def restore_n1(cluster: Cluster) -> None:
-    """Stop all nodes, and restore n1 from its snapshot on a new disk."""
-    old = cluster.up["n1"]
-    info = await old.node.snapshotter.take()
-    records = await old.node.snapshotter.snapshots.restore(info, list)
-    now_ms = int(time.time() * 1000)
-    summary = Summary(info, now_ms, now_ms, old.machine.last_token, ())
-    for name in ("n1", "n2", "n3"):
-        cluster.crash(name)
-    cluster.disks["n1"] = Disk()
-    store = await open_memory(cluster.disks["n1"], "n1", PausableClock(), "restored")
-    await restore_cluster(store, summary, records, "n1:9700", now_ms)
-    await store.close()
 
 
 async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -> None:

@@ -13,6 +13,7 @@ from nefia.base.errors import DiskFailed, NefiaError, NoLeader
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.raft.messages import HeartbeatReply
 from tests.node.cluster import Cluster
+from tests.node.lapses import formed, lapse, resume
 from tests.node.service_stubs import TUNNEL, Life, ServiceCluster
 
 pytestmark = pytest.mark.slow
@@ -20,14 +21,6 @@ pytestmark = pytest.mark.slow
 KEPT_SECONDS = 0.3
 STOP_SECONDS = 0.1
 """The time that a stub guard takes to remove a kept tunnel."""
-
-
-async def formed(nodes: Cluster, nursery: trio.Nursery, *names: str) -> ServiceCluster:
-    made = ServiceCluster(nodes, nursery, names)
-    await nodes.form("n1", "n2", "n3")
-    await nodes.until(lambda: len(made.lives.running()) == len(names))
-    await trio.sleep(2)
-    return made
 
 
 @pytest.fixture
@@ -41,21 +34,6 @@ def lives_of(services: ServiceCluster, name: str) -> list[Life]:
 
 def states(services: ServiceCluster) -> list[str]:
     return [each.state for each in services.cluster.up["n1"].node.services.status()]
-
-
-async def lapse(services: ServiceCluster) -> float:
-    """Cut the leader off until just after its lease has ended, and return that end."""
-    leader = services.cluster.up["n1"]
-    services.cluster.isolate("n1")
-    await services.cluster.until(lambda: leader.raft.lapse is not None)
-    ended = trio.current_time()
-    await trio.sleep(0.01)
-    return ended
-
-
-async def resume(services: ServiceCluster) -> None:
-    services.cluster.heal()
-    await services.cluster.until(lambda: services.cluster.up["n1"].raft.lease_end > -math.inf)
 
 
 def stall_disks(services: ServiceCluster) -> None:

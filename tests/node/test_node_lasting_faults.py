@@ -7,7 +7,7 @@ import trio
 from structlog.testing import capture_logs
 
 from nefia.api.remarks import causes
-from tests.node.test_node_stuck import form, serving
+from tests.node.stuck_disks import form, serving
 from tests.simulation.availability.bounds import HARMLESS_CUT_SECONDS, MAX_CUTS, Bounds
 
 pytestmark = pytest.mark.slow

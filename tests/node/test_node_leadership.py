@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from random import Random
 
 import pytest
@@ -11,6 +10,7 @@ from attrs import evolve
 
 from nefia.base.errors import CannotServe, NefiaError
 from tests.node.cluster import Cluster, Leadership, overlapping
+from tests.node.random_faults import faults
 from tests.node.simulated import run_seed
 
 pytestmark = pytest.mark.slow
@@ -83,38 +83,6 @@ async def test_a_frozen_leader_does_not_act_when_it_wakes(cluster: Cluster) -> N
     await trio.sleep(1)
     assert last_leadership(cluster, "n1").periods[-1] == [woken_at, woken_at]
     assert overlapping(cluster.leaderships) == []
-
-
-async def faults(cluster: Cluster, random: Random, seconds: float) -> None:
-    """Start one fault after another, often before the previous one has ended."""
-    until = trio.current_time() + seconds
-    while trio.current_time() < until:
-        await trio.sleep(random.uniform(0.05, 1.5))
-        await one_fault(cluster, random)
-
-
-async def one_fault(cluster: Cluster, random: Random) -> None:
-    name = random.choice(sorted(cluster.disks))
-    process = cluster.up.get(name)
-    match random.choice(("crash", "isolate", "cut", "heal", "heal", "pause", "transfer")):
-        case _ if process is None:
-            await cluster.restart(name)
-        case _ if name in cluster.paused:
-            cluster.resume(name)
-        case "crash":
-            cluster.crash(name)
-        case "isolate":
-            cluster.isolate(name)
-        case "cut":
-            cluster.cut(name, random.choice(sorted(cluster.disks.keys() - {name})))
-        case "heal":
-            cluster.heal()
-        case "pause":
-            cluster.pause(name)
-        case "transfer":
-            with trio.move_on_after(0.5):
-                with contextlib.suppress(NefiaError):
-                    await cluster.ask(name, "transfer_leader")
 
 
 async def _fault_mix(seed: int) -> None:

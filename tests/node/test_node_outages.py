@@ -3,9 +3,8 @@
 import pytest
 import trio
 
-from tests.node.test_node_auto import leaders
-from tests.node.test_node_results import flap
-from tests.node.test_node_stuck import THREE, form, serving, warning
+from tests.node.moving import leaders
+from tests.node.stuck_disks import THREE, flap, form, serving, warning
 
 pytestmark = pytest.mark.release
 

@@ -16,8 +16,8 @@ from nefia.raft.timing import Options
 from nefia.state.cluster.placement import FAULTS
 from nefia.state.commands import Remember
 from tests.node.cluster import Cluster
+from tests.node.moving import known, moved, run_on
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_services import moved
 
 pytestmark = pytest.mark.slow
 
@@ -42,24 +42,10 @@ async def quiet_services(nodes: Cluster, nursery: trio.Nursery, monkeypatch) -> 
     return made
 
 
-async def run_on(services: ServiceCluster, name: str) -> None:
-    await services.cluster.until(
-        lambda: [life.node for life in services.lives.running()] == [name, name]
-    )
-
-
 def moves(services: ServiceCluster) -> int:
     """Count how often the services have moved to another node."""
     nodes = [life.node for life in sorted(services.lives.lives, key=lambda life: life.begin)]
     return sum(one != other for one, other in pairwise(nodes))
-
-
-async def known(services: ServiceCluster, name: str, ability: str) -> None:
-    """Wait until all nodes know the eligibility of `name`."""
-    up = services.cluster.up
-    await services.cluster.until(
-        lambda: all(up[each].raft.eligibility[name].ability.name == ability for each in up)
-    )
 
 
 async def test_every_member_knows_why_another_is_ineligible(services: ServiceCluster) -> None:

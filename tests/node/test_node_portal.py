@@ -3,8 +3,8 @@
 import pytest
 import trio
 
+from tests.node.moving import break_on, leaders, stub
 from tests.node.service_stubs import PORTAL, ServiceCluster
-from tests.node.test_node_auto import break_on, leaders, stub
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ from nefia.services.tenure import HOLD_SECONDS
 from nefia.services.turn import BETTER_LEADER_SECONDS
 from nefia.state.commands import PledgeTenure, RecordEvent, ReleaseTenure
 from tests.node.cluster import Cluster, Process
+from tests.node.moving import known
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_placement import known
 
 pytestmark = pytest.mark.slow
 

@@ -12,14 +12,13 @@ from attrs import evolve
 
 from nefia.base.errors import NefiaError
 from tests.node.cluster import SETTINGS, Cluster, overlapping
+from tests.node.random_faults import RECOVERY_SECONDS, end_faults, faults
 from tests.node.simulated import run_seed, run_simulated
-from tests.node.test_node_leadership import faults
 
 pytestmark = pytest.mark.release
 
 FAULT_SECONDS = 20.0
 CLIENTS = 3
-RECOVERY_SECONDS = 30.0
 
 
 class Client:
@@ -64,20 +63,12 @@ async def _run(seed: int) -> None:
             for client in clients:
                 pushing.start_soon(client.run)
             await faults(cluster, random, FAULT_SECONDS)
-            await _end_faults(cluster)
+            await end_faults(cluster)
             for client in clients:
                 client.done = True
         await cluster.until(cluster.is_calm, RECOVERY_SECONDS)
         _check(cluster, [payload for client in clients for payload in client.acknowledged])
         nursery.cancel_scope.cancel()
-
-
-async def _end_faults(cluster: Cluster) -> None:
-    for name in sorted(cluster.paused):
-        cluster.resume(name)
-    cluster.heal()
-    for name in sorted(cluster.disks.keys() - cluster.up.keys()):
-        await cluster.restart(name)
 
 
 def _check(cluster: Cluster, acknowledged: list[str]) -> None:

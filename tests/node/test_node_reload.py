@@ -5,14 +5,12 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import PeerUnreachable
-from nefia.config.schema.services import CommandConfig
 from nefia.node.leader_services import services_stopped
 from nefia.services.tenure import TenureManager
+from tests.node.configurations import A, B, C, D
 from tests.node.service_stubs import InnerService, ServiceCluster, StubGuard
 
 pytestmark = pytest.mark.slow
-
-A, B, C, D = (CommandConfig(name=name, run=("true",), stop_timeout=2.0) for name in "abcd")
 
 
 @pytest.fixture

@@ -1,17 +1,15 @@
 """A leader is judged by its results, against what the others have shown at the same time."""
 
-from itertools import combinations
-
 import pytest
 import trio
 from attrs import evolve
 
 from nefia.admin.why import explain
 from nefia.state.cluster import placement
+from tests.node.lapses import formed
+from tests.node.moving import break_on, leaders
 from tests.node.service_stubs import TUNNEL
-from tests.node.test_node_auto import break_on, leaders
-from tests.node.test_node_lapse import formed
-from tests.node.test_node_stuck import THREE, form, nothing_moves, serving, stall, warning
+from tests.node.stuck_disks import THREE, flap, form, nothing_moves, serving, stall, warning
 
 pytestmark = pytest.mark.slow
 
@@ -105,16 +103,6 @@ async def test_the_surveys_end_with_the_stall(services, nodes):
 
 
 # Lapses.
-
-
-async def flap(nodes, times, *, seconds=0.6, pause=1.5, is_shared=False):
-    for _ in range(times):
-        for pair in combinations(THREE, 2):
-            if is_shared or "n1" in pair:
-                nodes.cut(*pair)
-        await trio.sleep(seconds)
-        nodes.heal()
-        await trio.sleep(pause)
 
 
 @pytest.mark.parametrize("pause", [0.1, 1.5, 15])

@@ -5,8 +5,8 @@ import trio
 
 from nefia.state.cluster.placement import CALLED, FIRST_FAILBACK_MS, SERVED
 from nefia.state.commands import Remember
-from tests.node.test_node_lapse import formed, lapse, resume
-from tests.node.test_node_placement import run_on
+from tests.node.lapses import formed, lapse, resume
+from tests.node.moving import run_on
 
 pytestmark = pytest.mark.slow
 

@@ -13,6 +13,7 @@ from nefia.services.interface import Remains
 from nefia.services.turn import NO_GUARD, Turn
 from nefia.state.commands import BeginRestore, EndRestore
 from tests.node.cluster import Cluster
+from tests.node.moving import moved
 from tests.node.service_stubs import ServiceCluster
 
 pytestmark = pytest.mark.slow
@@ -27,14 +28,6 @@ async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:
     await nodes.form("n1", "n2", "n3")
     await nodes.until(lambda: len(made.lives.running()) == 2)
     return made
-
-
-async def moved(services: ServiceCluster, since: float) -> float:
-    """Return the time until both services run again on another node."""
-    await services.cluster.until(
-        lambda: [life.begin > since for life in services.lives.running()] == [True, True]
-    )
-    return max(life.begin for life in services.lives.running()) - since
 
 
 async def test_the_leader_runs_them_in_order(services: ServiceCluster) -> None:

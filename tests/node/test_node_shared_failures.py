@@ -7,10 +7,8 @@ from nefia.admin.why import explain
 from nefia.config.schema.services import HookConfig
 from nefia.state.cluster.placement import FAULTS, Faults, text_of
 from nefia.state.commands import Remember
+from tests.node.moving import NODES, fail, leaders, run_on
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
-from tests.node.test_node_auto import leaders
-from tests.node.test_node_checks import NODES, fail
-from tests.node.test_node_placement import run_on
 
 pytestmark = pytest.mark.slow
 

@@ -4,32 +4,13 @@ from __future__ import annotations
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.admin.why import degradations
 from nefia.node.cluster.split_brain import ASK_SECONDS
-from nefia.raft.configuration import RECOVERED, Note
-from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, HardState
-from nefia.raft.timing import first_of_next_epoch
 from tests.node.cluster import Cluster
+from tests.node.recovering import recover_alone
 
 pytestmark = pytest.mark.slow
-
-
-async def recover_alone(cluster: Cluster, *peers: str) -> None:
-    """Stop all nodes, and start n1 with the data that `recover` writes."""
-    raft, disk = cluster.up["n1"].raft, cluster.disks["n1"]
-    for name in [*cluster.up]:
-        cluster.crash(name)
-    before, term = raft.log.configuration, first_of_next_epoch(raft.term)
-    alone = before.with_members(before.members[:1], Note(kind=RECOVERED, node_id="n1"))
-    entry = Entry(disk.last_index + 1, term, alone)
-    disk.begin(Write(0, hard_state=HardState(term), entries=(entry,)))
-    disk.settle()
-    assert disk.identity is not None
-    disk.identity = evolve(disk.identity, lineage="recovered")
-    await cluster.start("n1", peers=peers)
 
 
 async def wait_for_warning(cluster: Cluster) -> list[str]:

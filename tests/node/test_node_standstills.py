@@ -8,7 +8,7 @@ from nefia.admin.why import degradations, explain
 from nefia.base.errors import CannotServe, NefiaError
 from nefia.node.monitors.standbys import CHECK_SECONDS
 from nefia.node.monitors.standstills import SNAPSHOT_SECONDS, STANDSTILL_SECONDS
-from tests.node.test_node_standbys import LONG, NO_STANDBY, form
+from tests.node.standbys import LONG, NO_STANDBY, form
 
 pytestmark = pytest.mark.slow
 

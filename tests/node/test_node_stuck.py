@@ -8,7 +8,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations
 from nefia.base.errors import (
     NefiaError,
     NoLeader,
@@ -20,23 +19,13 @@ from nefia.base.errors import (
 from nefia.base.streams import ASK_FOR_TLS
 from nefia.services.interface import Remains
 from nefia.state.cluster import placement
+from tests.node.moving import break_on, history_of, known, leaders, run_on
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_auto import break_on, leaders
-from tests.node.test_node_failover_record import history_of
-from tests.node.test_node_placement import known, run_on
+from tests.node.stuck_disks import FIVE, THREE, form, nothing_moves, serving, stall, warning
 
 pytestmark = pytest.mark.release
 
-THREE, FIVE = ("n1", "n2", "n3"), ("n1", "n2", "n3", "n4", "n5")
 MTU, LARGE = 1400, "x" * 3000
-
-
-async def form(nodes, nursery, names=THREE):
-    services = ServiceCluster(nodes, nursery)
-    await nodes.form(*names)
-    await run_on(services, "n1")
-    await trio.sleep(0.5)
-    return services
 
 
 @pytest.fixture
@@ -47,26 +36,6 @@ async def services(nodes, nursery):
 def black_hole(nodes, one, *others, mtu=MTU, both=True):
     for other in others:
         nodes.net.set_mtu(one, other, mtu, both)
-
-
-def stall(nodes, *names):
-    for name in names:
-        nodes.disks[name].stall()
-
-
-def warning(nodes, name):
-    return "; ".join(degradations(nodes.up[name].node.status()))
-
-
-def serving(services):
-    return {life.node for life in services.lives.running()}
-
-
-async def nothing_moves(services, seconds):
-    running = services.lives.running()
-    await trio.sleep(seconds)
-    assert (leaders(services), services.lives.running()) == (["n1"], running)
-    assert running
 
 
 # Giving way.

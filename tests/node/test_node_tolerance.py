@@ -8,7 +8,7 @@ import trio
 from nefia.admin.why import degradations, explain
 from nefia.node.monitors import standbys
 from nefia.node.monitors.takeover import Takeover
-from tests.node.test_node_standbys import form, said
+from tests.node.standbys import form, said
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,7 @@ import trio
 from nefia.hub.gateway.uplinks import IN_A_ROW, INTERVAL_SECONDS
 from nefia.services.checks.eligibility import Condition, EligibilityCheck
 from tests.node import service_stubs
-from tests.node.test_node_auto import leaders
-from tests.node.test_node_checks import NODES
-from tests.node.test_node_placement import run_on
+from tests.node.moving import NODES, leaders, run_on
 from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow

@@ -12,9 +12,8 @@ from attrs import define, evolve, field
 
 from nefia.base.errors import NefiaError
 from tests.node.cluster import SETTINGS, Cluster, overlapping
+from tests.node.random_faults import RECOVERY_SECONDS, end_faults, faults
 from tests.node.simulated import run_seed
-from tests.node.test_node_leadership import faults
-from tests.node.test_node_random import RECOVERY_SECONDS, _end_faults
 
 pytestmark = pytest.mark.release
 
@@ -112,7 +111,7 @@ async def _run(seed: int) -> None:
                 worker = Worker(f"worker-{number}", cluster, ledger, behaviour, own)
                 working.start_soon(worker.run)
             await faults(cluster, random, FAULT_SECONDS)
-            await _end_faults(cluster)
+            await end_faults(cluster)
             await cluster.until(lambda: len(ledger.accepted) == TASKS)
             ledger.done = True
         await cluster.until(cluster.is_calm, RECOVERY_SECONDS)

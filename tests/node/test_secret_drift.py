@@ -13,9 +13,9 @@ from nefia.node.monitors.config_drift import ALL_DIGESTS, SALT_BYTES, DigestsWan
 from nefia.node.settings import KEY_NAME, PIN, Settings, config_digests, digest_of, file_digests
 from nefia.tls.keystore import OPERATOR_PIN, write_file
 from nefia.tls.operator_key import new_files
+from tests.node.configurations import configure
+from tests.node.moving import run_on
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_drift import configure
-from tests.node.test_node_placement import run_on
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import ThreadingTCPServer
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.opened import Opened
 from tests.services.reactor.certificates import certified
 from tests.waiting import until

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.hosts import TOOLS, Host, needs
+from tests.lab.hosts import TOOLS, Host, needs
 from tests.portal.pebble import Pebble
 
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "pebble")]

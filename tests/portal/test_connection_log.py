@@ -7,31 +7,16 @@ from msgspec.structs import astuple
 
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.hub.actions import log_search
-from nefia.hub.link.device import PeerStatus
-from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.hub.people.roster import Roster
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import connection_log, timelines
 from tests.hub.actions.conftest import three  # noqa: F401
 from tests.hub.actions.office import PRINTER, new_key, refused
+from tests.portal.visits import hear
 from tests.portal.web import *  # noqa: F403
 
 TUESDAY = int(datetime(2026, 3, 3, 9, tzinfo=UTC).timestamp())
 DAY = 24 * 3600
-
-
-async def hear(office, public_key, endpoint, handshake):
-    """Let the leader's hub find this handshake."""
-    leader = office.cluster.up[await office.cluster.new_leader()]
-    store = office.tunnels_of(leader.node)["wg0"].store
-    status = PeerStatus(
-        public_key=public_key,
-        endpoint=endpoint,
-        latest_handshake=handshake,
-        received_bytes=1,
-        sent_bytes=1,
-    )
-    await EndpointRecorder(store).update([status], {public_key, *store.sightings()}, 0)
 
 
 async def a_week(office):

@@ -3,30 +3,20 @@
 from __future__ import annotations
 
 import csv
-from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument
-from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.portal import audit, devices, downloads
 from tests.hub.actions.office import new_key
-from tests.hub.actions.test_restore import restore, save
-from tests.portal.test_device_pages import ODD, add, in_days
+from tests.hub.actions.restoring import restore, save
+from tests.portal.visits import ODD, add, in_days, person_page
+from tests.portal.visits import _without_nftables as _without_nftables
 from tests.portal.web import *  # noqa: F403
 from tests.portal.web import Web
-
-
-@pytest.fixture(autouse=True)
-def _without_nftables(monkeypatch):
-    monkeypatch.setattr(RuleAdmin, "_require_ready", AsyncMock())
-
-
-async def person_page(admin, name):
-    return await admin.follow(await admin.open("/people"), name)
 
 
 async def all_rows(admin, url):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
@@ -11,19 +10,9 @@ import trio
 from nefia.base.errors import NoLeader
 from nefia.portal import devices
 from nefia.tls.tunnel_keys import public_key_of
-from tests.hub.actions.office import HOUR, new_key
+from tests.hub.actions.office import HOUR
+from tests.portal.visits import ODD, add, in_days
 from tests.portal.web import *  # noqa: F403
-
-ODD = '"><script>x</script>{{7*7}} & Co'
-
-
-def in_days(days: int) -> str:
-    return f"{datetime.now(UTC) + timedelta(days):%Y-%m-%d}"
-
-
-async def add(web, name: str = "tablet", **params) -> str:
-    await web.office.tunnel("add", name=name, public_key=(key := new_key()), **params)
-    return key
 
 
 async def test_a_link_signs_in_once_and_by_a_button(web):

@@ -1,7 +1,9 @@
 """An administrator changes the name server, and is led to the files that this has outdated."""
 
-from tests.portal.test_daily_work import _without_nftables  # noqa: F401
-from tests.portal.test_device_pages import add
+from tests.portal.visits import (
+    _without_nftables,  # noqa: F401
+    add,
+)
 from tests.portal.web import *  # noqa: F403
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import ssl
 import time
-from collections.abc import Iterator
-from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import jwt
@@ -13,38 +11,12 @@ import pytest
 import trio
 
 from nefia.portal import openid
-from nefia.portal.openid import Person, Provider, Refused, SignInFailed, Unavailable
-from nefia.portal.settings import OpenIdSettings
+from nefia.portal.openid import Person, Refused, Unavailable
 from tests.portal.provider import CLIENT, DISCOVERY, SECRET, FakeProvider, public_key
+from tests.portal.signing_in import _no_system_cas as _no_system_cas
+from tests.portal.signing_in import client_of, sign_in
+from tests.portal.signing_in import fake as fake
 from tests.tls.certificates import Recipe, bake, signer, write
-
-
-@pytest.fixture
-def fake() -> Iterator[FakeProvider]:
-    with FakeProvider() as fake:
-        yield fake
-
-
-@pytest.fixture(autouse=True)
-def _no_system_cas(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Loading them would take most of each test's time."""
-    monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
-
-
-def client_of(fake: FakeProvider, **changes: Any) -> Provider:
-    settings = {"issuer": fake.issuer, "client_id": CLIENT, "client_secret": SECRET, "ca": None}
-    settings |= {"scopes": ("profile",), "claim": "groups"} | changes
-    return Provider(OpenIdSettings(**settings), "https://vpn.example.org/openid/callback")
-
-
-async def sign_in(fake: FakeProvider, client: Provider | None = None, **query: str) -> Person:
-    client = client or client_of(fake)
-    attempt = await client.begin()
-    try:
-        return await client.finish(fake.authorize(attempt.url) | query, attempt.cookie)
-    except SignInFailed as error:
-        assert not [each for each in (*fake.issued, SECRET, attempt.cookie) if each in str(error)]  # noqa: PT017
-        raise
 
 
 async def test_another_process_finishes_a_sign_in(fake):

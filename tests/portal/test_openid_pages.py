@@ -17,7 +17,7 @@ from nefia.config.loader import load
 from nefia.portal.app import create_app
 from nefia.portal.settings import OpenIdSettings, Settings
 from nefia.tls.tunnel_keys import new_private_key
-from tests.end_to_end.tunnels import write_tunnel
+from tests.lab.tunnels import write_tunnel
 from tests.manual.pages import blocks
 from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider

@@ -4,23 +4,17 @@ from __future__ import annotations
 
 import csv
 
-from tests.hub.actions.test_assignments import split_person
-from tests.hub.actions.test_groups import restrict
-from tests.hub.actions.test_people import states
-from tests.hub.actions.test_restore import access
-from tests.portal.test_daily_work import _without_nftables, person_page  # noqa: F401
-from tests.portal.test_device_pages import add, in_days
+from tests.hub.actions.office import restrict, split_person, states
+from tests.hub.actions.restoring import access
+from tests.portal.visits import (
+    _without_nftables,  # noqa: F401
+    add,
+    in_days,
+    invite,
+    person_page,
+    use,
+)
 from tests.portal.web import *  # noqa: F403
-
-
-async def use(web, page_or_url):
-    url = page_or_url if isinstance(page_or_url, str) else page_or_url.one(id="link").text
-    guest = web.browser()
-    return await guest.press(await guest.open(url), "Set up this device")
-
-
-async def invite(admin, search, **typed):
-    return await admin.press(await admin.open(f"/invitations/new?{search}"), "Create link", **typed)
 
 
 async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day(web):

@@ -10,10 +10,14 @@ from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.shared_files import SharedFiles
 from nefia.portal.times import Times
 from tests.hub.actions.office import PRINTER
-from tests.portal.test_connection_log import hear
-from tests.portal.test_daily_work import _without_nftables  # noqa: F401
-from tests.portal.test_device_pages import add, in_days
-from tests.portal.test_person_first import invite, use
+from tests.portal.visits import (
+    _without_nftables,  # noqa: F401
+    add,
+    hear,
+    in_days,
+    invite,
+    use,
+)
 from tests.portal.web import *  # noqa: F403
 
 HOME, OFFICE = "203.0.113.9:1", "198.51.100.7:1"

@@ -16,7 +16,7 @@ from nefia.base.errors import NefiaError
 from nefia.config.parsing.portal_files import problems
 from nefia.config.schema.portal import PortalConfig
 from nefia.portal import server
-from tests.base.test_http_server import app
+from tests.base.echo_app import app
 
 
 @pytest.fixture

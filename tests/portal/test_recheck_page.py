@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.hub.actions.test_rechecks import ON, STAFF, kept_out, staffed
+from tests.hub.actions.staff import ON, STAFF, kept_out, staffed
 from tests.portal.web import office, unformed, web  # noqa: F401
 
 

@@ -10,7 +10,7 @@ from nefia.api.rechecks import ProviderAnswer, Question
 from nefia.portal import openid
 from nefia.portal.settings import OpenIdSettings
 from tests.portal.provider import DISCOVERY, SECRET
-from tests.portal.test_openid import _no_system_cas, client_of, fake, sign_in
+from tests.portal.signing_in import _no_system_cas, client_of, fake, sign_in
 
 __all__ = ["_no_system_cas", "fake"]
 

@@ -9,7 +9,7 @@ from nefia.raft.log import Log
 from nefia.raft.progress import MAX_IN_FLIGHT_BYTES, Mode, Progress
 from nefia.raft.timing import MAX_TENURE_MS, Options, Rounds, left_ms, tenure_covering
 from tests.raft.raft_cluster import member, members
-from tests.raft.test_raft_progress import replicating
+from tests.raft.samples import replicating
 
 MIB = 1024 * 1024
 ONE_MIB = bytes(MIB - ENTRY_OVERHEAD_BYTES)

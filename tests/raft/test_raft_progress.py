@@ -13,13 +13,7 @@ from nefia.raft.progress import (
     Mode,
     Progress,
 )
-
-
-def replicating(match_index: int = 10) -> Progress:
-    progress = Progress(next_index=match_index + 1)
-    progress.matched(match_index)
-    assert progress.mode is Mode.REPLICATE
-    return progress
+from tests.raft.samples import replicating
 
 
 def test_a_probe_is_one_message_at_a_time() -> None:

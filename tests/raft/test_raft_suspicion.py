@@ -11,7 +11,7 @@ from nefia.raft.messages import HeartbeatReply
 from nefia.raft.repair import tail_gap
 from nefia.raft.validation import CommitConflict
 from tests.raft.raft_cluster import Cluster, members
-from tests.raft.test_raft_validation import FROM, heartbeat
+from tests.raft.samples import FROM, heartbeat
 
 AGREES = "a leader that has the committed entries"
 

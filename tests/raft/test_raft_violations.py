@@ -21,7 +21,7 @@ from nefia.raft.validation import (
     check,
 )
 from tests.raft.raft_cluster import Cluster, members
-from tests.raft.test_raft_validation import (
+from tests.raft.samples import (
     FROM,
     NEWER,
     NEXT,

@@ -82,7 +82,7 @@ def _has_recent_node() -> bool:
 
 
 def _has_freezer() -> bool:
-    from tests.freezer import has_freezer  # It needs Trio, which nox's own Python may lack.
+    from tests.lab.freezer import has_freezer  # It needs Trio, which nox's own Python may lack.
 
     return has_freezer()
 

@@ -9,8 +9,8 @@ from importlib.util import find_spec
 import pytest
 
 from tests import ROOT
-from tests.end_to_end.patched import planted
 from tests.kernel.session import SESSION
+from tests.lab.patched import planted
 from tests.release_check.run import named
 from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, SHORT

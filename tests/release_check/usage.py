@@ -22,7 +22,7 @@ from tests.release_check.stage import FORMS, Stage
 RUN_THE_SUITE = ("pytest", "tests.release_check.other_python")
 """The suite has tests that import every trial and benchmark, and that read every page."""
 READ_EVERY_PAGE = ("tools.website",)
-ONLY_COPY = ("tests/kernel/image.py", "tests/mutants/tree.py", "tests/trials/docker.py")
+ONLY_COPY = ("tests/kernel/image.py", "tests/mutants/tree.py", "tests/lab/machines/docker.py")
 """These name the whole of tests/ only to copy it, or to leave it out of a copy."""
 DEFAULT_GUEST_TESTS = "tests/kernel/session.py"
 """What it names does not count, because each stage of the guest names its own tests."""

@@ -16,7 +16,7 @@ from nefia.state.machine import Machine
 from nefia.storage.snapshot import backup
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from tests import PLAIN_FILES
-from tests.end_to_end.cluster import all_tasks
+from tests.lab.cluster import all_tasks
 from tests.releases import FIXTURES
 from tests.releases.record import TAIL_QUEUES
 from tests.waiting import until

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pyrage
 
-from tests.end_to_end.cluster import PATIENT, Cluster
-from tests.hosts import Host, Switch
+from tests.lab.cluster import PATIENT, Cluster
+from tests.lab.hosts import Host, Switch
 from tests.manual.machines import Machine
 from tests.releases import FIXTURES
 from tests.releases.installed import program_of

@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 
 from tests import ROOT
-from tests.end_to_end.cluster import Daemon
+from tests.lab.cluster import Daemon
 
 ENVIRONMENTS = ROOT / ".nox" / "releases"
 

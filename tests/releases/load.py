@@ -8,7 +8,7 @@ from collections import Counter
 from itertools import count, cycle
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import all_tasks
+from tests.lab.cluster import all_tasks
 from tests.releases.data import TRANSIENT
 from tests.waiting import until
 

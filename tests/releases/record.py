@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import Cluster
+from tests.lab.cluster import Cluster
 from tests.releases import FIXTURES, RELEASES
 from tests.releases.hub import record_hub
 from tests.releases.installed import ReleaseDaemon, program_of

@@ -11,9 +11,9 @@ from contextlib import ExitStack
 
 from attrs import frozen
 
-from tests.end_to_end.cluster import PATIENT, Cluster
-from tests.end_to_end.tunnels import new_pair
-from tests.hosts import Host
+from tests.lab.cluster import PATIENT, Cluster
+from tests.lab.hosts import Host
+from tests.lab.tunnels import new_pair
 from tests.opened import Opened
 from tests.releases.installed import ReleaseDaemon
 from tests.waiting import until

@@ -8,7 +8,7 @@ import pytest
 from nefia import __version__
 from nefia.base.build import build_id
 from nefia.state.codec import FEATURES
-from tests.end_to_end.cluster import PATIENT, all_tasks
+from tests.lab.cluster import PATIENT, all_tasks
 from tests.releases import RELEASES, data
 from tests.releases.record import cluster_of
 from tests.tiers import mostly_for_release

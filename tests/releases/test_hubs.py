@@ -5,8 +5,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.end_to_end.tunnels import needs_wireguard
-from tests.hosts import needs
+from tests.lab.hosts import needs
+from tests.lab.tunnels import needs_wireguard
 from tests.releases import FIXTURES, RELEASES
 from tests.releases.data import without_instants
 from tests.releases.hub import PAGE, bare_hub

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.alerts.servers import WebServer
-from tests.config.test_files import as_root, with_namespaces
+from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.conftest import workdir  # noqa: F401
 from tests.end_to_end.own_disks import machines
 from tests.processes import free_ports

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.end_to_end.tunnels import needs_wireguard
+from tests.lab.tunnels import needs_wireguard
 from tests.releases.setups import SETUPS, SetUpHub
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]

@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 from nefia.base.clock import TrioNodeClock
 from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP
 from nefia.services.virtual_ip.claims import listen
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.netns, needs_hosts]

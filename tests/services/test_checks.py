@@ -15,7 +15,7 @@ from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from tests.processes import free_ports
-from tests.services.test_health import TENURE
+from tests.services.real_guard import TENURE
 from tests.tls.certificates import bake, write
 
 

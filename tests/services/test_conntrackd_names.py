@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from nefia.services.conntrack.conntrackd import CONFIGURATION
-from tests.hosts import TOOLS, Host, needs
+from tests.lab.hosts import TOOLS, Host, needs
 
 pytestmark = pytest.mark.realtime
 

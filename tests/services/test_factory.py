@@ -13,7 +13,7 @@ from nefia.config.schema.services import AddressConfig, CommandConfig, Wireguard
 from nefia.guard.kinds.link_owner import MARK
 from nefia.services.factory import strays
 from nefia.services.guarded.external_service import TunnelLink
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 
 pytestmark = pytest.mark.realtime
 

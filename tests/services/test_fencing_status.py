@@ -14,7 +14,7 @@ from nefia.guard.ipc import FencingSupport
 from nefia.services import fencing_status
 from nefia.services.guard_client.client import open_guard
 from nefia.services.kinds import kind_of
-from tests.services.test_guard_client import CLOCK, TENURE, begin
+from tests.services.real_guard import CLOCK, TENURE, begin
 from tests.waiting import eventually
 
 SHIPPED = FencingSupport(unit="nefia-guard.service")

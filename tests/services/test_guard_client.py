@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,6 @@ import trio
 from attrs import evolve
 from structlog.testing import capture_logs
 
-from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import CommandConfig, HookConfig, WireguardConfig
@@ -32,43 +31,24 @@ from nefia.services.guard_client.client import (
 )
 from nefia.services.guarded import external_service
 from nefia.services.guarded.external_service import MAX_READS
-from nefia.services.interface import Guard, Service, Tenure
+from nefia.services.interface import Guard, Service
 from tests import ROOT, fork_server
 from tests.guard.guard_driver import GuardProcess, hook, shell
 from tests.guard.guard_driver import guard as guard_process
 from tests.processes import lives, pid_in
+from tests.services.real_guard import (
+    CLOCK,
+    LEASE_SECONDS,
+    STOP_BUDGET,
+    TENURE,
+    begin,
+    guard_of,
+    lost,
+    over,
+)
 from tests.waiting import LIMIT_SECONDS, eventually, until
 
 pytestmark = pytest.mark.realtime
-
-LEASE_SECONDS = 60.0
-STOP_BUDGET = 0.5
-TENURE = Tenure("node-1", "cluster", 1, "it was elected")
-
-
-class OnBoottime:
-    """A `NodeClock` on the guard's clock, although the test's Trio loop uses another."""
-
-    def now(self) -> float:
-        return boottime()
-
-    async def sleep_until(self, when: float) -> None:
-        await trio.sleep(max(0.0, when - boottime()))
-
-    def deadline_scope(self, when: float) -> trio.CancelScope:
-        return trio.CancelScope(deadline=trio.current_time() + when - boottime())
-
-    def move_deadline(self, scope: trio.CancelScope, when: float) -> None:
-        scope.deadline = trio.current_time() + when - boottime()
-
-
-CLOCK: NodeClock = OnBoottime()
-
-
-async def begin(guard: GuardClient, term: int = 1, *, lease: float = LEASE_SECONDS) -> None:
-    with trio.fail_after(LIMIT_SECONDS):
-        await guard.over()
-        await guard.begin(term, boottime() + lease, STOP_BUDGET)
 
 
 async def start_with_short_lease(guard: GuardClient, config: ServiceConfig, lease: float) -> float:
@@ -89,16 +69,6 @@ async def start_with_short_lease(guard: GuardClient, config: ServiceConfig, leas
     return lease_end
 
 
-async def over(guard: GuardClient) -> None:
-    with trio.fail_after(LIMIT_SECONDS):
-        await guard.over()
-
-
-async def lost(guard: GuardClient) -> GuardLost:
-    with trio.fail_after(LIMIT_SECONDS):
-        return await guard.lost()
-
-
 async def why_none(guard: GuardClient, text: str) -> GuardLost:
     """Wait until the reason why no tenure can begin contains `text`, and return it."""
     while True:
@@ -112,18 +82,6 @@ async def why_none(guard: GuardClient, text: str) -> GuardLost:
 def sleeper(path: Path, *, before: str = "") -> CommandConfig:
     run = ("sh", "-c", f"{before}echo $$ > {path}; exec sleep 1000")
     return CommandConfig(name="app", run=run)
-
-
-def guard_of(state_dir: Path) -> int:
-    """Return the pid of this directory's guard. Unlike its log writer, it leads a session."""
-    for entry in os.listdir("/proc"):
-        with suppress(OSError, ValueError):
-            pid = int(entry)
-            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            is_one = b"nefia.guard" in words and os.fsencode(state_dir) in words
-            if is_one and os.getsid(pid) == pid:
-                return pid
-    raise AssertionError("no guard runs")
 
 
 def environment_of(pid: int) -> list[bytes]:

@@ -22,9 +22,9 @@ from nefia.services.guard_client.client import RECEIVE_SECONDS, UNIT_ONLY, open_
 from nefia.services.guard_client.connection import GuardConnection
 from tests.guard import guard_driver
 from tests.guard.guard_driver import hook
-from tests.guard.test_loop import without
+from tests.guard.hidden_processes import without
 from tests.processes import lives
-from tests.services.test_guard_client import CLOCK, STOP_BUDGET, TENURE, begin, guard_of, over
+from tests.services.real_guard import CLOCK, STOP_BUDGET, TENURE, begin, guard_of, over
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.realtime

@@ -20,7 +20,7 @@ from nefia.services.checks import client, health
 from nefia.services.checks.client import Checks
 from nefia.services.checks.eligibility import why_unreadable
 from nefia.services.interface import Tenure
-from tests.hosts import Host, needs, needs_hosts
+from tests.lab.hosts import Host, needs, needs_hosts
 from tests.processes import lives, pid_in
 from tests.waiting import LIMIT_SECONDS, eventually
 

@@ -20,9 +20,9 @@ from nefia.services.guarded import external_service
 from nefia.services.interface import Remains
 from tests.guard.guard_driver import guard as guard_process
 from tests.guard.guard_driver import shell
-from tests.guard.test_loop import without
+from tests.guard.hidden_processes import without
 from tests.node.staged_tenure import StagedGuard
-from tests.services.test_guard_client import CLOCK, TENURE, lost, over
+from tests.services.real_guard import CLOCK, TENURE, lost, over
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.realtime

@@ -18,10 +18,10 @@ from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.services.checks.health import Health
 from nefia.services.guard_client.client import open_guard
 from nefia.services.reactor.actions import ActionFailed
+from tests.services.promotions import switch, until_power_loss
+from tests.services.reactor.commands import run, shell
 from tests.services.reactor.driving import EVENT, asked, connected, reactor_config, rule, started
-from tests.services.reactor.test_reactor_actions import run, shell
-from tests.services.test_guard_client import CLOCK, TENURE, begin, over
-from tests.services.test_promotions import switch, until_power_loss
+from tests.services.real_guard import CLOCK, TENURE, begin, over
 from tests.waiting import eventually, eventually_on_stderr
 
 TOKEN = "Zq7Xw9Kp2Vb5Nj8Rt4Ym6Hg3"

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
-import signal
 import stat
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,13 +18,14 @@ from structlog.testing import capture_logs
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import HookConfig
 from nefia.guard.identity import RECORD_NAME
-from nefia.services.guard_client.client import GuardClient, open_guard
+from nefia.services.guard_client.client import open_guard
 from nefia.services.guarded import promotion_file, promotions
 from nefia.services.guarded.promotions import Promotions
 from nefia.storage import files
 from tests.guard.guard_driver import shell
+from tests.services.promotions import switch, until_power_loss
+from tests.services.real_guard import CLOCK, TENURE, begin, over
 from tests.services.remarks import warning_of
-from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, over
 from tests.waiting import LIMIT_SECONDS, eventually, eventually_on_stderr
 
 pytestmark = pytest.mark.realtime
@@ -44,29 +43,8 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(promotions, "WRITE_SECONDS", LIMIT_SECONDS)
 
 
-def switch(directory: Path, name: str = "dhcp", *, off: str = "", **keys: Any) -> HookConfig:
-    log = directory / "said"
-    return HookConfig(
-        name=name,
-        on_promote=("sh", "-c", f"echo on {name} >> {log}"),
-        on_demote=("sh", "-c", f"{off}echo off {name} $NEFIA_TERM $OWN >> {log}"),
-        **keys,
-    )
-
-
 def said(directory: Path) -> list[str]:
     return (directory / "said").read_text().splitlines()
-
-
-@asynccontextmanager
-async def until_power_loss(directory: Path, *configs: ServiceConfig) -> AsyncIterator[GuardClient]:
-    """Begin a tenure. After the block, the guard is killed and the daemon writes nothing more."""
-    with pytest.MonkeyPatch.context() as patch:
-        async with open_guard(configs, directory, CLOCK) as guard:
-            await begin(guard)
-            yield guard
-            patch.setattr(promotion_file, "write", lambda *_: None)
-            os.kill(guard_of(directory), signal.SIGKILL)
 
 
 async def lose_power_with(directory: Path, config: HookConfig) -> None:

@@ -8,7 +8,15 @@ from attrs import define, field
 from msgspec.structs import replace
 
 from nefia.state.application import Host, hosted
-from nefia.state.commands import Change, ClaimTasks, Command, NewTask, OpenSession, PushTasks
+from nefia.state.commands import (
+    Change,
+    ClaimTasks,
+    Command,
+    FailTask,
+    NewTask,
+    OpenSession,
+    PushTasks,
+)
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Refusal, Session, SessionOutcome, Task, TasksOutcome
 
@@ -83,3 +91,9 @@ class Driver:
 
     def restored(self) -> Machine:
         return Machine.from_records(self.machine.snapshot_records(), self.host)
+
+
+def finished_dead(driver: Driver) -> Task:
+    driver.push(max_attempts=1)
+    task = driver.claim()
+    return driver.task(FailTask(task.id, task.token, "broken", None))

@@ -14,8 +14,8 @@ from nefia.state.records import AccessPolicy, AccessRule, Denial, NamedNetworks,
 from nefia.state.restore import steps
 from nefia.state.tunnels.rights import TunnelRights
 from nefia.state.tunnels.validation import MAX_RESTRICTED_TUNNELS
+from tests.state.peers import restore
 from tests.state.state_driver import Driver
-from tests.state.test_peer_profiles import restore
 from tests.state.wire_records import POLICY
 
 WEB = AllowAccess("wg0", "guests", ("10.1.0.0/16", "hub"), ("443/tcp", "icmp"))

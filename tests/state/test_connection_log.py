@@ -9,8 +9,8 @@ from nefia.state import commands
 from nefia.state.records import Identity, LoggedConnection, PeerSighting, Refusal
 from nefia.state.restore import steps
 from nefia.state.tunnels import connection_log
+from tests.state.peers import key
 from tests.state.state_driver import DAY_MS, HOUR_MS, Driver
-from tests.state.test_state_tunnels import key
 
 LAPTOP = key("laptop")
 ANNA = Identity.local("Anna")

@@ -3,7 +3,6 @@ cluster's own events."""
 
 from __future__ import annotations
 
-from itertools import count
 from random import Random
 
 import pytest
@@ -11,24 +10,11 @@ import pytest
 from nefia.state import commands as c
 from nefia.state.queue.index import TaskIndex
 from nefia.state.records import Refusal, SweepOutcome, TaskState
+from tests.state.events import LARGE, OUTBOX, action, event
+from tests.state.filling import MIB, fill, limited, new_id, push, reloaded, used
 from tests.state.state_driver import DAY_MS, Driver
-from tests.state.test_memory_limit import MIB, fill, limited, new_id, push, reloaded, used
 
-OUTBOX = "_reactor"
 LIMIT = 4 * MIB
-LARGE = b'"' + b"x" * 50_000 + b'"'
-
-_events = count()
-
-
-def action(payload=b"1", **fields):
-    """Return the task of an alert for a new event."""
-    fields = {"queue": OUTBOX, "host": "rule:0", "key": f"event:{next(_events)}"} | fields
-    return c.NewTask(payload, **fields)
-
-
-def event(sender="web-1", payload=b"1", **fields):
-    return c.PushBeaconEvent((action(payload, **fields),), sender)
 
 
 def perform(driver):

@@ -13,8 +13,8 @@ from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
 from nefia.state.records import ClientSettings, PeerSighting, Refusal
+from tests.state.filling import CLAIM, LARGE, limited, push, reloaded
 from tests.state.state_driver import DAY_MS, NEW_SESSION
-from tests.state.test_memory_limit import CLAIM, LARGE, limited, push, reloaded
 
 pytestmark = pytest.mark.release
 

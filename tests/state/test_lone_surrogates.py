@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 from nefia.base.errors import InvalidArgument
 from nefia.state import commands
 from nefia.state.records import Grant, GrantKind, Identity
-from tests.state.test_state_tunnels import key
+from tests.state.peers import key
 
 HASH = "0" * 64
 SIGN_IN = Grant(HASH, GrantKind.SIGN_IN, "wg0", "a", identity=Identity("i", "s"), claims=("c",))

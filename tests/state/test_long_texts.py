@@ -8,7 +8,7 @@ import pytest
 
 from nefia.state import commands as c
 from nefia.state.records import Refusal, TaskState
-from tests.state.test_memory_limit import MIB, limited, new_id
+from tests.state.filling import MIB, limited, new_id
 
 OUTPUT = "x" * 15 * 1024
 LONG = json.dumps({"exit_code": 3, "output": OUTPUT, "omitted_bytes": 0}).encode()

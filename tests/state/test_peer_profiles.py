@@ -5,34 +5,24 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged
 from nefia.state.commands import (
-    AddTunnelPeerV4,
     RemoveTunnelPeerV3,
     RemoveTunnelPeerV4,
     RestoreTunnelPeersV4,
-    RotateTunnelKey,
     SetKeyDisabled,
     SetTunnelDefaults,
 )
 from nefia.state.machine import Machine
-from nefia.state.records import ClientSettings, PeerProfile, Refusal, TunnelDefaults, TunnelPeer
-from nefia.state.restore import PART_BYTES, decode_step, encode_step, steps
+from nefia.state.records import ClientSettings, PeerProfile, TunnelDefaults, TunnelPeer
+from nefia.state.restore import steps
 from nefia.state.tunnels import peers, profiles
+from tests.state.peers import addition, at_level_3, key, restore, rotation, v4
 from tests.state.state_driver import DAY_MS, Driver
-from tests.state.test_state_tunnels import addition, at_level_3, key
 
 OFFICE = ClientSettings(routes=("192.168.1.0/24",), dns=("192.168.1.53",))
-
-
-def v4(of: str, **fields: Any) -> AddTunnelPeerV4:
-    return replace(AddTunnelPeerV4(*astuple(addition(of))), **fields)
-
-
-def rotation(old: str, new: str, **fields: Any) -> RotateTunnelKey:
-    return RotateTunnelKey("wg0", key(new), key(old), **fields)
 
 
 def profile(driver: Driver, of: str) -> PeerProfile:
@@ -45,12 +35,6 @@ def profile(driver: Driver, of: str) -> PeerProfile:
 
 def record(driver: Driver, of: str) -> TunnelPeer:
     return driver.machine.tunnels.table.records["wg0", key(of)]
-
-
-def restore(driver: Driver, saved: list, level: int = 4) -> None:
-    for step in steps("r", saved, 1, level):
-        assert len(encode_step(step)) < 3 * PART_BYTES
-        assert not isinstance(driver.do(decode_step(encode_step(step))), Refusal)
 
 
 def test_changing_one_thing_keeps_the_rest() -> None:

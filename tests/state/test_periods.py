@@ -9,8 +9,8 @@ from nefia.state import commands as c
 from nefia.state.machine import Machine
 from nefia.state.records import Period, Refusal, TaskState
 from nefia.state.restore import decode_step, encode_step, steps
+from tests.state.filling import fill, limited, reloaded, used
 from tests.state.state_driver import DAY_MS, Driver
-from tests.state.test_memory_limit import fill, limited, reloaded, used
 
 WEEK_MS = 7 * DAY_MS
 

@@ -29,7 +29,7 @@ from nefia.state.queue import tasks as queue
 from nefia.state.queue.index import NumberSet
 from nefia.state.queue.tasks import BACKOFF_MS, backoff_ms
 from nefia.state.records import SweepOutcome, Task, TasksOutcome, TaskState, TimeOutcome
-from tests.state.state_driver import DAY_MS, Driver
+from tests.state.state_driver import DAY_MS, Driver, finished_dead
 
 LEASE_MS = 30_000
 
@@ -38,12 +38,6 @@ ANSWERS: list[Callable[[Task], Command]] = [
     lambda task: AckTask(task.id, task.token, b"1"),
     lambda task: FailTask(task.id, task.token, "no", None),
 ]
-
-
-def finished_dead(driver: Driver) -> Task:
-    driver.push(max_attempts=1)
-    task = driver.claim()
-    return driver.task(FailTask(task.id, task.token, "broken", None))
 
 
 # Order.

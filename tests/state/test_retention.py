@@ -15,8 +15,7 @@ from nefia.state.commands import (
     SetRetention,
 )
 from nefia.state.records import QueueRates, TasksOutcome, TaskState
-from tests.state.state_driver import DAY_MS, Driver
-from tests.state.test_queue import finished_dead
+from tests.state.state_driver import DAY_MS, Driver, finished_dead
 
 # Keys and retention.
 

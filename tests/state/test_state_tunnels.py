@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from typing import Any
 
 import pytest
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, InvalidArgument
 from nefia.state.commands import (
-    AddTunnelPeer,
-    AddTunnelPeerV3,
     RecordSightings,
-    RemoveTunnelPeer,
     RemoveTunnelPeerV3,
     RestoreTunnelPeers,
     RestoreTunnelPeersV3,
@@ -21,35 +17,11 @@ from nefia.state.commands import (
     validate,
 )
 from nefia.state.machine import Machine
-from nefia.state.records import PeerSighting, Refusal, TunnelOutcome, TunnelPeer
+from nefia.state.records import PeerSighting, Refusal, TunnelPeer
 from nefia.state.restore import decode_step, encode_step, steps
 from nefia.state.tunnels import peers as tunnels
+from tests.state.peers import add, addition, at_level_3, key, remove
 from tests.state.state_driver import Driver
-
-
-def key(name: str) -> str:
-    return b64encode(name.encode().ljust(32)).decode()
-
-
-def addition(of: str, **fields: Any) -> AddTunnelPeer:
-    networks, reserved = ("10.0.0.0/29", "fd00::/64"), ("10.0.0.1/32", "10.0.0.3/32", "fd00::1/128")
-    return replace(
-        AddTunnelPeer("wg0", of, key(of), networks=networks, reserved=reserved), **fields
-    )
-
-
-def at_level_3(command: AddTunnelPeer) -> AddTunnelPeerV3:
-    return AddTunnelPeerV3(*astuple(command))
-
-
-def add(driver: Driver, of: str, **fields: Any) -> TunnelPeer:
-    outcome = driver.do(addition(of, **fields))
-    assert isinstance(outcome, TunnelOutcome), outcome
-    return outcome.peer
-
-
-def remove(driver: Driver, name: str) -> None:
-    assert isinstance(driver.do(RemoveTunnelPeer("wg0", name, key(name))), TunnelOutcome)
 
 
 def states(machine: Machine) -> dict[str, str]:

@@ -8,8 +8,8 @@ from structlog.testing import capture_logs
 
 from nefia.storage import files
 from nefia.storage.wal import set_aside
+from tests.storage.stored_node import raising
 from tests.storage.syncs import Syncs
-from tests.storage.test_nothing_erased import raising
 
 
 @pytest.fixture

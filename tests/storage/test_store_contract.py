@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
-from typing import TypeAlias
 
 import pytest
 import trio
@@ -13,8 +12,6 @@ import trio.testing
 from attrs import evolve
 
 from nefia.base import errors
-from nefia.base.clock import TrioNodeClock
-from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import (
     ENTRY_OVERHEAD_BYTES,
@@ -23,95 +20,29 @@ from nefia.raft.entries import (
     Gap,
     HardState,
     RepairState,
-    SnapshotMeta,
 )
-from nefia.storage.file_store import FileStore, open_store
-from nefia.storage.interface import LogStore, Stored
-from nefia.storage.wal.format import SECTOR_BYTES
-from nefia.storage.wal.log_files import DIRECTORY, LogFiles
-from nefia.storage.wal.stable_store import name_of
-from tests.storage.memory_store import Disk, MemoryStore, open_memory
+from nefia.storage.interface import Stored
+from tests.storage.backends import (
+    ALL_BYTES,
+    VOTERS,
+    AnyStore,
+    Backend,
+    FileBackend,
+    MemoryBackend,
+    base,
+    command,
+    commands,
+    contents,
+    reopened,
+)
 from tests.waiting import LIMIT_SECONDS
 
 pytestmark = pytest.mark.slow
-
-AnyStore: TypeAlias = FileStore | MemoryStore
-
-ALL_BYTES = 1 << 30
-VOTERS = Configuration((Member("node-1", "a:1", voter=True), Member("node-2", "b:1", voter=True)))
-
-
-class FileBackend:
-    """A data directory."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path / "cluster"
-
-    async def open(self, node_id: str = "node-1") -> AnyStore:
-        return await open_store(self.path, node_id)
-
-    def spoil(self, first: int, last: int) -> None:
-        """Corrupt the entries `first`..`last`, each of which is a frame."""
-        log = LogFiles(self.path / DIRECTORY)._runs.log
-        for span in log.spans(first, last):
-            with (self.path / DIRECTORY / name_of(span.place.segment)).open("r+b") as file:
-                file.seek(span.place.sector * SECTOR_BYTES + 100)
-                file.write(b"?")
-
-    def cut(self, last: int) -> None:
-        """Zero the log after entry `last`."""
-        [span] = LogFiles(self.path / DIRECTORY)._runs.log.spans(last + 1, last + 1)
-        path = self.path / DIRECTORY / name_of(span.place.segment)
-        data = path.read_bytes()
-        begin = span.place.sector * SECTOR_BYTES
-        path.write_bytes(data[:begin] + bytes(len(data) - begin))
-
-
-class MemoryBackend:
-    """A disk in memory."""
-
-    def __init__(self) -> None:
-        self.disk = Disk()
-        self.random = Random(1)
-
-    async def open(self, node_id: str = "node-1") -> AnyStore:
-        instance_id = self.random.randbytes(8).hex()
-        return await open_memory(self.disk, node_id, TrioNodeClock(), instance_id)
-
-    def spoil(self, first: int, last: int) -> None:
-        self.disk.spoil(first, last)
-
-    def cut(self, last: int) -> None:
-        self.disk.cut(last)
-
-
-Backend: TypeAlias = FileBackend | MemoryBackend
 
 
 @pytest.fixture(params=["files", "memory"])
 def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Backend:
     return FileBackend(tmp_path) if request.param == "files" else MemoryBackend()
-
-
-def command(index: int, term: int = 1, size_bytes: int = 4) -> Entry:
-    return Entry(index, term, index.to_bytes(4, "big").rjust(size_bytes, b"."))
-
-
-def commands(first: int, last: int, term: int = 1) -> tuple[Entry, ...]:
-    return tuple(command(index, term) for index in range(first, last + 1))
-
-
-def base(index: int, term: int = 1) -> SnapshotMeta:
-    return SnapshotMeta(index, term, VOTERS, configuration_index=1)
-
-
-async def reopened(backend: Backend, store: AnyStore) -> AnyStore:
-    await store.close()
-    return await backend.open()
-
-
-async def contents(store: LogStore) -> Stored:
-    return await store.load(ALL_BYTES)
 
 
 EMPTY = Stored(

@@ -12,7 +12,7 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Gap, HardState, RepairState
 from nefia.storage.interface import Stored
 from nefia.storage.wal import log_files
-from tests.storage.test_store_contract import (
+from tests.storage.backends import (
     VOTERS,
     AnyStore,
     FileBackend,

@@ -24,7 +24,7 @@ from nefia.storage.startup import SnapshotMissing, newest_valid_snapshot
 from nefia.storage.wal import stable_store
 from tests.storage.refusals import fails_with
 from tests.storage.sample_snapshots import described, make
-from tests.storage.test_nothing_erased import flip, raising
+from tests.storage.stored_node import flip, raising
 
 pytestmark = [pytest.mark.usefixtures("small_files"), pytest.mark.slow]
 

@@ -21,7 +21,7 @@ from tests.storage.corruption import small_segments
 from tests.storage.logs import ALL_BYTES, filled
 from tests.storage.sample_snapshots import make
 from tests.storage.syncs import Syncs
-from tests.storage.test_log_files import next_write
+from tests.storage.writes import next_write
 
 pytestmark = pytest.mark.slow
 

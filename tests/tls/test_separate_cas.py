@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from nefia.node.cluster.duplicate_cluster import ASK_SECONDS
-from tests.daemon.test_config_push import add_reactor
+from tests.daemon.commands import add_reactor
 from tests.tls.cluster import new_ca, soon, tls_cluster, write_credentials
 
 

@@ -20,8 +20,7 @@ from nefia.tls.connection import TlsObject
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsNetwork, prepare
-from tests.net.net_driver import LANES, Node, connect, small
-from tests.net.test_net_tcp import NET
+from tests.net.net_driver import LANES, NET, Node, connect, small
 from tests.processes import free_ports
 from tests.tls.certificates import bake, signer, write
 from tests.waiting import eventually

@@ -16,8 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.end_to_end.test_portal_files import CLUSTER
-from tests.manual.machines import Machine, Site
+from tests.manual.machines import CLUSTER, Machine, Site
 from tests.opened import Opened
 from tests.portal.pebble import FINALIZE, ORDER, STEPS, Pebble
 from tests.waiting import until

@@ -25,16 +25,16 @@ from pathlib import Path
 
 from tests.alerts.proxy import PAGE, PROXY, block, start_proxy
 from tests.alerts.servers import HOOK, PASSWORD, PING, Mail, MailServer, WebServer, tls_of
-from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.nspawn import COMMAND_SECONDS, Machine
-from tests.end_to_end.test_stalled_disks import frozen
+from tests.lab.cluster import PATIENT
+from tests.lab.disks import frozen
+from tests.lab.machines.images import image_of_checkout, scratch, with_packages
+from tests.lab.machines.nspawn import COMMAND_SECONDS, Machine
 from tests.manual.pages import program
 from tests.services.reactor.certificates import certified
 from tests.trials import nightly_backup
 from tests.trials.company import GATEWAY, NAME, SERVER, Company
 from tests.trials.first_hub import DIALOGUE, JOIN
 from tests.trials.hub import status_of
-from tests.trials.images import image_of_checkout, scratch, with_packages
 from tests.waiting import until
 
 DISK_BYTES = 2 << 30

@@ -25,12 +25,12 @@ from attrs import frozen
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.nspawn import Machine
-from tests.hosts import Switch
+from tests.lab.cluster import PATIENT
+from tests.lab.hosts import Switch
+from tests.lab.machines.docker import DockerMachine, build_image
+from tests.lab.machines.images import scratch
+from tests.lab.machines.nspawn import Machine
 from tests.ordinary_scripts import BACKGROUND, DETACHED, IN_GROUP, SCRIPTS
-from tests.trials.docker import DockerMachine, build_image
-from tests.trials.images import scratch
 from tests.trials.page_site import CONFIG, formed, healthy, parser_for
 from tests.waiting import at_leisure
 from tools.debian_package import ROOT

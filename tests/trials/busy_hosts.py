@@ -13,9 +13,9 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.tunnels import new_pair
-from tests.hosts import Host, Switch
+from tests.lab.hosts import Host, Switch
+from tests.lab.tcp import connects, listen
+from tests.lab.tunnels import new_pair
 from tests.opened import Opened
 
 NEIGHBOUR, SERVER, SECOND_NETWORK = "10.99.0.101", "10.88.0.50", "10.88.0.0/24"

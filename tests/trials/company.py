@@ -17,8 +17,8 @@ from contextlib import ExitStack
 import httpx2
 import trio
 
-from tests.end_to_end.nspawn import Machine
-from tests.hosts import Host, Switch
+from tests.lab.hosts import Host, Switch
+from tests.lab.machines.nspawn import Machine
 from tests.portal.browser import Browser
 from tests.portal.pebble import Pebble
 from tests.trials.hub import VIRTUAL_IP, Hub

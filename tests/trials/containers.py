@@ -39,11 +39,13 @@ from nefia.admin.client import AdminClient
 from nefia.admin.why import degradations
 from nefia.base.errors import NefiaError
 from tests.admin.statuses import received
-from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.office import lost_among
-from tests.end_to_end.tcp import connects
 from tests.end_to_end.virtual_ip_watch import has_address
-from tests.hosts import Host
+from tests.lab.cluster import PATIENT
+from tests.lab.hosts import Host
+from tests.lab.machines.images import scratch
+from tests.lab.machines.podman import IMAGE, ContainerHost, build_image
+from tests.lab.tcp import connects
 from tests.manual.pages import blocks, commands, prose
 from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider
@@ -51,10 +53,8 @@ from tests.trials import unit_failovers
 from tests.trials.company import GATEWAY, NAME, PUBLIC_IP, SERVER, Company
 from tests.trials.first_hub import CONNECT, DIALOGUE, answer_setup, invite_laptop
 from tests.trials.hub import VIRTUAL_IP
-from tests.trials.images import scratch
 from tests.trials.lan_observer import TUNNEL, Observer
 from tests.trials.laptop_traffic import STREAM, open_connections
-from tests.trials.podman import IMAGE, ContainerHost, build_image
 from tests.waiting import until
 
 PAGE = "docs/start/containers.md"

@@ -23,7 +23,7 @@ import trio
 from attrs import define, field
 
 from nefia.base.clock import BootClock
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
 LEASE_SECONDS = 30.0

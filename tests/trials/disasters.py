@@ -21,7 +21,7 @@ from nefia.base.errors import NefiaError
 from nefia.raft.entries import HardState
 from nefia.storage.interface import Stored
 from nefia.storage.wal.log_files import DIRECTORY
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.storage.corruption import (
     Case,
     Files,

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-from tests.end_to_end.patched import Patch
+from tests.lab.patched import Patch
 
 
 @frozen

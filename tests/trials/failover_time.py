@@ -16,8 +16,8 @@ from pathlib import Path
 from random import Random
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import Cluster, Daemon, certified, new_cluster
-from tests.hosts import Hosts
+from tests.lab.cluster import Cluster, Daemon, certified, new_cluster
+from tests.lab.hosts import Hosts
 
 LIMIT_SECONDS = 20.0
 TRY_SECONDS = 0.5

@@ -30,11 +30,11 @@ from attrs import frozen
 
 from nefia.base.errors import NefiaError
 from nefia.guard.linux.syscalls import boottime
-from tests.end_to_end import recording_service
-from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
-from tests.end_to_end.patched import patched_tree
-from tests.end_to_end.test_disk import SLOW, hung_disk
-from tests.hosts import Hosts
+from tests.lab import recording_service
+from tests.lab.cluster import Cluster, Daemon, new_cluster
+from tests.lab.disks import SLOW, hung_disk
+from tests.lab.hosts import Hosts
+from tests.lab.patched import patched_tree
 from tests.trials.failover_mutants import MUTANTS, Mutant
 from tests.trials.failover_time import hosted_daemons
 from tests.trials.flood import flood

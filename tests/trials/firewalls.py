@@ -27,13 +27,13 @@ from attrs import frozen
 from nefia.config.parsing.writer import with_cluster
 from nefia.hub.gateway import firewalld
 from nefia.hub.gateway.keeper import RECORDS
-from tests.end_to_end.cluster import EMULATED
-from tests.end_to_end.nspawn import Machine
-from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT
-from tests.hosts import Host, Switch
+from tests.lab.cluster import EMULATED
+from tests.lab.hosts import Host, Switch
+from tests.lab.machines.images import image_of_checkout, scratch, with_packages
+from tests.lab.machines.nspawn import Machine
+from tests.lab.tcp import connects, listen
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT
 from tests.trials.hub import VIRTUAL_IP, Hub, join, status_of
-from tests.trials.images import image_of_checkout, scratch, with_packages
 from tests.trials.shipped import CLUSTER
 from tests.waiting import at_leisure
 

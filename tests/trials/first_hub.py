@@ -19,13 +19,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.end_to_end.nspawn import COMMAND_SECONDS, Machine, base_image
 from tests.hub.wg_easy import data as wg_easy
+from tests.lab.machines.images import scratch
+from tests.lab.machines.nspawn import COMMAND_SECONDS, Machine, base_image
 from tests.manual.pages import blocks, commands, prose
 from tests.portal.browser import Browser
 from tests.trials.company import FORWARDED, GATEWAY, NAME, SERVER, Company
 from tests.trials.hub import VIRTUAL_IP
-from tests.trials.images import scratch
 from tests.waiting import at_leisure
 from tools.debian_package import ROOT, build
 

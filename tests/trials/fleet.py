@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.nspawn import Machine
 from tests.manual.pages import blocks
 from tests.trials.hub import Hub
 from tests.trials.page_site import (

@@ -24,7 +24,7 @@ from typing import TypeAlias
 
 from nefia.base.errors import NefiaError
 from tests.end_to_end.gateways import TARGETS, Gateways, KeepalivedGateways, NefiaGateways
-from tests.end_to_end.traffic import PATTERNS
+from tests.lab.traffic import PATTERNS
 
 SITES: dict[str, Callable[[Path], Gateways]] = {
     "nefia": NefiaGateways,

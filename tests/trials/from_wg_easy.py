@@ -13,13 +13,13 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from tests.end_to_end.nspawn import Machine, base_image
 from tests.hub.wg_easy import data
+from tests.lab.machines.images import scratch
+from tests.lab.machines.nspawn import Machine, base_image
 from tests.manual.pages import blocks
 from tests.trials.company import NAME, SERVER, Company
 from tests.trials.first_hub import APT_OPTIONS, INSTALL, invite_laptop
 from tests.trials.hub import VIRTUAL_IP
-from tests.trials.images import scratch
 from tests.waiting import at_leisure
 from tools.debian_package import ROOT, build
 

@@ -21,15 +21,15 @@ from pathlib import Path
 
 from nefia.config.parsing.writer import with_cluster
 from tests import ROOT
-from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.nspawn import Machine
-from tests.end_to_end.tcp import connects, listen
-from tests.hosts import Host
+from tests.lab.cluster import PATIENT
+from tests.lab.hosts import Host
+from tests.lab.machines.images import image_of_checkout, scratch, with_packages
+from tests.lab.machines.nspawn import Machine
+from tests.lab.tcp import connects, listen
 from tests.trials.busy_hosts import ADD_LINK, SECOND_NETWORK, SERVER, Surroundings
 from tests.trials.firewalls import INSTALL
 from tests.trials.host_record import HostRecord, Phase
 from tests.trials.hub import VIRTUAL_IP, Hub, status_of
-from tests.trials.images import image_of_checkout, scratch, with_packages
 from tests.trials.shipped import CLUSTER
 from tests.waiting import at_leisure
 

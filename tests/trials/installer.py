@@ -19,12 +19,12 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.end_to_end.nspawn import Machine, base_image
+from tests.lab.machines.images import scratch, with_packages
+from tests.lab.machines.nspawn import Machine, base_image
 from tests.manual.pages import blocks, commands
-from tests.test_packaging import INSTALLED, LOCK
+from tests.packaged import INSTALLED, LOCK
 from tests.trials.company import Company
 from tests.trials.first_hub import APT_OPTIONS, follow_page, lose_leader, secrets_of
-from tests.trials.images import scratch, with_packages
 from tests.trials.package_steps import EXEMPTION, invocations, kill
 from tests.waiting import at_leisure
 from tools.debian_package import NETWORK, ROOT, build_system

@@ -14,12 +14,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.end_to_end.nspawn import base_image
+from tests.lab.machines.images import scratch
+from tests.lab.machines.nspawn import base_image
+from tests.packaged import LOCK
 from tests.release_check.not_tested import not_tested
 from tests.release_check.other_python import find
-from tests.test_packaging import LOCK
 from tests.trials.hub import Hub
-from tests.trials.images import scratch
 from tests.trials.installer import CHECKOUT, SCRIPT
 from tools.debian_package import ROOT
 

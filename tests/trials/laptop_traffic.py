@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
-from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
+from tests.lab.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
 from tests.trials.company import SERVER, Company
 
 STREAM = "UDP stream"

@@ -21,7 +21,7 @@ from playwright.sync_api import Page, expect
 from nefia.config.schema.portal import PROXY_SOCKET
 from tests import ROOT
 from tests.end_to_end.vpn import Hub
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.trials.lemonldap import PASSWORD, LemonLdap, start_nginx
 from tests.trials.portal import administrator, assert_nowhere, click, private_key_in, scan
 from tests.trials.portal_company import CLIENT_SECRET, ISSUER, SERVER, URL, Company

@@ -12,8 +12,8 @@ from typing import Any
 
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import rsa, serialization
-from tests.end_to_end.tcp import connects
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.tcp import connects
 from tests.trials.portal_company import CLIENT_SECRET, ISSUER, PROVIDER, URL, WEB, Provider
 from tests.waiting import at_leisure
 

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 
+from tests.lab.machines.images import image_of_checkout, scratch
 from tests.trials import scenarios
 from tests.trials.hub import Hub
-from tests.trials.images import image_of_checkout, scratch
 
 
 def all_scenarios() -> dict[str, Callable[[Hub], None]]:

@@ -26,9 +26,9 @@ from pathlib import Path
 from nefia.admin.client import connect
 from nefia.base.errors import NefiaError
 from nefia.base.text import parse_size
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.end_to_end.virtual_ip_watch import holders
-from tests.hosts import Hosts
+from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.hosts import Hosts
 from tests.waiting import until
 
 MIB = 2**20

@@ -27,10 +27,10 @@ from pathlib import Path
 from random import Random
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import Cluster
-from tests.end_to_end.conversations import socket_on, tcp_pair
 from tests.end_to_end.office import Node
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster
+from tests.lab.conversations import socket_on, tcp_pair
+from tests.lab.hosts import Host, Switch
 from tests.lab.links import Link
 from tests.opened import Opened
 from tests.waiting import at_leisure

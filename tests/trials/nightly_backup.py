@@ -8,8 +8,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.end_to_end.nspawn import Machine
-from tests.end_to_end.ssh import SSHD, SSHD_PROGRAM
+from tests.lab.machines.nspawn import Machine
+from tests.lab.ssh import SSHD, SSHD_PROGRAM
 from tests.manual.pages import blocks, commands, program
 from tests.trials.company import SERVER
 from tests.trials.hub import Hub

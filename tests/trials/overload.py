@@ -31,11 +31,10 @@ from nefia.net.channel import MAX_FRAME_BYTES, FrameKind
 from nefia.net.handshake import ASK, RAFT, WAIT, Hello, Welcome, decode, encode
 from nefia.raft.messages import PreVote
 from nefia.state.codec import MESSAGES
-from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
-from tests.end_to_end.test_abuse import ENTRIES, admin, frame
-from tests.end_to_end.test_fairness import UPGRADE, running_reactor
+from tests.end_to_end.raw_connections import ENTRIES, admin, frame
+from tests.lab.cluster import Cluster, Daemon, new_cluster
 from tests.processes import free_ports, memory_kib
-from tests.trials.reactor_load import with_reactors
+from tests.trials.reactor_load import UPGRADE, running_reactor, with_reactors
 from tests.waiting import until
 
 FLOOD_SECONDS = 3.0

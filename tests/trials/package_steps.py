@@ -11,10 +11,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.images import INSTALL
+from tests.lab.machines.nspawn import Machine
 from tests.manual.pages import program
 from tests.trials.hub import Hub, elections
-from tests.trials.images import INSTALL
 from tests.waiting import until
 from tools.debian_package import ROOT, build, build_system
 

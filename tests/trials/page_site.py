@@ -11,11 +11,11 @@ from pathlib import Path
 
 from nefia.admin.why import degradations
 from tests.admin.statuses import received
-from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
+from tests.lab.cluster import PATIENT
+from tests.lab.machines.images import image_of_checkout, scratch, with_packages
+from tests.lab.machines.nspawn import LOOK_SECONDS, Machine
 from tests.manual.pages import Block, blocks, commands
 from tests.trials.hub import Hub, join, status_of
-from tests.trials.images import image_of_checkout, scratch, with_packages
 from tests.waiting import until
 
 INSTALL = "apt-get install --yes --no-install-recommends openssh-client openssh-server"

@@ -16,8 +16,8 @@ from pathlib import Path
 
 from tests.end_to_end.lan import SERVICE, V4, V6
 from tests.end_to_end.paused_leader import PausableLan
-from tests.end_to_end.tunnels import longest_gap
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.tunnels import longest_gap
 
 LEASE_LEFT_SECONDS = 3.0
 PARTITION_SECONDS = 6

@@ -18,9 +18,9 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.end_to_end import recording_service
-from tests.end_to_end.cluster import paused
 from tests.end_to_end.sites import CLIENT_SIDE, Site
+from tests.lab import recording_service
+from tests.lab.cluster import paused
 from tests.trials.failovers import overlaps_of, runs_in
 from tests.waiting import until
 

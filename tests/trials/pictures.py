@@ -17,7 +17,7 @@ from playwright.sync_api import expect
 
 from tests import ROOT
 from tests.end_to_end.vpn import Hub, address_service
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.trials.portal import administrator
 from tests.trials.portal_company import SERVER, WEB, Company
 from tests.waiting import until

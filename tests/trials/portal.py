@@ -28,8 +28,8 @@ from PIL import Image
 from playwright.sync_api import Page, expect
 
 from nefia.tls.tunnel_keys import public_key_of
-from tests.end_to_end.tcp import connects
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL
+from tests.lab.tcp import connects
+from tests.lab.tunnels import HUB_IN_TUNNEL
 from tests.trials.portal_company import (
     CLIENT_SECRET,
     DESK_ADDRESSES,

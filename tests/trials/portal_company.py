@@ -25,11 +25,11 @@ from playwright.sync_api import BrowserContext, Page, expect, sync_playwright
 
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import rsa, serialization, x509
-from tests.end_to_end.cluster import Cluster
-from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.end_to_end.vpn import Hub, address_service
-from tests.hosts import Host, Switch
+from tests.lab.cluster import Cluster
+from tests.lab.hosts import Host, Switch
+from tests.lab.tcp import connects, listen
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.tls.certificates import Recipe, bake, write
 from tests.waiting import LIMIT_SECONDS, at_leisure

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from tests.end_to_end.tcp import connects
+from tests.lab.tcp import connects
 from tests.processes import lives
 from tests.trials.portal import (
     PHONE,

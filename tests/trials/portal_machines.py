@@ -18,8 +18,8 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from tests.end_to_end.ssh import OPTIONS, SSHD, SSHD_PROGRAM
 from tests.end_to_end.vpn import address_service
+from tests.lab.ssh import OPTIONS, SSHD, SSHD_PROGRAM
 from tests.trials.portal import accept, click, link_in
 from tests.trials.portal_company import SERVER, URL, Company
 from tests.trials.portal_help_desk import VIEWPORTS, Desk

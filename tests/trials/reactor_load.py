@@ -25,7 +25,7 @@ from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnec
 
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.processes import free_ports
 from tests.waiting import until
 
@@ -206,3 +206,13 @@ def show(beacons: Beacons, tasks: dict[str, int]) -> None:
 
 if __name__ == "__main__":
     main()
+
+UPGRADE = (
+    b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+)
+
+
+def running_reactor(leader: Daemon) -> dict[str, Any] | None:
+    [reactor] = leader.status()["services"]
+    return reactor if reactor["state"] == "running" else None

@@ -22,7 +22,7 @@ from benchmarks.connections import AGE_SECONDS
 from benchmarks.measure import TUNNEL_PROGRAMS, require_programs
 from tests import ROOT
 from tests.end_to_end.office import NefiaOffice, Node
-from tests.end_to_end.ssh import SSH_PROGRAMS, ssh, start_sshd
+from tests.lab.ssh import SSH_PROGRAMS, ssh, start_sshd
 from tests.trials.film import GREEN, RED, Film, Pane
 
 PROMPT = "server$ "

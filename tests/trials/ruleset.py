@@ -18,8 +18,8 @@ import time
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from tests.end_to_end.tunnels import longest_gap
 from tests.end_to_end.vpn import Hub, Vpn
+from tests.lab.tunnels import longest_gap
 from tests.waiting import at_leisure
 
 COMMAND = {"name": "app", "kind": "command", "run": ["sleep", "infinity"]}

@@ -24,9 +24,9 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-from tests.end_to_end.cluster import Daemon
 from tests.end_to_end.lan import V4, Lan
-from tests.end_to_end.traffic import socket_on
+from tests.lab.cluster import Daemon
+from tests.lab.traffic import socket_on
 from tests.waiting import until
 
 JOB = """

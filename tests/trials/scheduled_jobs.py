@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from functools import partial
 
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.nspawn import Machine
 from tests.manual.pages import blocks
 from tests.trials.hub import Hub
 from tests.trials.page_site import CRASHES, PLANNED, follow, formed, healthy, parser_for, tasks_of

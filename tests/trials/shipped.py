@@ -25,16 +25,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.end_to_end.nspawn import Machine, base_image
 from tests.end_to_end.virtual_ip_watch import repeating
-from tests.freezer import has_freezer, unkillable
-from tests.hosts import Switch
+from tests.lab.freezer import has_freezer, unkillable
+from tests.lab.hosts import Switch
+from tests.lab.machines.images import scratch
+from tests.lab.machines.nspawn import Machine, base_image
 from tests.manual.pages import STEP_BY_STEP, blocks
 from tests.release_check.not_tested import not_tested
 from tests.releases import RELEASES
 from tests.services.reactor.certificates import certified
 from tests.trials.hub import VIRTUAL_IP, Hub, changes_go_on, join, listening, status_of
-from tests.trials.images import scratch
 from tests.trials.package_steps import (
     FAULTS,
     install,

@@ -27,8 +27,8 @@ from typing import NamedTuple, TypeAlias
 
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import paused
 from tests.end_to_end.readme_hub import HubNode, ReadmeHub
+from tests.lab.cluster import paused
 from tests.processes import anonymous_kib
 from tests.waiting import at_leisure
 

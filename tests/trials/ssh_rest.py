@@ -18,9 +18,9 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.office import IPV4, NefiaOffice
-from tests.end_to_end.ssh import ssh, start_sshd
+from tests.lab.cluster import PATIENT
+from tests.lab.ssh import ssh, start_sshd
 from tests.waiting import LIMIT_SECONDS
 
 EVENTS = ("switchover", "kill", "power loss")

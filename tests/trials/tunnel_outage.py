@@ -16,8 +16,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import VIRTUAL_IP, Network, Ping, longest_gap
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.tunnels import VIRTUAL_IP, Network, Ping, longest_gap
 from tests.opened import Opened
 from tests.waiting import until
 

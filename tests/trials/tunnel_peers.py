@@ -18,9 +18,9 @@ from pathlib import Path
 
 from nefia.base.errors import EXIT_DEGRADED
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.end_to_end.cluster import PATIENT, Daemon
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, Ping, longest_gap, write_tunnel
-from tests.hosts import Host
+from tests.lab.cluster import PATIENT, Daemon
+from tests.lab.hosts import Host
+from tests.lab.tunnels import HUB_IN_TUNNEL, Ping, longest_gap, write_tunnel
 from tests.trials.tunnel_outage import Tunnelled
 from tests.waiting import until
 
@@ -220,3 +220,7 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
+
+SERVER = "10.77.0.11"
+"""A peer of the tunnel's file."""
+ALLOWED, DENIED = 5001, 5002

@@ -27,9 +27,11 @@ import nefia
 from nefia.tls.tunnel_keys import public_key_of
 from tests.alerts import proxy
 from tests.alerts.servers import WebServer, tls_of
-from tests.end_to_end.tcp import connects
-from tests.hosts import Host
 from tests.hub.wg_easy import data
+from tests.lab.hosts import Host
+from tests.lab.machines.docker import DockerMachine, build_image
+from tests.lab.machines.images import scratch
+from tests.lab.tcp import connects
 from tests.manual.pages import blocks, program, prose
 from tests.services.reactor.certificates import certified
 from tests.trials import containers as page
@@ -37,11 +39,9 @@ from tests.trials import nightly_backup
 from tests.trials.busy_hosts import Surroundings
 from tests.trials.company import CA_IP, NAME, SERVER
 from tests.trials.containers import INSIDE, Containers, ask, at_leisure, go_through, set_up_hub
-from tests.trials.docker import DockerMachine, build_image
 from tests.trials.first_hub import DIALOGUE, answer_setup
 from tests.trials.host_record import HostRecord, Phase
 from tests.trials.hub import VIRTUAL_IP
-from tests.trials.images import scratch
 from tests.trials.lan_observer import Observer
 from tools.debian_package import ROOT
 

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from tests.end_to_end.nspawn import Machine, base_image
 from tests.end_to_end.office import lost_among
+from tests.lab.machines.images import scratch
+from tests.lab.machines.nspawn import Machine, base_image
 from tests.trials import first_hub
 from tests.trials.company import Company
 from tests.trials.hub import status_of
-from tests.trials.images import scratch
 from tests.trials.laptop_traffic import STREAM, open_connections
 from tests.waiting import at_leisure
 from tools.debian_package import ROOT, build

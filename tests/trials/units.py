@@ -34,12 +34,12 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.guard.linux import cgroups
 from tests import DEVELOPMENT_LOCK, ROOT
-from tests.end_to_end.nspawn import Machine
-from tests.end_to_end.patched import Patch, planted
-from tests.end_to_end.tunnels import new_pair, write_tunnel
 from tests.end_to_end.virtual_ip_watch import repeating
-from tests.freezer import unkillable
-from tests.hosts import Host, Switch
+from tests.lab.freezer import unkillable
+from tests.lab.hosts import Host, Switch
+from tests.lab.machines.nspawn import Machine
+from tests.lab.patched import Patch, planted
+from tests.lab.tunnels import new_pair, write_tunnel
 from tests.manual.pages import blocks
 from tests.opened import Opened
 from tests.trials.lan_observer import PORT, TUNNEL, Observer, Sightings

@@ -44,7 +44,7 @@ from nefia.state.codec import FEATURES
 from nefia.storage.file_store import open_store
 from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.snapshot.backup import newest_in
-from tests.end_to_end.cluster import PATIENT, new_cluster
+from tests.lab.cluster import PATIENT, new_cluster
 from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.busy_hub import busy
 from tests.releases.crashing import crash_at

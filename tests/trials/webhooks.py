@@ -27,7 +27,7 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import Sender
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.manual.pages import program
 from tests.processes import free_ports
 from tests.trials.reactor_load import with_reactors

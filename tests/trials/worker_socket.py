@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.nspawn import Machine
 from tests.manual.pages import blocks, commands
 from tests.trials.hub import Hub
 from tests.trials.page_site import follow, formed, healthy, parser_for, tasks_of

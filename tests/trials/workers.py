@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.manual.pages import program
 from tests.waiting import until
 

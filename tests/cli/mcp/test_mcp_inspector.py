@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
 from tests.end_to_end.conftest import workdir  # noqa: F401
+from tests.lab.cluster import PATIENT, Daemon, new_cluster
 
 INSPECTOR = shutil.which("mcp-inspector")
 SECONDS = 60.0

@@ -29,18 +29,9 @@ from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
 from tests.admin.statuses import BOTH, FAILED, LEADING, sent, status
 from tests.cli.fake_daemon import TASK
+from tests.cli.mcp.tools import READING
 
 CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
-READING = {
-    "nefia.cluster.status",
-    "nefia.cluster.members",
-    "nefia.cluster.history",
-    "nefia.service.list",
-    "nefia.queue.stats",
-    "nefia.queue.list",
-    "nefia.queue.show",
-    "nefia.session.list",
-}
 ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_peer": {"id": "node-2", "addr": "10.99.0.2:9700"},
     "remove_peer": {"id": "node-2"},

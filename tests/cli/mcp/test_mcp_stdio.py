@@ -16,9 +16,9 @@ from mcp.client.stdio import StdioServerParameters, stdio_client
 from mcp_types import TextContent
 
 from nefia.cli.mcp.models import NOTICE
-from tests.cli.mcp.test_mcp_server import READING
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.cli.mcp.tools import READING
 from tests.end_to_end.conftest import workdir  # noqa: F401
+from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
 
 pytestmark = pytest.mark.end_to_end
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.daemon.http.browser import BROWSER, browse
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster, paused
 from tests.end_to_end.conftest import workdir  # noqa: F401
+from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster, paused
 from tests.processes import free_ports
 from tests.waiting import until
 

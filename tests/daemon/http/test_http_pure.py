@@ -13,7 +13,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from ruamel.yaml import YAML
 
 from nefia.api.history import LastFailover
-from nefia.api.queue import QueuePage
 from nefia.api.status import Status
 from nefia.daemon.http.metrics import Meters
 from nefia.daemon.http.probes import not_following, not_leading, not_ready
@@ -24,20 +23,16 @@ from tests.admin.statuses import (
     LEADING,
     NONE,
     NOTICE,
-    QUEUE,
     RUNNING,
     TUNNEL,
     WARNING,
     failed,
     gone,
     ignoring,
-    member,
-    peer,
     status,
 )
+from tests.daemon.http.canned import HEARD, LEADER, MEMBERS, QUEUES
 
-HEARD = [peer("node-2", heard_ms=40), peer("node-3", heard_ms=35)]
-LEADER = status(HEARD, **LEADING)
 FOLLOWER = status(BOTH)
 LEADERLESS = status([gone("node-2"), gone("node-3")], **NONE, healthy=False)
 LAPSED = status(HEARD, **LEADING | {"lease_left_ms": 0})
@@ -85,10 +80,6 @@ def samples(text: bytes) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
 def shown(text: bytes, name: str, **labels: str) -> float | None:
     return samples(text).get((f"nefia_{name}", tuple(sorted(labels.items()))))
-
-
-QUEUES = QueuePage({"mail": QUEUE}, None)
-MEMBERS = [member("node-1", "Leader", local=True, lag=0), member("node-2", lag=12)]
 
 
 def test_metrics_of_a_leader() -> None:

@@ -28,8 +28,8 @@ from tests.admin.statuses import (
     member,
     status,
 )
+from tests.daemon.http.canned import WELL, Canned, listening
 from tests.daemon.http.client import get
-from tests.daemon.http.test_http_listener import WELL, Canned, listening
 
 pytestmark = pytest.mark.timeout(30)
 

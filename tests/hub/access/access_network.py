@@ -18,7 +18,7 @@ from nefia.hub.access.layout import layout_of
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.tables import AccessTables
 from nefia.state.records import AccessRule, TunnelAccess
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.opened import Opened
 
 SERVER, HUB = "10.1.0.2", "10.77.0.1"

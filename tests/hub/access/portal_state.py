@@ -8,9 +8,8 @@ from msgspec.structs import replace
 
 from nefia.state import commands as c
 from nefia.state.records import Grant, GrantKind, Identity, PeerProfile, TimeOutcome, TunnelPeer
+from tests.state.peers import key, v4
 from tests.state.state_driver import HOUR_MS, Driver
-from tests.state.test_peer_profiles import v4
-from tests.state.test_state_tunnels import key
 
 ADA = Identity.local("ada")
 BOB, EVE = Identity("https://id", "bob"), Identity("https://id", "eve")
@@ -63,3 +62,7 @@ class PortalState(Driver):
     @property
     def hashes(self) -> set[str]:
         return set(self.tunnels.grants.table.records)
+
+
+PHONE = TunnelPeer("wg0", "phone", key("phone"), ("10.0.0.2/32",))
+ROUTER = replace(PHONE, allowed_ips=("10.0.0.2/32", "192.168.7.0/24"))

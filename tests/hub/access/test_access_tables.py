@@ -17,8 +17,8 @@ from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import ACK, NETLINK_NETFILTER, Netlink, message
 from nefia.hub.access import layout, tables
 from nefia.hub.link import matches
-from tests.hosts import Host, needs_hosts
 from tests.hub.access.access_network import HUB, SERVER, WITNESS, AccessNetwork, restriction
+from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import LIMIT_SECONDS, until
 
 pytestmark = [pytest.mark.netns, needs_hosts]

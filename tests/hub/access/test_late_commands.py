@@ -10,9 +10,8 @@ from nefia.state.records import Denial, GrantKind, Identity, TunnelOutcome
 from nefia.state.tunnels import people
 from nefia.state.tunnels.visitors import MAX_RETIRED_PER_DAY
 from tests.hub.access.portal_state import ADA, BOB, DONE, EVE, UNKNOWN, PortalState, grant, peer
+from tests.state.peers import key, rotation
 from tests.state.state_driver import DAY_MS, HOUR_MS
-from tests.state.test_peer_profiles import rotation
-from tests.state.test_state_tunnels import key
 
 ANNA = Identity.local("anna")
 REMOVAL = c.RemoveTunnelPeerV4("wg0", "phone", key("phone"))

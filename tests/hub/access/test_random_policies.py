@@ -23,10 +23,10 @@ from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.hub.peers.reach import Reach
 from nefia.hub.peers.survey import Survey
 from nefia.state.records import AccessPolicy, PeerProfile, TunnelAccess, TunnelPeer
-from tests.hosts import needs_hosts
 from tests.hub.access import policy_model as model
 from tests.hub.access.access_network import AccessNetwork
 from tests.hub.actions.office import new_key
+from tests.lab.hosts import needs_hosts
 
 GROUPS = (*model.GROUPS, "typo", "")
 POINTS = [*product(model.ADDRESSES, model.SERVICES)]

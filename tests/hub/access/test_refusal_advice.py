@@ -7,7 +7,7 @@ from nefia.base.text import format_second
 from nefia.net.trust import Trust
 from nefia.raft.configuration import RevokedKey, RevokedName
 from nefia.state.queue.senders import key_from
-from tests.admin.test_worker_gate import parsed, through_gate, to
+from tests.admin.gated import parsed, through_gate, to
 
 OF_REACTOR = key_from("web-1", "1")
 

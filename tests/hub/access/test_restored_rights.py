@@ -13,9 +13,8 @@ from nefia.state.tunnels.rights import (
     encode_rights,
     with_rights,
 )
-from tests.hub.access.portal_state import ADA, BOB, EVE
-from tests.hub.access.test_terms import PHONE, ROUTER
-from tests.state.test_state_tunnels import key
+from tests.hub.access.portal_state import ADA, BOB, EVE, PHONE, ROUTER
+from tests.state.peers import key
 
 SAVED_MS = 100
 BARE = PeerProfile("wg0", key("phone"))

@@ -3,14 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from nefia.state.records import PeerProfile, PeerState, Person, TunnelPeer
+from nefia.state.records import PeerProfile, PeerState, Person
 from nefia.state.tunnels import group_sources, rule
-from tests.hub.access.portal_state import BOB, EVE
-from tests.state.test_state_tunnels import key
+from tests.hub.access.portal_state import BOB, EVE, PHONE, ROUTER
+from tests.state.peers import key
 
 NOW = 100
-PHONE = TunnelPeer("wg0", "phone", key("phone"), ("10.0.0.2/32",))
-ROUTER = replace(PHONE, allowed_ips=("10.0.0.2/32", "192.168.7.0/24"))
 OWN_GROUP = {"group": "own", "is_group_fixed": True}
 
 

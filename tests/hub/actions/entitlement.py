@@ -24,8 +24,8 @@ from nefia.hub.peers.admission import admit
 from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
 from tests.hub.actions.office import BRANCH, ISSUER, PRINTER, WG0, Office, Visitor, secret_in
-from tests.hub.actions.test_restore import GROUPS, TARGETS, access, restore, save
-from tests.state.test_state_tunnels import key as key_of
+from tests.hub.actions.restoring import GROUPS, TARGETS, access, restore, save
+from tests.state.peers import key as key_of
 
 STAFF, GUEST, HELP_DESK = ("bob", "carl"), "gina", "ada"
 CLAIMS = ("it", "staff", "contractor", "intern")

@@ -20,7 +20,7 @@ from attrs import asdict
 from nefia.base.errors import NefiaError
 from tests.hub.actions.manual_model import DAY, ISSUER, NEVER, RULES, Access, Model, OpenId, Refused
 from tests.hub.actions.office import BRANCH, PRINTER, Office, Visitor, new_key, secret_in
-from tests.hub.actions.test_restore import access, restore, save
+from tests.hub.actions.restoring import access, restore, save
 from tests.portal.browser import Browser, Page
 from tests.portal.web import Web
 

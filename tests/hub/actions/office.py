@@ -26,10 +26,11 @@ from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
+from nefia.hub.vault import Vault
 from nefia.node.node import Node
 from nefia.state.records import Identity
 from tests.node.cluster import Cluster
-from tests.state.test_state_tunnels import key
+from tests.state.peers import key
 
 HOUR = 3600
 ISSUER = "https://id.example.com"
@@ -201,3 +202,28 @@ class Visitor:
 
     async def use(self, public_key: str = "") -> Any:
         return await self("use_invitation", public_key=public_key or new_key())
+
+
+async def split_person(office):
+    await (await office.invite("laptop", owner="Gina Roe", group="contractors")).use()
+    await (await office.invite("phone", owner="gina roe")).use()
+    await office.tunnel("add", name="imported", public_key=new_key())
+
+
+async def restrict(office):
+    await office.tunnel("access_allow", group="office", to=["10.1.0.0/16"], default="any")
+    await office.tunnel("access_allow", group="contractors", to=["hub"])
+
+
+async def states(office):
+    people = (await office.ask("person_list"))["people"]
+    return {each["name"]: (each["state"], each["devices"]) for each in people}
+
+
+def leader_of(office: Office):
+    return office.cluster.up[office.cluster.leader].node
+
+
+async def vault_of(office: Office, service: str = "wg0") -> Vault:
+    await office.cluster.new_leader()
+    return await Vault.open(Hubs(Context(leader_of(office))), service)

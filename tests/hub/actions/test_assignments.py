@@ -9,9 +9,7 @@ import pytest
 from nefia.api.assignments import Suggestion
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel import assignment_list
-from tests.hub.actions.office import new_key, refused
-from tests.hub.actions.test_groups import restrict
-from tests.hub.actions.test_people import states
+from tests.hub.actions.office import new_key, refused, restrict, split_person, states
 
 pytestmark = pytest.mark.slow
 
@@ -24,12 +22,6 @@ async def assign(office, *pairs, **params):
     return await office.ask(
         "person_assign_many", service="wg0", assignments=listed(*pairs), **params
     )
-
-
-async def split_person(office):
-    await (await office.invite("laptop", owner="Gina Roe", group="contractors")).use()
-    await (await office.invite("phone", owner="gina roe")).use()
-    await office.tunnel("add", name="imported", public_key=new_key())
 
 
 async def test_a_removal_lists_the_devices_of_the_same_owner(office):

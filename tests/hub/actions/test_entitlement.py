@@ -6,7 +6,7 @@ import pytest
 
 from tests.hub.actions.entitlement import Company
 from tests.hub.actions.rechecked import RecheckedCompany
-from tests.hub.actions.test_lifecycle import without_kernel  # noqa: F401
+from tests.hub.actions.restoring import without_kernel  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,8 @@ from nefia.base.errors import Conflict, NewerFormat
 from nefia.hub.hubs import Hubs
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
-from tests.hub.actions.office import new_key
-from tests.hub.actions.test_groups import restrict
-from tests.hub.actions.test_restore import access, restore, save
+from tests.hub.actions.office import new_key, restrict
+from tests.hub.actions.restoring import access, restore, save
 
 pytestmark = pytest.mark.slow
 

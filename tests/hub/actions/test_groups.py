@@ -8,17 +8,12 @@ import pytest
 
 from nefia.state.commands import VouchForPerson
 from nefia.state.records import Identity
-from tests.hub.actions.office import ISSUER, OPENID, refused
+from tests.hub.actions.office import ISSUER, OPENID, refused, restrict
 
 pytestmark = pytest.mark.slow
 
 STAFF = (*OPENID.staff, "intern")
 EVERYTHING = ["any"]
-
-
-async def restrict(office):
-    await office.tunnel("access_allow", group="office", to=["10.1.0.0/16"], default="any")
-    await office.tunnel("access_allow", group="contractors", to=["hub"])
 
 
 async def reach_of(visitor):

@@ -24,7 +24,7 @@ from tests.hub.actions.office import (
     refused,
     secret_in,
 )
-from tests.state.test_state_tunnels import key
+from tests.state.peers import key
 from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ from nefia.hub.actions.lifetimes import POLL_SECONDS
 from nefia.state.records import SealedSecret, UncheckedPerson
 from tests.hub.actions.directory import Directory
 from tests.hub.actions.office import HOUR, HUB_KEY, ISSUER, WG0, Office, new_key
-from tests.hub.actions.test_rechecks import STAFF, kept_out
-from tests.hub.actions.test_restore import restore, save
+from tests.hub.actions.restoring import restore, save
+from tests.hub.actions.staff import STAFF, kept_out
 
 pytestmark = pytest.mark.slow
 

@@ -8,26 +8,13 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import NefiaError, NewerFormat
-from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.state.codec import FEATURES
 from tests.hub.actions.office import ISSUER, refused
-from tests.node.test_node_from_backup import restore_n1
-from tests.node.test_node_split_brain import recover_alone
+from tests.hub.actions.restoring import restore_alone
+from tests.hub.actions.restoring import without_kernel as without_kernel
+from tests.node.recovering import recover_alone
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(autouse=True)
-def without_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def is_ready(*_) -> None:
-        """The first rule would make the leader probe nftables."""
-
-    monkeypatch.setattr(RuleAdmin, "_require_ready", is_ready)
-
-
-async def restore_alone(cluster) -> None:
-    await restore_n1(cluster)
-    await cluster.start("n1")
 
 
 @pytest.mark.parametrize("start_over", [recover_alone, restore_alone])

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from nefia.base.errors import Conflict
 from tests.hub.actions.directory import Directory
 from tests.hub.actions.office import Office, new_key, refused
-from tests.hub.actions.test_rechecks import GRACE, ON, STAFF, devices, staffed
+from tests.hub.actions.staff import GRACE, ON, STAFF, devices, staffed
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,17 @@ from nefia.state.commands import NewSeal, Reseal
 from nefia.state.records import SealedSecret
 from nefia.tls.tunnel_keys import public_key_of
 from tests.hub.actions.authenticator import Authenticator
-from tests.hub.actions.office import HUB_KEY, Visitor, new_key, refused, secret_in
-from tests.hub.actions.test_restore import restore
-from tests.hub.actions.test_vault import leader_of, vault_of
-from tests.state.test_state_tunnels import key
+from tests.hub.actions.office import (
+    HUB_KEY,
+    Visitor,
+    leader_of,
+    new_key,
+    refused,
+    secret_in,
+    vault_of,
+)
+from tests.hub.actions.restoring import restore
+from tests.state.peers import key
 
 NEW_KEY = key("new hub")
 PRESHARED = key("secret")

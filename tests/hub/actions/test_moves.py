@@ -7,8 +7,8 @@ import pytest
 from nefia.base.errors import Conflict, InvalidArgument, NotFound
 from nefia.state.records import Identity
 from tests.hub.actions.office import ISSUER, Office, Visitor, refused, secret_in
-from tests.hub.actions.test_rechecks import ON, kept_out, staffed
-from tests.hub.actions.test_restore import restore, save
+from tests.hub.actions.restoring import restore, save
+from tests.hub.actions.staff import ON, kept_out, staffed
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from nefia.state.machine import Machine
 from nefia.state.records import Passkey
 from tests.hub.actions.authenticator import PRESENT, VERIFIED, Authenticator
 from tests.hub.actions.office import PORTAL, refused
-from tests.hub.actions.test_restore import restore, save
+from tests.hub.actions.restoring import restore, save
 
 pytestmark = pytest.mark.slow
 

@@ -23,15 +23,10 @@ from nefia.state.records import (
 from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rights import decode_rights
-from tests.hub.actions.office import ELSEWHERE, Visitor, new_key, refused, secret_in
-from tests.hub.actions.test_restore import access, save
+from tests.hub.actions.office import ELSEWHERE, Visitor, new_key, refused, secret_in, states
+from tests.hub.actions.restoring import access, save
 
 pytestmark = pytest.mark.slow
-
-
-async def states(office):
-    people = (await office.ask("person_list"))["people"]
-    return {each["name"]: (each["state"], each["devices"]) for each in people}
 
 
 async def invited_by(admin, name):

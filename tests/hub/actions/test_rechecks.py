@@ -15,29 +15,11 @@ from nefia.hub.people.verdict import Tally
 from nefia.portal import rechecks
 from nefia.portal.settings import OpenIdSettings
 from nefia.state.records import SealedSecret
-from tests.hub.actions.directory import Directory
-from tests.hub.actions.office import HUB_KEY, ISSUER, WG0, Office, new_key, refused
-from tests.hub.actions.test_restore import restore, save
+from tests.hub.actions.office import HUB_KEY, ISSUER, WG0, new_key, refused
+from tests.hub.actions.restoring import restore, save
+from tests.hub.actions.staff import GRACE, INTERVAL, ON, STAFF, devices, kept_out, staffed
 
 pytestmark = pytest.mark.slow
-
-INTERVAL, GRACE = 10.0, 8.0
-ON = {"recheck": INTERVAL, "recheck_grace": GRACE}
-STAFF = ("anna", "bob", "carl")
-
-
-async def staffed(office: Office) -> Directory:
-    office.configure(**ON)
-    await (directory := Directory(office)).hire(*STAFF)
-    return directory
-
-
-async def devices(office: Office) -> dict[str, dict]:
-    return {it["owner"].lower(): it for it in (await office.tunnel("list"))["peers"] if it["owner"]}
-
-
-async def kept_out(office: Office) -> set[str]:
-    return {name for name, peer in (await devices(office)).items() if peer["state"] != "active"}
 
 
 @pytest.mark.parametrize(

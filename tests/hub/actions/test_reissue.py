@@ -10,7 +10,7 @@ from nefia.state.commands import AddPeerByGrant, AddTunnelPeerV4, ChangePeerByGr
 from nefia.state.records import Denial
 from nefia.state.tunnels.visitors import Visitors
 from tests.hub.actions.office import ELSEWHERE, PRINTER, Visitor, new_key, refused, secret_in
-from tests.hub.actions.test_restore import access
+from tests.hub.actions.restoring import access
 
 pytestmark = pytest.mark.slow
 

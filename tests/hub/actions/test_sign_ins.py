@@ -21,7 +21,7 @@ from tests.hub.actions.office import (
     refused,
     secret_in,
 )
-from tests.state.test_state_tunnels import key
+from tests.state.peers import key
 
 pytestmark = pytest.mark.slow
 

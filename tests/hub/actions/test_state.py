@@ -9,9 +9,8 @@ from msgspec.structs import replace
 from nefia.raft.configuration import RECOVERED, Configuration, Member, Note
 from nefia.state import commands as c
 from nefia.state.records import Denial, Grant, GrantKind, Identity, TunnelOutcome
+from tests.state.peers import key, restore, v4
 from tests.state.state_driver import HOUR_MS, Driver
-from tests.state.test_peer_profiles import restore, v4
-from tests.state.test_state_tunnels import key
 
 pytestmark = pytest.mark.slow
 

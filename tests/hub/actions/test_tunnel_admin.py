@@ -13,10 +13,10 @@ from nefia.base.errors import Conflict, NoLeader
 from nefia.hub.actions.peer_import import PeerImport
 from nefia.state.commands import AddTunnelPeer
 from nefia.state.records import TimeOutcome
-from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import needs_wireguard
-from tests.hosts import Host
-from tests.state.test_state_tunnels import key
+from tests.lab.cluster import Cluster, Daemon
+from tests.lab.hosts import Host
+from tests.lab.tunnels import needs_wireguard
+from tests.state.peers import key
 from tests.waiting import until
 
 

@@ -8,26 +8,15 @@ import trio
 from nefia.admin.actions.context import Context
 from nefia.base.errors import Conflict, InvalidArgument, TooLarge
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.hubs import Hubs
-from nefia.hub.vault import Vault
 from nefia.state.commands import StoreSecret
 from nefia.state.records import SealedSecret
 from nefia.state.tunnels import secrets
-from tests.hub.actions.office import Office
-from tests.hub.actions.test_lifecycle import recover_alone, restore_alone
-from tests.hub.actions.test_rechecks import STAFF, staffed
-from tests.hub.actions.test_restore import restore
+from tests.hub.actions.office import leader_of, vault_of
+from tests.hub.actions.restoring import restore, restore_alone
+from tests.hub.actions.staff import STAFF, staffed
+from tests.node.recovering import recover_alone
 
 pytestmark = pytest.mark.slow
-
-
-def leader_of(office: Office):
-    return office.cluster.up[office.cluster.leader].node
-
-
-async def vault_of(office: Office, service: str = "wg0") -> Vault:
-    await office.cluster.new_leader()
-    return await Vault.open(Hubs(Context(leader_of(office))), service)
 
 
 @pytest.mark.parametrize("disaster", [None, recover_alone, restore_alone])

@@ -27,8 +27,8 @@ from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.matches import ACK, SYN
 from nefia.hub.peers.admission import Admission, PeerRegistry
 from nefia.state.records import ClientSettings, TunnelDefaults
-from tests.hosts import needs_hosts
 from tests.hub.access.access_network import HUB, SERVER, AccessNetwork, restriction
+from tests.lab.hosts import needs_hosts
 
 pytestmark = [pytest.mark.netns, needs_hosts]
 

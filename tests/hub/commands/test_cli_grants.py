@@ -8,7 +8,7 @@ import pytest
 
 from nefia.base.errors import EXIT_USAGE
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.hub.commands.test_cli_tunnel_settings import sent
+from tests.hub.commands.answers import sent
 
 URL, AT = "https://vpn.example.com/invite/0123", "2027-01-01T00:00:00.000Z"
 INVITATION = {"name": "anna", "owner": None, "group": "guests", "client": {}, "lifetime_ms": None}

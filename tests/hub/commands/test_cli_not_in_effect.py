@@ -6,8 +6,7 @@ import pytest
 
 from nefia.base.errors import EXIT_FAILED, NoLeader
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.hub.commands.test_cli_person import DETAIL
-from tests.hub.commands.test_cli_tunnel import PEER
+from tests.hub.commands.answers import DETAIL, PEER
 
 PENDING = {"peer": PEER, "changed": True, "in_effect": False}
 COMMANDS = {

@@ -6,16 +6,7 @@ import pytest
 
 from nefia.base.errors import EXIT_USAGE
 from tests.cli.fake_daemon import FakeDaemon, run
-
-PERSON = {"id": "k3xq7m2a", "name": "Bob", "subject": "7", "state": "suspended", "devices": 0}
-PERSON |= dict.fromkeys(("issuer", "group", "claimed_group", "expires_at", "device_limit"))
-DETAIL = {"person": PERSON, "devices": [], "sign_ins": 0, "invitations": []}
-DETAIL |= {
-    "admitted": ["auditor"],
-    "admitted_count": 3,
-    "in_effect": False,
-    "same_owner": ["tablet"],
-}
+from tests.hub.commands.answers import DETAIL
 
 
 def test_a_removal_names_what_it_leaves(tmp_path):

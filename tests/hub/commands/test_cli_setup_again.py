@@ -5,8 +5,12 @@ from __future__ import annotations
 from nefia.cli import units
 from nefia.hub.commands.setup import questions
 from tests.cli.fake_daemon import FakeDaemon
-from tests.hub.commands.test_cli_setup import OPTIONS, STOPPED, machine  # noqa: F401 - a fixture
-from tests.hub.commands.test_cli_tunnel import HUB
+from tests.hub.commands.answers import HUB
+from tests.hub.commands.new_machine import (
+    OPTIONS,
+    STOPPED,
+    machine,  # noqa: F401 - a fixture
+)
 
 
 def test_it_says_how_to_continue_and_proposes_the_same_network(machine, monkeypatch):  # noqa: F811

@@ -14,7 +14,6 @@ from nefia.base.errors import (
     EXIT_UNKNOWN_OUTCOME,
     EXIT_USAGE,
     NoLeader,
-    OutcomeUnknown,
     UnknownAction,
 )
 from nefia.config import load
@@ -22,13 +21,9 @@ from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.hub.commands import tunnel_init
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.hub.commands.answers import ADDED, HUB, LOST, PEER
 from tests.manual.pages import STEP_BY_STEP, blocks
-from tests.state.test_state_tunnels import key
-
-HUB = {"service": "wg0", "public_key": "H=", "endpoint": "hub:7", "networks": ["10.0.0.0/24"]}
-PEER = {"name": "a", "allowed_ips": ["10.0.0.2/32"], "expires_at": None, "has_preshared_key": False}
-ADDED = {"peer": PEER, "changed": True, "in_effect": True}
-LOST = OutcomeUnknown("the leader is gone", changed="unknown")
+from tests.state.peers import key
 
 
 def test_it_is_repeated_with_the_same_key_until_there_is_an_answer(tmp_path: Path) -> None:

@@ -11,18 +11,13 @@ from nefia.base.errors import EXIT_UNKNOWN_OUTCOME, EXIT_USAGE, NoLeader
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.hub.commands.test_cli_tunnel import ADDED, HUB, LOST, PEER
-from tests.state.test_state_tunnels import key
+from tests.hub.commands.answers import ADDED, HUB, LOST, PEER, sent
+from tests.state.peers import key
 
 DEFAULTS = {"client": {"routes": ["10.5.0.0/16"], "dns": ["10.0.0.1"]}, "lifetime_ms": 86_400_000}
 LEVEL_4 = {"hub": HUB | {"defaults": DEFAULTS, "public_key": key("hub")}}
 SHOWN = LEVEL_4 | {"peer": PEER | {"public_key": key("old"), "has_preshared_key": True}}
 UPGRADE = "Upgrade all members first"
-
-
-def sent(fake: FakeDaemon, number: int = -1) -> dict:
-    unasked = ("action", "seq", "forward", "request_id", "name", "public_key")
-    return {name: value for name, value in fake.requests[number].raw.items() if name not in unasked}
 
 
 def test_a_peers_own_settings_take_the_place_of_the_defaults(tmp_path: Path) -> None:

@@ -10,8 +10,8 @@ from nefia.guard.kinds import link_owner
 from nefia.hub.commands import tunnel_init
 from nefia.hub.commands.setup import questions
 from tests.cli.fake_daemon import run
-from tests.hub.commands.test_cli_setup import OPTIONS, STOPPED
-from tests.hub.commands.test_cli_setup import machine as machine
+from tests.hub.commands.new_machine import OPTIONS, STOPPED
+from tests.hub.commands.new_machine import machine as machine
 from tests.processes import free_ports
 
 pytestmark = pytest.mark.release

@@ -9,8 +9,8 @@ from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.hub.commands import tunnel_init
 from nefia.hub.commands.setup import network
-from tests.hub.commands.test_cli_setup import OPTIONS, STOPPED
-from tests.hub.commands.test_cli_setup import machine as machine
+from tests.hub.commands.new_machine import OPTIONS, STOPPED
+from tests.hub.commands.new_machine import machine as machine
 
 pytestmark = pytest.mark.release
 

@@ -6,7 +6,7 @@ import math
 import random
 import socket
 from collections import Counter
-from ipaddress import ip_address, ip_interface
+from ipaddress import ip_address
 from itertools import count
 
 import pytest
@@ -14,7 +14,6 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import OutcomeUnknown, PeerUnreachable
-from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.guard.linux.netlink import Address, packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import ASSURED, ESTABLISHED, HUB_LABEL, Connection, Devices
@@ -23,31 +22,9 @@ from nefia.hub.connections.feed import Feed
 from nefia.hub.connections.ledger import MAX_FILLED, Caps, Ledger, Refusal
 from nefia.hub.link.matches import label
 from nefia.state.codec import Malformed
+from tests.hub.connections.samples import DEVICES, NODE, SERVER, VIRTUAL_IP, devices, path, tcp
 
-VIRTUAL_IP, NODE, SERVER = "192.0.2.10", "192.0.2.1", "192.0.2.100"
 SYN_SENT, TIME_WAIT = 1, 7
-
-
-def devices(**networks: str) -> Devices:
-    return Devices.of(
-        {
-            key: WireguardPeer(public_key=key, name=key, allowed_ips=(ip_interface(network),))
-            for key, network in networks.items()
-        }
-    )
-
-
-DEVICES = devices(a="10.77.0.1/32", b="10.77.0.2/32", c="10.77.0.3/32")
-
-
-def path(protocol: int, source: str, port: int, destination: str, destination_port: int) -> bytes:
-    ips = ip_address(source).packed + ip_address(destination).packed
-    return bytes([protocol]) + ips + port.to_bytes(2) + destination_port.to_bytes(2)
-
-
-def tcp(device: int, port: int, state: int = ESTABLISHED, source: str = VIRTUAL_IP) -> Connection:
-    original = path(socket.IPPROTO_TCP, f"10.77.0.{device}", port, SERVER, 22)
-    return Connection(original, path(socket.IPPROTO_TCP, SERVER, 22, source, port), tcp_state=state)
 
 
 def new_ledger(caps: Caps, on_change=lambda _: None) -> Ledger:

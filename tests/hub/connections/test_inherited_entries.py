@@ -19,9 +19,9 @@ import pytest
 
 from nefia.guard.linux.netlink import attributes_in, each_message
 from nefia.hub.connections.conntrack import Timeouts, changes_in, insertion
-from tests.hosts import needs_hosts
 from tests.hub.access.access_network import AccessNetwork
-from tests.hub.connections.test_conntrack import TCP, UDP, Gateway
+from tests.hub.connections.gateway import TCP, UDP, Gateway
+from tests.lab.hosts import needs_hosts
 from tests.waiting import SLOWDOWN, until
 
 pytestmark = [pytest.mark.netns, needs_hosts]

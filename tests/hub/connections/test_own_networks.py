@@ -11,8 +11,8 @@ import trio
 from nefia.guard.linux.netlink import packed
 from nefia.hub.connections.serving import Serving
 from nefia.hub.link.route_watch import RouteWatch
-from tests.hosts import Host, needs_hosts
-from tests.hub.connections.test_succession import Node
+from tests.hub.connections.stub_node import Node
+from tests.lab.hosts import Host, needs_hosts
 from tests.node.simulated import at_once
 
 pytestmark = [pytest.mark.netns, needs_hosts]

@@ -2,46 +2,16 @@
 
 from __future__ import annotations
 
-from itertools import count
-
 import pytest
 import trio
 
-from nefia.base.clock import TrioNodeClock
 from nefia.hub.connections.copy import Batch
-from nefia.hub.connections.ledger import Caps
 from nefia.hub.connections.succession import Succession
-from tests.hub.connections.test_connection_copies import DEVICES, VIRTUAL_IP, tcp
+from tests.hub.connections.samples import DEVICES, VIRTUAL_IP, tcp
+from tests.hub.connections.stub_node import Node
 
 SERVED_TERM = 5
 CONNECTION = tcp(1, 40_000)
-
-
-class Node:
-    """A node without standbys. It is its own kernel, which only notes the changes."""
-
-    def __init__(self) -> None:
-        self.clock = TrioNodeClock()
-        self.kernel = self
-        self.streams = count()
-        self.inserted = []
-        self.deleted = []
-
-    def caps(self):
-        return Caps(100, 10)
-
-    def standbys(self):
-        return set()
-
-    def update_table(self):
-        return trio.Event()
-
-    async def insert(self, insertions):
-        self.inserted += insertions()
-        return []
-
-    async def delete(self, paths):
-        self.deleted += paths
 
 
 def former_leader(node: Node, nursery: trio.Nursery) -> Succession:

@@ -8,7 +8,7 @@ import pytest
 
 from nefia.hub.gateway.uplinks import MAX_NETWORKS, Ways, given_networks
 from nefia.state.records import ClientSettings
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 
 MACHINE = "".join(
     f"link add eth{n} up type veth peer name port{n}; link set port{n} up;"

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from tests import ROOT
-from tests.hosts import TOOLS, Host, needs
+from tests.lab.hosts import TOOLS, Host, needs
 
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "iptables-nft")]
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts
 
 PROGRAM = """
 import subprocess

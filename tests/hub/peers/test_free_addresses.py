@@ -9,7 +9,7 @@ import pytest
 from nefia.api.values import Duration
 from nefia.base.errors import NefiaError
 from nefia.hub.peers.free_addresses import FreeAddresses, Room, room_of
-from tests.hub.peers.test_peer_settings import Leader
+from tests.hub.peers.leader import Leader
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -14,7 +14,7 @@ from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.tls.tunnel_keys import public_key_of
-from tests.state.test_state_tunnels import addition, key
+from tests.state.peers import addition, key
 
 FILE = f"""
 [Interface]

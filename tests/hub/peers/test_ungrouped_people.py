@@ -7,10 +7,10 @@ from attrs import evolve
 
 from nefia.state.commands import AddGrant, AddPeerByGrant, AddTunnelPeerV4, AllowAccess
 from nefia.state.records import Grant, GrantKind, Identity
-from tests.hub.access.test_access_order import Hub, inner
+from tests.hub.access.fake_tables import Hub
 from tests.hub.actions.office import ISSUER, OPENID, PORTAL
-from tests.hub.test_tunnel import simulated
-from tests.state.test_state_tunnels import key
+from tests.hub.fake_tunnel import inner, simulated
+from tests.state.peers import key
 
 __all__ = ["inner"]
 

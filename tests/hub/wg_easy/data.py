@@ -11,7 +11,7 @@ from pathlib import Path
 from attrs import Factory, define
 
 from nefia.tls.tunnel_keys import public_key_of
-from tests.state.test_state_tunnels import key
+from tests.state.peers import key
 
 HUB_KEY = key("hub")
 HOST, PORT, PREFIX6 = "192.0.2.10", 51999, "fdcc:ad94:bacf:61a4::cafe:"

@@ -5,8 +5,8 @@ import pytest
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from tests.cli.conftest import environment as environment
 from tests.cli.fake_daemon import run
-from tests.config.test_portal import hub as hub
-from tests.config.test_portal import loaded
+from tests.config.portal_hub import hub as hub
+from tests.config.portal_hub import loaded
 from tests.hub.wg_easy.data import HUB_KEY, write_14
 
 

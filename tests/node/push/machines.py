@@ -6,6 +6,7 @@ import os
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 from attrs import define
 
@@ -200,3 +201,20 @@ class Machines(Cluster):
                 if self.up.get(name) is process:
                     raise
         raise OutcomeUnknown("the daemon ended")
+
+
+@pytest.fixture
+async def machines(nursery, open_directory, monkeypatch):
+    async def without_thread(function, *arguments, **_):
+        await trio.sleep(0.001)
+        return function(*arguments)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    return Machines(nursery, open_directory)
+
+
+@pytest.fixture
+async def three(machines):
+    await machines.form("n1", "n2", "n3")
+    await machines.until(lambda: machines.starts)
+    return machines

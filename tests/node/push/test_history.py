@@ -29,8 +29,11 @@ from nefia.provisioning.push.sender import needed_holders
 from nefia.state.cluster.events import what_happened
 from nefia.tls import operator_key
 from nefia.tls.keystore import write_files
-from tests.config.test_push_files import open_directory  # noqa: F401
-from tests.node.push.test_push import machines, three  # noqa: F401
+from tests.config.pushed_files import open_directory  # noqa: F401
+from tests.node.push.machines import (
+    machines,  # noqa: F401
+    three,  # noqa: F401
+)
 
 pytestmark = pytest.mark.release
 

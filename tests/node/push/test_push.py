@@ -24,27 +24,11 @@ from nefia.provisioning.push.messages import Answer, Check, Fetch, Store
 from nefia.state.commands import PutStatement
 from nefia.tls import operator_key
 from nefia.tls.keystore import OPERATOR_PIN, write_files
-from tests.config.test_push_files import open_directory  # noqa: F401
-from tests.node.push.machines import Machines
+from tests.config.pushed_files import open_directory  # noqa: F401
+from tests.node.push.machines import machines as machines
+from tests.node.push.machines import three as three
 
 pytestmark = pytest.mark.release
-
-
-@pytest.fixture
-async def machines(nursery, open_directory, monkeypatch):  # noqa: F811
-    async def without_thread(function, *arguments, **_):
-        await trio.sleep(0.001)
-        return function(*arguments)
-
-    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
-    return Machines(nursery, open_directory)
-
-
-@pytest.fixture
-async def three(machines):
-    await machines.form("n1", "n2", "n3")
-    await machines.until(lambda: machines.starts)
-    return machines
 
 
 async def test_a_follower_pushes_to_all_without_a_failover(three):

@@ -25,20 +25,9 @@ from nefia.services.reactor.actions import ActionFailed, AlertSender, Commands, 
 from nefia.services.reactor.events import parse_event
 from tests.manual.pages import program
 from tests.processes import lives
+from tests.services.reactor.commands import EVENT_TEXT, EVENT_VALUE, run, shell
 from tests.services.reactor.driving import EVENT
 from tests.waiting import eventually
-
-EVENT_VALUE, EVENT_TEXT = parse_event(json.dumps(EVENT))
-
-
-def shell(script: str, *arguments: str, timeout: float = 10.0) -> ExecConfig:
-    words = ("/bin/sh", "-c", script.replace("$", "$$"), "sh", *arguments)
-    return ExecConfig(run=tuple(parse_template(word) for word in words), timeout=timeout)
-
-
-async def run(action: ExecConfig, **environment: str) -> str:
-    result = await Commands(TrioNodeClock()).run(action, EVENT_VALUE, EVENT_TEXT, environment)
-    return str(result["output"])
 
 
 class TestCommands:

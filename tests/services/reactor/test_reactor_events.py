@@ -9,7 +9,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nefia.base.errors import Conflict, InvalidArgument, NoQuorum, OutcomeUnknown, TooLarge
-from nefia.config.schema.reactor import SEVERITIES
 from nefia.services.reactor.events import (
     MAX_CLOSE_REASON_BYTES,
     MAX_EVENT_BYTES,
@@ -20,25 +19,9 @@ from nefia.services.reactor.events import (
     parse_event,
     refused,
 )
+from tests.services.reactor.events import EVENTS, JSON
 
 EVENT = {"id": "1", "type": "disk.usage", "host": "web-1"}
-
-JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.text(st.characters(codec="utf-8")),
-    lambda inner: (
-        st.lists(inner, max_size=3)
-        | st.dictionaries(st.text(st.characters(codec="utf-8")), inner, max_size=3)
-    ),
-    max_leaves=8,
-)
-NAMES = st.text(st.characters(codec="utf-8", categories=["L", "N", "P"]), min_size=1, max_size=99)
-EVENTS = st.fixed_dictionaries(
-    {"id": NAMES, "type": NAMES, "host": NAMES},
-    optional={
-        "severity": st.sampled_from(SEVERITIES),
-        "data": st.dictionaries(st.text(st.characters(codec="utf-8")), JSON, max_size=4),
-    },
-)
 
 
 @given(EVENTS, st.sampled_from([None, 2]))

@@ -14,7 +14,7 @@ from nefia.services.reactor.events import parse_event
 from nefia.services.reactor.rules import OUTBOX_QUEUE, Rules
 from nefia.state import commands as c
 from nefia.state.records import TaskState
-from tests.daemon.test_worker_socket import alone
+from tests.daemon.commands import alone
 from tests.services.reactor.driving import (
     EVENT,
     FakeNode,
@@ -24,10 +24,10 @@ from tests.services.reactor.driving import (
     rule,
     started,
 )
-from tests.services.reactor.test_reactor_outbox import Performer, begun, only, ordered
-from tests.state.test_event_shares import LARGE as LARGE_PAYLOAD
-from tests.state.test_event_shares import event
-from tests.state.test_memory_limit import MIB, fill, limited, push
+from tests.services.reactor.performer import Performer, begun, only, ordered
+from tests.state.events import LARGE as LARGE_PAYLOAD
+from tests.state.events import event
+from tests.state.filling import MIB, fill, limited, push
 from tests.tls.cluster import tls_cluster
 from tests.waiting import eventually
 

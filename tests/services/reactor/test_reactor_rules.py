@@ -31,7 +31,7 @@ from nefia.services.reactor.rules import (
 )
 from nefia.state.commands import NewTask
 from tests.services.reactor.driving import rule
-from tests.services.reactor.test_reactor_events import EVENTS
+from tests.services.reactor.events import EVENTS
 
 ENQUEUE = EnqueueConfig()
 

@@ -21,8 +21,7 @@ from nefia.storage.interface import Identity
 from nefia.storage.recovery import execute
 from nefia.storage.recovery.plan import Ticket, from_json, to_json
 from nefia.storage.recovery.rollback import KeptLog, read_kept, roll_back
-from tests.storage.recovery.test_execute import config_of
-from tests.storage.recovery.test_plan import plan_of, summary
+from tests.storage.recovery.plans import config_of, plan_of, summary
 from tests.storage.refusals import fails_with
 from tests.storage.sample_snapshots import MEMBERS
 

@@ -27,7 +27,7 @@ from nefia.base.errors import (
     OtherNode,
     RecoveryRefused,
 )
-from nefia.config import ClusterConfig, Config
+from nefia.config import Config
 from nefia.raft.configuration import RECOVERED, Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
@@ -40,6 +40,7 @@ from nefia.storage.snapshot.file_store import DATA_FILE
 from nefia.storage.snapshot.format import Encoder, SnapshotOrigin
 from nefia.storage.startup import restore
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
+from tests.storage.recovery.plans import config_of
 
 pytestmark = pytest.mark.slow
 
@@ -47,20 +48,6 @@ KILLED = 9
 STEPS = ("storage/files.py", "storage/wal/direct_writer.py")
 MAX_STEPS = 200
 TERM = 7
-
-
-def config_of(directory: Path, name: str) -> Config:
-    return Config(
-        path=None,
-        state_dir=directory,
-        cluster=ClusterConfig(
-            enabled=True,
-            node_id=name,
-            bind_addr="127.0.0.1:1",
-            advertise_addr=f"{name}.invalid:9700",
-            data_dir=directory / name,
-        ),
-    )
 
 
 async def survivor(directory: Path, name: str, length: int, **addresses: str) -> Config:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 
 import pytest
 from attrs import evolve
@@ -13,41 +12,15 @@ from nefia.raft.configuration import RECOVERED, Configuration, Member
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.timing import EPOCH_SHIFT, first_of_next_epoch
 from nefia.storage.recovery.plan import (
-    RecoveryPlan,
     Summary,
     Ticket,
     from_json,
     make_plan,
     to_json,
 )
+from tests.storage.recovery.plans import FIVE, UTC_MS, plan_of, summary
 
 pytestmark = pytest.mark.slow
-
-UTC_MS = 1_700_000_000_000
-
-FIVE = Configuration(
-    [Member(name, f"{name}:9700", voter=True, instance=f"disk-{name}") for name in "abcde"]
-    + [Member("f", "f:9700", voter=False, promote=True)]
-)
-
-
-def summary(name: str, last_index: int = 40, last_term: int = 7, term: int = 7) -> Summary:
-    return Summary(
-        node_id=name,
-        instance_id=f"disk-{name}",
-        cluster_id="cafe",
-        lineage="",
-        term=term,
-        first_index=1,
-        last_index=last_index,
-        last_term=last_term,
-        configuration_index=3,
-        configuration=FIVE,
-    )
-
-
-def plan_of(me: Summary, *others: Summary, lost: str | Sequence[str] = "cde") -> RecoveryPlan:
-    return make_plan(me, others, list(lost), address="a:9700", reason="flood", utc_ms=UTC_MS)
 
 
 def test_the_newest_log_wins_and_begins_a_new_epoch() -> None:

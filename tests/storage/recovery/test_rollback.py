@@ -13,9 +13,9 @@ from nefia.storage.file_store import open_store
 from nefia.storage.recovery import execute
 from nefia.storage.wal import set_aside, stable_store
 from tests.storage.logs import loaded
-from tests.storage.recovery.test_execute import config_of
+from tests.storage.recovery.plans import config_of
 from tests.storage.sample_snapshots import MEMBERS, described, make
-from tests.storage.test_nothing_erased import LAST, flip, names, node, raising, start
+from tests.storage.stored_node import LAST, flip, names, node, raising, start
 
 pytestmark = [pytest.mark.usefixtures("small_files"), pytest.mark.slow]
 

@@ -11,7 +11,7 @@ from nefia.raft.timing import EPOCH_SHIFT, MAX_EPOCHS_AHEAD
 from nefia.state.limits import MAX_REASON_CHARACTERS
 from nefia.storage.interface import Identity, Stored
 from nefia.storage.recovery.plan import Summary, from_json, make_plan, to_json
-from tests.storage.recovery.test_plan import FIVE, plan_of, summary
+from tests.storage.recovery.plans import FIVE, plan_of, summary
 
 THREE = Configuration(FIVE.members[:3])
 BASE = SnapshotMeta(10, 2, THREE, 4)

@@ -25,9 +25,9 @@ from pathlib import Path
 
 from nefia.config import alert_channels
 from tests.alerts.servers import WebServer
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
-from tests.hosts import Host, Switch
+from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.hosts import Host, Switch
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.waiting import at_leisure
 

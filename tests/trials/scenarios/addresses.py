@@ -7,7 +7,7 @@ import subprocess
 import time
 
 from nefia.config.parsing.writer import with_cluster
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.nspawn import Machine
 from tests.manual.machines import parse
 from tests.manual.pages import blocks
 from tests.trials.hub import PATIENT_CONFIG, Hub, changes_go_on, form, listening, status_of

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 from pyrage.x25519 import Identity
 
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.tunnels import HUB_IN_TUNNEL
 from tests.manual.pages import blocks, commands
 from tests.trials.hub import Hub, form, join
 from tests.waiting import until

@@ -7,8 +7,8 @@ import time
 
 from pyrage.x25519 import Identity
 
-from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
-from tests.end_to_end.tunnels import new_pair
+from tests.lab.machines.nspawn import LOOK_SECONDS, Machine
+from tests.lab.tunnels import new_pair
 from tests.trials.hub import PATIENT_CONFIG, VIRTUAL_IP, Hub, form, join
 from tests.trials.scenarios.push import edit, files, versions
 from tests.waiting import until

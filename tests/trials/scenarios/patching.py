@@ -16,14 +16,14 @@ from functools import partial
 from statistics import median
 from types import SimpleNamespace
 
-from tests.end_to_end.conversations import Conversation
-from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.office import IPV4
-from tests.end_to_end.ssh import ssh, start_sshd
-from tests.end_to_end.tunnels import Ping, longest_gap
+from tests.lab.conversations import Conversation
+from tests.lab.machines.images import with_packages
+from tests.lab.machines.nspawn import Machine
+from tests.lab.ssh import ssh, start_sshd
+from tests.lab.tunnels import Ping, longest_gap
 from tests.manual.pages import blocks
 from tests.trials.hub import PATIENT_CONFIG, VIRTUAL_IP, Hub, join, status_of
-from tests.trials.images import with_packages
 from tests.trials.package_steps import EXEMPTION, invocations, reboot
 from tests.waiting import at_leisure, until
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, new_pair
+from tests.lab.machines.nspawn import LOOK_SECONDS, Machine
+from tests.lab.tunnels import HUB_IN_TUNNEL, new_pair
 from tests.trials import killing_daemon
 from tests.trials.hub import (
     CONFIG,

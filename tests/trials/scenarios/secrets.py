@@ -7,7 +7,7 @@ import re
 from base64 import b64encode
 from collections.abc import Iterable
 
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.nspawn import Machine
 from tests.trials.hub import PATIENT_CONFIG, Hub, form, join
 from tests.trials.scenarios.certificates import rotate_line
 from tests.trials.scenarios.files import HAPROXY, TUNNEL, await_page, form_with_site

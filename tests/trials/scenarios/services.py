@@ -9,8 +9,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.end_to_end.nspawn import Machine
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PING_SECONDS
+from tests.lab.machines.nspawn import Machine
+from tests.lab.tunnels import HUB_IN_TUNNEL, PING_SECONDS
 from tests.trials.hub import CONFIG, VIRTUAL_IP, Hub, form, listening, status_of
 from tests.waiting import at_leisure
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack
 
-from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT
+from tests.lab.machines.images import INSTALL
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT
 from tests.trials.hub import CONFIG, VIRTUAL_IP, Hub, form, status_of, write_keys
-from tests.trials.images import INSTALL
 from tests.waiting import until
 
 HOOKS = """\

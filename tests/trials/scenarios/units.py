@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.end_to_end.nspawn import Machine
+from tests.lab.machines.nspawn import Machine
 from tests.manual.pages import blocks
 from tests.trials.hub import PATIENT_CONFIG, Hub, form
 from tests.trials.scenarios.push import edit

@@ -6,8 +6,8 @@ import os
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.end_to_end.cluster import Daemon
-from tests.hosts import Host
+from tests.lab.cluster import Daemon
+from tests.lab.hosts import Host
 from tests.opened import Opened
 from tests.waiting import until
 

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.hosts import Host, Switch
+from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import until
 from tools.debian_system import layer, system

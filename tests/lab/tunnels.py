@@ -20,7 +20,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from tests.hosts import TOOLS, Host, Switch, needs
+from tests.lab.hosts import TOOLS, Host, Switch, needs
 from tests.opened import Opened
 
 VIRTUAL_IP = "10.231.8.10"

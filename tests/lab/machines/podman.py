@@ -14,8 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import nefia
-from tests.end_to_end.nspawn import COMMAND_SECONDS, ENVIRONMENT
-from tests.hosts import Host
+from tests.lab.hosts import Host
+from tests.lab.machines.nspawn import COMMAND_SECONDS, ENVIRONMENT
 from tests.opened import Opened
 from tools.debian_package import ROOT
 from tools.debian_system import system

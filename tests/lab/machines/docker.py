@@ -19,7 +19,9 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.end_to_end.nspawn import (
+from tests.lab.hosts import Host
+from tests.lab.machines.images import cached_layer, run_in
+from tests.lab.machines.nspawn import (
     COMMAND_SECONDS,
     CONFINED,
     ENVIRONMENT,
@@ -28,10 +30,8 @@ from tests.end_to_end.nspawn import (
     inner_pid,
     own_group,
 )
-from tests.hosts import Host
+from tests.lab.machines.podman import CA_BUNDLE, NOT_IN_BASE, debian_for_images
 from tests.opened import Opened
-from tests.trials.images import cached_layer, run_in
-from tests.trials.podman import CA_BUNDLE, NOT_IN_BASE, debian_for_images
 from tests.waiting import at_leisure
 from tools.debian_system import layer, system
 

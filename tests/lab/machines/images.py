@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.end_to_end.nspawn import ENVIRONMENT, base_image
+from tests.lab.machines.nspawn import ENVIRONMENT, base_image
 from tools.debian_package import ROOT, build
 from tools.debian_system import layer
 

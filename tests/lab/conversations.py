@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Any
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.waiting import IN_GUEST, LIMIT_SECONDS
 
 PACE_SECONDS = 0.2 if IN_GUEST else 0.02

@@ -294,3 +294,8 @@ def all_tasks(daemon: Daemon, **which: Any) -> list[dict[str, Any]]:
         if page["cursor"] is None:
             return tasks
         position = {"cursor": page["cursor"]}
+
+
+def configure(daemon: Daemon, *services: dict[str, object]) -> None:
+    config = json.loads(daemon.config.read_text()) | {"services": services}
+    daemon.config.write_text(json.dumps(config))

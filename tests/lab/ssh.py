@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from tests.end_to_end.office import IPV4, Office
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.waiting import LIMIT_SECONDS, until
 
 SSHD_PROGRAM = "/usr/sbin/sshd"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.waiting import until
 
 _SERVER = """\

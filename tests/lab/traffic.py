@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 
 from attrs import define, frozen
 
-from tests.hosts import Host
+from tests.lab.hosts import Host
 from tests.opened import Opened
 from tests.waiting import LIMIT_SECONDS, at_leisure
 

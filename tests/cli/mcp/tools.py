@@ -1,0 +1,14 @@
+"""The tools that the MCP server is expected to offer."""
+
+from __future__ import annotations
+
+READING = {
+    "nefia.cluster.status",
+    "nefia.cluster.members",
+    "nefia.cluster.history",
+    "nefia.service.list",
+    "nefia.queue.stats",
+    "nefia.queue.list",
+    "nefia.queue.show",
+    "nefia.session.list",
+}

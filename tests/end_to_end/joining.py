@@ -1,0 +1,20 @@
+"""A node that gets its configuration by an invitation."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.lab.cluster import Daemon
+
+
+class Machine(Daemon):
+    """A daemon whose nefia.yaml and certificates are in a directory of its own."""
+
+    def __init__(self, directory: Path, node_id: str, address: str) -> None:
+        super().__init__(directory, node_id, address)
+        self.config.unlink()
+        self.config = self.state_dir / "nefia.yaml"
+
+
+def votes(machine: Machine) -> bool:
+    return (machine.ask("status") or {}).get("state") in ("Follower", "Leader")

@@ -1,0 +1,58 @@
+"""What people and their devices do in tests of the portal."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock
+
+import pytest
+
+from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.link.device import PeerStatus
+from nefia.hub.link.endpoints import EndpointRecorder
+from tests.hub.actions.office import new_key
+
+
+async def hear(office, public_key, endpoint, handshake):
+    """Let the leader's hub find this handshake."""
+    leader = office.cluster.up[await office.cluster.new_leader()]
+    store = office.tunnels_of(leader.node)["wg0"].store
+    status = PeerStatus(
+        public_key=public_key,
+        endpoint=endpoint,
+        latest_handshake=handshake,
+        received_bytes=1,
+        sent_bytes=1,
+    )
+    await EndpointRecorder(store).update([status], {public_key, *store.sightings()}, 0)
+
+
+@pytest.fixture(autouse=True)
+def _without_nftables(monkeypatch):
+    monkeypatch.setattr(RuleAdmin, "_require_ready", AsyncMock())
+
+
+async def person_page(admin, name):
+    return await admin.follow(await admin.open("/people"), name)
+
+
+ODD = '"><script>x</script>{{7*7}} & Co'
+
+
+def in_days(days: int) -> str:
+    return f"{datetime.now(UTC) + timedelta(days):%Y-%m-%d}"
+
+
+async def add(web, name: str = "tablet", **params) -> str:
+    await web.office.tunnel("add", name=name, public_key=(key := new_key()), **params)
+    return key
+
+
+async def use(web, page_or_url):
+    url = page_or_url if isinstance(page_or_url, str) else page_or_url.one(id="link").text
+    guest = web.browser()
+    return await guest.press(await guest.open(url), "Set up this device")
+
+
+async def invite(admin, search, **typed):
+    return await admin.press(await admin.open(f"/invitations/new?{search}"), "Create link", **typed)
