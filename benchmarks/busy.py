@@ -39,7 +39,7 @@ from benchmarks.virtual_ip import (
     summary,
 )
 from tests import ROOT
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.lab.machines.images import image_of_checkout
 from tests.lab.machines.nspawn import Machine, base_image

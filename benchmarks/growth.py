@@ -44,7 +44,7 @@ from benchmarks.nefia_cluster import NefiaCluster
 from nefia.admin.client import AdminClient
 from nefia.cli.bench import Calls
 from nefia.cli.bench.load import Load, LoadPlan
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 PAYLOAD_BYTES = 256

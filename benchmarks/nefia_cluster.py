@@ -18,9 +18,9 @@ from nefia.admin.client import AdminClient
 from nefia.cli.bench import Calls, Pushes
 from nefia.cli.bench.load import Exchange, Load, LoadPlan
 from nefia.state.records import TaskState
-from tests.lab.cluster import Daemon, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import Daemon
 from tests.opened import Opened
-from tests.releases.installed import ReleaseDaemon
 
 QUEUE = "benchmark"
 ENTRIES_IN_FLIGHT = 8
@@ -49,7 +49,7 @@ class NefiaCluster(Opened):
         via_follower: bool = False,
     ) -> None:
         self._via_follower = via_follower
-        self._cluster = new_cluster(directory, nodes, raft=raft, tls=tls, of=ReleaseDaemon)
+        self._cluster = new_cluster(directory, nodes, raft=raft, tls=tls, of=Daemon)
         for daemon in self._cluster.daemons:
             daemon.release = release
 

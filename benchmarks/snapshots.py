@@ -36,7 +36,8 @@ from nefia.raft.log import Log
 from nefia.state.commands import Change, NewTask, PushTasks
 from nefia.state.machine import Machine
 from nefia.storage.snapshot.file_store import FileSnapshots
-from tests.lab.cluster import Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 TASKS = 1_000_000

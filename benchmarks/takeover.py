@@ -38,8 +38,10 @@ from benchmarks.measure import (
 from tests.end_to_end.office import lost_among
 from tests.lab.cloud import Provider
 from tests.lab.devices import Devices
-from tests.lab.faults import FAULTS
+from tests.lab.faults import MOVES
+from tests.lab.hub import Hub
 from tests.lab.links import Link
+from tests.lab.machines.namespace import namespaces
 from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS
 from tests.lab.typing_users import start_server, typing_users
@@ -49,37 +51,40 @@ MOVE_SECONDS = 2.0
 """How long the cloud's provider takes at least."""
 
 
-def silences(site: Site, devices: Devices, fault: str) -> list[float]:
+def silences(hub: Hub, devices: Devices, fault: str) -> list[float]:
     with devices.sending(devices.all, every=1):
         time.sleep(1 + random.random())  # The fault is not in step with the heartbeats.
         devices.wire.forget()
-        with FAULTS[fault](site) as began:
+        with MOVES[fault](hub.site.serving()) as began:
             found = [each - began for each in devices.await_back()]
     if devices.wire.cookies:
         print(f"The hub has sent {devices.wire.cookies} cookies.", file=sys.stderr)
+    hub.site.settle()
     devices.await_server()
     return found
 
 
-def silences_in_cloud(provider: Provider, site: Site, devices: Devices, fault: str) -> list[float]:
-    provider.begin_move(site)
+def silences_in_cloud(provider: Provider, hub: Hub, devices: Devices, fault: str) -> list[float]:
+    provider.begin_move(hub)
     devices.wire.forget()
-    with devices.sending(devices.all, every=1), FAULTS[fault](site):
+    with devices.sending(devices.all, every=1), MOVES[fault](hub.site.serving()):
         time.sleep(MOVE_SECONDS + random.random())
-        moved = provider.finish_move(site)
+        moved = provider.finish_move(hub)
         found = [each - moved for each in devices.await_back()]
+    hub.site.settle()
     devices.await_server()
     return found
 
 
-def ssh_pauses(site: Site, devices: Devices, fault: str) -> list[float]:
-    with typing_users(site, devices) as sessions:
+def ssh_pauses(hub: Hub, devices: Devices, fault: str) -> list[float]:
+    with typing_users(hub, devices) as sessions:
         time.sleep(random.random())
         devices.wire.forget()
-        with FAULTS[fault](site):
+        with MOVES[fault](hub.site.serving()):
             devices.await_back()
             if lost := lost_among(sessions):
                 sys.exit(f"Sessions were lost: {lost}")
+    hub.site.settle()
     return [each.pause for each in sessions.values()]
 
 
@@ -90,18 +95,20 @@ def set_up(
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
     provider = Provider(directory)
     later = [provider.service] if options.cloud else []
-    site = stack.enter_context(Site(directory, release=release, later_services=later))
+    site = stack.enter_context(Site(directory, namespaces(raft={}, release=release)))
+    hub = Hub(site)
+    site.form(*hub.services(), *later)
     for rule in RULES:
-        site.nefia("tunnel", "access", "allow", *rule.split())
+        site.serving().json("tunnel", "access", "allow", *rule.split())
     link = Link(options.delay / 1000)
-    devices = site.connect(options.devices, link)
+    devices = hub.connect(options.devices, link)
     link.loss = options.loss / 100
     if options.ssh:
-        start_server(site)
-        return partial(ssh_pauses, site, devices)
+        start_server(hub)
+        return partial(ssh_pauses, hub, devices)
     if options.cloud:
-        return partial(silences_in_cloud, provider, site, devices)
-    return partial(silences, site, devices)
+        return partial(silences_in_cloud, provider, hub, devices)
+    return partial(silences, hub, devices)
 
 
 def quantiles(seconds: list[float]) -> str:
@@ -114,7 +121,7 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("faults", metavar="FAULT", nargs="*", help=", ".join(FAULTS))
+    parser.add_argument("faults", metavar="FAULT", nargs="*", help=", ".join(MOVES))
     parser.add_argument("--devices", type=positive, default=200)
     parser.add_argument("--delay", type=float, default=30, help="in ms, each way")
     parser.add_argument("--loss", type=float, default=2, help="in percent, each way")
@@ -125,7 +132,7 @@ def parse_options() -> argparse.Namespace:
     scene.add_argument("--ssh", action="store_true")
     scene.add_argument("--cloud", action="store_true")
     options = parser.parse_args()
-    require_known(parser, options.faults, FAULTS)
+    require_known(parser, options.faults, MOVES)
     return options
 
 
@@ -138,7 +145,7 @@ def main() -> None:
     rows = []
     with ExitStack() as stack:
         trials = {name: set_up(release, options, stack) for name, release in versions.items()}
-        for fault in options.faults or FAULTS:
+        for fault in options.faults or MOVES:
             found: dict[str, list[float]] = {name: [] for name in versions}
             for name in [*versions] * options.trials:
                 seconds = trials[name](fault)

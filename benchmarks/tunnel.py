@@ -19,7 +19,8 @@ from pathlib import Path
 
 from benchmarks.measure import positive
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.lab.tunnels import write_tunnel
 from tests.waiting import until

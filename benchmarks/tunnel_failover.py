@@ -21,10 +21,9 @@ from benchmarks.measure import machine, positive, require_known, table
 from benchmarks.virtual_ip import summary
 from tests.end_to_end.vpn import FAULTS, Hub, Vpn
 from tests.releases import RELEASES
-from tests.releases.installed import ReleaseDaemon
 
 
-class ReleasedHub(Hub, ReleaseDaemon):
+class ReleasedHub(Hub):
     release = RELEASES[-1]
 
 

@@ -32,12 +32,13 @@ from pathlib import Path
 from attrs import frozen
 
 from benchmarks.measure import machine, positive, require_known, table
-from tests.end_to_end.virtual_ip_watch import holders
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host, Switch
+from tests.lab.virtual_ip_watch import holders
 from tests.opened import Opened
 from tests.releases import RELEASES
-from tests.releases.installed import ReleaseDaemon, install
+from tests.releases.installed import install
 from tests.waiting import at_leisure, until
 
 VIP = "192.0.2.10"
@@ -234,7 +235,7 @@ class Nefia(Gateways):
     def _daemon(self, number: int) -> Daemon:
         name, address = f"node-{number + 1}", f"192.0.2.{number + 1}:9700"
         prefix = self._hosts[number].prefix
-        daemon = ReleaseDaemon(self._directory, name, address, prefix=prefix, raft=self._raft)
+        daemon = Daemon(self._directory, name, address, prefix=prefix, raft=self._raft)
         daemon.release = self._release
         values = json.loads(daemon.config.read_text()) | {"services": self._services()}
         daemon.config.write_text(json.dumps(values))

@@ -19,6 +19,8 @@ from nefia.hub.commands.probe import client
 from tests import fork_server, tiers
 from tests.node.simulated import run_simulated
 
+pytest_plugins = ["tests.lab.plugin"]
+
 SCHEDULING_SEED = 0
 
 # An example's duration must not fail a test, since the machine may be busy. The release

@@ -16,7 +16,8 @@ import pytest
 
 import nefia
 from tests import ROOT
-from tests.lab.cluster import PATIENT, configure, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.manual.pages import blocks, commands, misuse
 from tools import surface
 
@@ -99,7 +100,7 @@ def test_a_remark_of_the_status_counts_the_voters():
         tempfile.TemporaryDirectory(prefix="nefia-", ignore_cleanup_errors=True) as directory,
         new_cluster(Path(directory), 1, raft=PATIENT) as cluster,
     ):
-        configure(cluster.daemons[0], service)
+        cluster.daemons[0].configure(services=[service])
         remarks = cluster.form().wait_leader().status()["remarks"]
     assert {each["code"]: each["data"] for each in remarks}["too_few_voters"] == {"voters": 1}
 

@@ -9,14 +9,15 @@
 | one of those three, and `smoke`       | `scripts/test --realtime` |
 | one of those three, and `quick`       | `scripts/test`            |
 
-.ci/run runs the tests of all three forms of `scripts/test`.
+.ci/run runs the tests of all three forms of `scripts/test`. The tests in tests/trials/ take
+minutes, so they are marked `trial`, and only the stage that names them runs them.
 """
 
 from __future__ import annotations
 
 import pytest
 
-ON_REAL_TIME = {"realtime", "end_to_end", "netns"}
+ON_REAL_TIME = {"realtime", "end_to_end", "netns", "trial"}
 
 
 def implied_markers(own: set[str]) -> set[str]:

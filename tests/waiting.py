@@ -7,8 +7,11 @@ generous, so that a busy machine causes no failure.
 from __future__ import annotations
 
 import os
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -64,3 +67,21 @@ async def eventually_on_stderr(text: str) -> None:
     Polling `capfd.readouterr` would lose what is written between its read and its truncation.
     """
     await eventually(lambda: text.encode() in Path("/proc/self/fd/2").read_bytes())
+
+
+@contextmanager
+def repeating(sample: Callable[[], object], seconds: float) -> Iterator[None]:
+    """Call `sample` in a thread during the block. Its exception is raised at the end."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(seconds):
+            sample()
+
+    with ThreadPoolExecutor(1) as thread:
+        sampling = thread.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+    sampling.result()

@@ -31,7 +31,7 @@ from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.state import limits
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import TASK, Answer, FakeDaemon, run
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
@@ -149,7 +149,9 @@ class TestOnARealDaemon:
     def test_nothing_heavy_is_imported(self, daemon: Daemon) -> None:
         command = daemon.argv("bench", "--count", "1", "--queue", "g")
         command[1:1] = ["-X", "importtime"]
-        imported = {line.rsplit("|")[-1].strip() for line in daemon.run(command).stderr.split("\n")}
+        imported = {
+            line.rsplit("|")[-1].strip() for line in daemon.execute(command).stderr.split("\n")
+        }
         assert "nefia.cli.processes" in imported
         assert imported.isdisjoint({"trio", "cattrs", "structlog", "msgpack"})
 

@@ -6,9 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 from tests.disturbed.site import NefiaSite
-from tests.end_to_end.virtual_ip_watch import repeating
-from tests.lab.cluster import CALL_SECONDS, Daemon, all_tasks
+from tests.lab.cluster import all_tasks
+from tests.lab.daemon import Daemon
+from tests.lab.node import CALL_SECONDS
 from tests.opened import Opened
+from tests.waiting import repeating
 
 CHANGE_SECONDS = 0.5
 

@@ -17,8 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
-from tests.lab.hosts import Switch
-from tests.lab.traffic import socket_on
+from tests.lab.hosts import Switch, socket_on
 from tests.opened import Opened
 
 LOSS_PERCENT = 5

@@ -18,10 +18,9 @@ from itertools import pairwise
 
 from attrs import Factory, define
 
-from tests.end_to_end.virtual_ip_watch import repeating
-from tests.lab.hosts import Host
-from tests.lab.traffic import socket_on
+from tests.lab.hosts import Host, socket_on
 from tests.opened import Opened
+from tests.waiting import repeating
 
 PROBE_SECONDS = 0.01
 FIRST_TTL = 100

@@ -25,12 +25,12 @@ from tests.disturbed.disks import Disk
 from tests.disturbed.links import Links
 from tests.disturbed.probes import Pinger, Probe, Probing, prepare, takeovers
 from tests.end_to_end.vpn import Hub, address_service
-from tests.lab.cluster import Cluster, certified
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import certified
 from tests.lab.hosts import Host, Switch
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, VIRTUAL_IP, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.processes import cpu_wait_seconds
-from tests.releases.installed import ReleaseDaemon
 from tests.waiting import at_leisure
 
 ADDRESSES = ("10.231.8.1", "10.231.8.2", "10.231.8.3")
@@ -162,7 +162,7 @@ class Site(Opened):
         return 0.0
 
 
-class Node(Hub, ReleaseDaemon):
+class Node(Hub):
     """A node whose state directory is on a disk that only its host has mounted."""
 
     disk: Disk

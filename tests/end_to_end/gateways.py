@@ -27,7 +27,8 @@ from nefia.services.conntrack.conntrackd import (
     SyncLink,
     configuration,
 )
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import TOOLS, Host, Switch, needs
 from tests.lab.traffic import Traffic
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel

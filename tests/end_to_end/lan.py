@@ -12,7 +12,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from tests.lab.cluster import PATIENT, Cluster, Daemon, certified
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import until

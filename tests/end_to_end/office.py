@@ -36,7 +36,6 @@ from tests.lab.conversations import BULK_BYTES, Conversation, socket_on, tcp_pai
 from tests.lab.hosts import Host, Switch
 from tests.lab.tunnels import PORT, new_pair, write_tunnel
 from tests.opened import Opened
-from tests.releases.installed import ReleaseDaemon
 from tests.waiting import LIMIT_SECONDS, at_leisure, until
 
 
@@ -253,7 +252,7 @@ def lost_among(traffic: dict[str, Conversation], seconds: float = LIMIT_SECONDS)
     return {name: str(it.error or "silent") for name, it in traffic.items() if not it.survived}
 
 
-class Node(ReleaseDaemon, Hub):
+class Node(Hub):
     """A hub's daemon, of this checkout or of a release."""
 
 

@@ -17,7 +17,8 @@ from typing import Any
 from ruamel.yaml import YAML
 
 from tests.end_to_end.joining import votes
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import free_ports
 from tests.releases.installed import program_of
 from tests.waiting import at_leisure, until

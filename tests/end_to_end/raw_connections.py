@@ -6,7 +6,7 @@ import socket
 from contextlib import suppress
 
 from nefia.net.channel import FrameKind, header
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 
 ENTRIES = b"\xdd" + (900_000).to_bytes(4, "big") + b"\x93\x01\x01\xc0" * 900_000
 """A msgpack list of 900,000 times [1, 1, nil]."""

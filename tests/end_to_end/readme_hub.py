@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host, Hosts
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened

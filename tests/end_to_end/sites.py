@@ -14,7 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 

@@ -6,7 +6,8 @@ import json
 import signal
 import time
 
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.waiting import SLOWDOWN, until
 
 ANSWER_SECONDS = 1.5 * SLOWDOWN

@@ -28,7 +28,8 @@ from tests.end_to_end.raw_connections import (
     frame,
     read_to_the_end,
 )
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import memory_kib, open_files, wait_idle
 from tests.waiting import until
 

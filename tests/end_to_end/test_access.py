@@ -13,9 +13,8 @@ from pathlib import Path
 import pytest
 
 from nefia.base.text import parse_address
-from tests.lab.hosts import Host
+from tests.lab.hosts import Host, socket_on
 from tests.lab.tcp import connects, listen
-from tests.lab.traffic import socket_on
 from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard
 from tests.trials.tunnel_peers import ALLOWED, DENIED, SERVER, Office, reaches
 from tests.waiting import IN_GUEST, LIMIT_SECONDS, until

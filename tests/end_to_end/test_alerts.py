@@ -12,7 +12,8 @@ import pytest
 
 from tests.alerts.servers import HOOK, PASSWORD, MailServer, WebServer
 from tests.end_to_end.own_disks import machines
-from tests.lab.cluster import PATIENT, Daemon, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.waiting import at_leisure
 
 pytestmark = [

@@ -13,7 +13,8 @@ import pytest
 from nefia.storage.wal.format import BLOCK_BYTES
 from nefia.storage.wal.log_files import DIRECTORY
 from nefia.storage.wal.stable_store import IDENTITY_FILE, NAMES
-from tests.lab.cluster import PATIENT, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 
 pytestmark = pytest.mark.realtime
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import until
 

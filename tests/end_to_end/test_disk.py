@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import NefiaError
-from tests.lab.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.disks import (
     SLOW,
     hung_disk,

@@ -18,7 +18,8 @@ from nefia.cli.drill import runner
 from nefia.cli.drill.runner import DrillKind, DrillRunner, prepare
 from nefia.cli.drill.verdict import judge
 from tests.cli.fake_daemon import run
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.processes import state_of
 from tests.waiting import until
 

@@ -15,7 +15,9 @@ import pytest
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import ClusterClaim, encode, tls_required
 from tests.end_to_end.joining import Machine, votes
-from tests.lab.cluster import CALL_SECONDS, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
+from tests.lab.node import CALL_SECONDS
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -12,7 +12,8 @@ import pytest
 
 from nefia.base.errors import NefiaError, Refused
 from tests.end_to_end.embedded import COUNTER
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.manual.pages import program
 from tests.waiting import until
 

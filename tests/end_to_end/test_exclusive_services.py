@@ -15,7 +15,7 @@ import pytest
 
 from nefia.guard.linux.syscalls import boottime
 from tests import ROOT
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.disks import hung_disk, needs_strace
 from tests.lab.hosts import needs_hosts
 from tests.lab.patched import patched_tree, planted

@@ -12,7 +12,9 @@ from uuid import uuid4
 import pytest
 
 from nefia.base.errors import NefiaError
-from tests.lab.cluster import PATIENT, Cluster, all_tasks, new_cluster, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Hosts, needs_hosts
 from tests.trials.failover_time import form_on_hosts, next_change
 from tests.waiting import until
@@ -117,7 +119,7 @@ def test_a_killed_leader_is_replaced(cluster: Cluster) -> None:
 
 def test_a_frozen_leader_is_replaced_and_follows_when_it_wakes(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
-    with paused(leader):
+    with faults.freeze(leader):
         next_change(cluster, without=leader)
     cluster.wait_healthy()
     assert leader.status()["state"] == "Follower"

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from nefia.cli.processes import cpu_seconds
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import memory_kib, open_files, wait_idle
 from tests.trials.reactor_load import UPGRADE, running_reactor, with_reactors
 from tests.waiting import until

@@ -10,7 +10,8 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import TOOLS, Host, needs
 from tests.manual.pages import blocks
 from tests.waiting import until

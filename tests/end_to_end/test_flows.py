@@ -11,8 +11,8 @@ import pytest
 
 from nefia.services.conntrack.conntrackd import PORT, TABLE
 from tests.end_to_end.gateways import CONNTRACKD, NefiaGateways, needs_conntrackd, signal_all
-from tests.lab.cluster import PATIENT
-from tests.lab.traffic import socket_on
+from tests.lab.daemon import PATIENT
+from tests.lab.hosts import socket_on
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]

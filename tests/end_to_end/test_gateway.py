@@ -12,7 +12,8 @@ import pytest
 
 from nefia.hub.gateway.keeper import RECHECK_SECONDS
 from tests import ROOT
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import needs
 from tests.lab.tcp import connects, listen
 from tests.lab.tunnels import MASQUERADE, Network, needs_wireguard

@@ -9,7 +9,8 @@ import pytest
 from attrs import frozen
 
 from nefia.cli.processes import cpu_seconds
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import memory_kib
 
 pytestmark = pytest.mark.realtime
@@ -59,7 +60,7 @@ def test_a_query_imports_little(cluster: Cluster) -> None:
     daemon = cluster.daemons[0]
     command = daemon.argv("cluster", "status")
     command[1:1] = ["-X", "importtime"]
-    asked = daemon.run(command)
+    asked = daemon.execute(command)
     assert asked.returncode == 0
     imported = {line.rsplit("|", 1)[-1].strip() for line in asked.stderr.splitlines()}
     assert not imported & {"trio", "cattrs", "structlog", "msgpack"}

@@ -7,7 +7,7 @@ import pytest
 
 from tests.end_to_end.vpn import Vpn
 from tests.end_to_end.vpn_network import needs_vpn
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 
 pytestmark = [pytest.mark.netns, needs_vpn]
 

@@ -14,7 +14,8 @@ import pytest
 from nefia.base.errors import AlreadyMember, TLSFailed
 from nefia.tls.keystore import CA_KEY, KEY
 from tests.end_to_end.joining import Machine, votes
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

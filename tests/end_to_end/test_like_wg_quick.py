@@ -17,7 +17,8 @@ import pytest
 from tests.end_to_end.vpn import Hub
 from tests.end_to_end.vpn_network import needs_vpn, shell
 from tests.kernel.unit_hub import UnitHub
-from tests.lab.cluster import PATIENT, Cluster
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host
 from tests.lab.tunnels import new_pair
 from tests.opened import Opened

@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.lab.cluster import Cluster, Daemon, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 
 pytestmark = pytest.mark.realtime
 
@@ -74,7 +76,7 @@ def push(leader: Daemon, batches: int) -> None:
 def test_a_frozen_follower_costs_the_others_nothing(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
-    with paused(follower):
+    with faults.freeze(follower):
         # After this, the log in memory and all queues to the follower are full.
         push(leader, BATCHES)
         before_bytes = private_bytes(leader)

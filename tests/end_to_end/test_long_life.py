@@ -16,7 +16,7 @@ from nefia.state.tunnels.connection_log import room_bytes
 from nefia.storage.file_store import open_store
 from nefia.storage.snapshot.format import Encoder
 from tests.end_to_end.lan import Lan
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import TOOLS, needs
 from tests.processes import memory_kib
 from tests.waiting import until

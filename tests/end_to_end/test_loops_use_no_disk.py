@@ -11,7 +11,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.lab.cluster import PATIENT, new_cluster, paused
+from tests.lab import faults
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.disks import needs_strace
 from tests.processes import free_ports
 from tests.waiting import until
@@ -99,7 +101,7 @@ def test_not_for_changes_queries_a_reload_or_a_lapsed_lease(workdir):
             urlopen(f"{url}/{path}").close()
         second.process.send_signal(signal.SIGHUP)
         until(lambda: "event=configuration_reloaded" in second.log_text, "it has reloaded")
-        with paused(first):
+        with faults.freeze(first):
             until(lambda: states(second) == {"stopped"}, "its lease has lapsed")
         leader = cluster.wait_healthy()
         until(lambda: states(leader) == {"running"}, "the services run again")

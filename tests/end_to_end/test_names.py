@@ -9,7 +9,8 @@ import pytest
 
 from nefia.base.errors import NefiaError
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.lab.cluster import PATIENT, Cluster, Daemon, certified
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.lab.hosts import Host, needs, needs_hosts
 from tests.waiting import at_leisure, until
 

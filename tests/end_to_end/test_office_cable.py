@@ -5,7 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host, Switch
 from tests.lab.tcp import connects, listen
 from tests.lab.tunnels import VIRTUAL_IP, Network, needs_wireguard

@@ -19,8 +19,8 @@ from nefia.hub.connections import conntrack
 from nefia.hub.connections.ledger import Caps
 from tests.end_to_end.gateways import UNIT
 from tests.end_to_end.office import FAMILIES, IPV4, NefiaOffice, lost_among
-from tests.lab.cluster import PATIENT
 from tests.lab.conversations import Conversation, socket_on, tcp_pair, udp_pair
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import TOOLS, Host, needs
 from tests.lab.tunnels import MASQUERADE, PORT, new_pair
 from tests.releases import RELEASES

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from nefia.base.text import parse_address
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
 from tests.trials.reactor_load import with_reactors
 from tests.waiting import until

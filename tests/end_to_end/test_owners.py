@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="a daemon of another user may run less"),
@@ -79,7 +79,7 @@ def test_every_file_that_a_command_names_is_checked_with_its_search_path(files: 
     files.daemon.config.write_text(json.dumps(config))
     assert files.daemon.cli("config", "check").returncode == 0
     path = f"PATH={spoiled}:{os.environ['PATH']}"
-    refused = files.daemon.run(["env", path, *files.daemon.argv("daemon")])
+    refused = files.daemon.execute(["env", path, *files.daemon.argv("daemon")])
     assert refused.returncode == 2
     assert f"services: {remedy}: it is in the PATH" in refused.stderr
 

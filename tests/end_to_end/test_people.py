@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.lab.traffic import socket_on
+from tests.lab.hosts import socket_on
 from tests.lab.tunnels import needs_wireguard
 from tests.trials.tunnel_peers import ALLOWED, SERVER, Office, reaches
 from tests.waiting import until

@@ -10,7 +10,8 @@ import pytest
 from nefia.base.errors import Internal, NefiaError
 from nefia.raft.timing import first_of_epoch
 from nefia.state.restore import Step, encode_step
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.patched import Patch, patched_tree
 from tests.state.crafted import CRAFTED, SOUND
 from tests.waiting import until

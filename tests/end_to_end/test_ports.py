@@ -13,7 +13,8 @@ from nefia.base.streams import TcpNetwork, datagram_path
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub import ports
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host, needs_hosts
 from tests.lab.tunnels import PORT, needs_wireguard, new_pair, write_tunnel
 from tests.trials.paths.office import Node

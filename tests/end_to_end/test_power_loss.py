@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from nefia.services.guarded import promotion_file
-from tests.lab.cluster import PATIENT, Daemon, configure, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import lives
 from tests.services.real_guard import guard_of
 from tests.waiting import until
@@ -28,7 +29,8 @@ def promoted(workdir: Path) -> Iterator[Daemon]:
     on, off = (["sh", "-c", f"echo {word} >> {workdir}/said"] for word in ("on", "off"))
     with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         (daemon,) = cluster.daemons
-        configure(daemon, {"name": "dhcp", "kind": "hook", "on_promote": on, "on_demote": off})
+        hook = {"name": "dhcp", "kind": "hook", "on_promote": on, "on_demote": off}
+        daemon.configure(services=[hook])
         cluster.form()
         until(lambda: said(daemon) == ["on"], "the hook is promoted")
         yield daemon
@@ -43,7 +45,7 @@ def lose_power(daemon: Daemon) -> None:
 
 def test_it_runs_although_no_service_is_left(promoted: Daemon) -> None:
     lose_power(promoted)
-    configure(promoted)
+    promoted.configure(services=[])
     promoted.start()
     until(lambda: said(promoted) == ["on", "off"], "the hook is demoted")
     until(lambda: not promotion_file.exists(promoted.state_dir), "and forgotten")

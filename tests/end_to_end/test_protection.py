@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
 from tests.processes import pid_in, rollup_kib
 from tests.trials.failovers import guard_of

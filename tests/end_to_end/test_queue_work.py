@@ -10,7 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.lab.cluster import PATIENT, all_tasks, new_cluster
+from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.daemon import PATIENT
 from tests.trials.memory import configure
 from tests.waiting import until
 

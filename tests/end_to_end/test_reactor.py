@@ -21,15 +21,9 @@ from trio_websocket import ConnectionClosed
 
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
-from tests.lab.cluster import (
-    PATIENT,
-    Cluster,
-    Daemon,
-    all_tasks,
-    certified,
-    new_cluster,
-    paused,
-)
+from tests.lab import faults
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.manual.pages import program
 from tests.tls.certificates import Recipe
 from tests.trials.reactor_load import Beacons, check, go_through, with_reactors
@@ -176,9 +170,9 @@ def test_a_deposed_leader_that_stalls_keeps_no_reactor(workdir: Path) -> None:
         with ExitStack() as stopped:
             for daemon in cluster.daemons:
                 if daemon is not leader:
-                    stopped.enter_context(paused(daemon))
+                    stopped.enter_context(faults.freeze(daemon))
             until(lambda: not leader.status()["is_leader"], "its lease is over")
-            with paused(leader):
+            with faults.freeze(leader):
                 time.sleep(STOP_BUDGET_SECONDS * 1.5)
 
             def is_gone() -> bool:

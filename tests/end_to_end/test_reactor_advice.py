@@ -9,7 +9,8 @@ import shlex
 import pytest
 
 from nefia.base.errors import Overloaded
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.trials.reactor_load import with_reactors
 from tests.trials.webhooks import Receiver
 from tests.waiting import until

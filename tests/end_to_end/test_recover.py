@@ -14,7 +14,8 @@ from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import epoch_of
 from nefia.storage.file_store import open_store
 from nefia.storage.wal.log_files import DIRECTORY
-from tests.lab.cluster import PATIENT, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -14,7 +14,8 @@ from ruamel.yaml import YAML
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import load
 from tests import ROOT
-from tests.lab.cluster import PATIENT, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.manual.pages import blocks, program
 from tests.processes import free_ports
 from tests.releases import RELEASES

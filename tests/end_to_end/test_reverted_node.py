@@ -11,7 +11,9 @@ import pytest
 from nefia.base.errors import EXIT_DEGRADED
 from nefia.storage.commit_mark import FILE_NAME as MARK
 from nefia.storage.loss_file import FILE_NAME
-from tests.lab.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -27,7 +29,7 @@ def cluster(workdir: Path) -> Iterator[Cluster]:
 
 
 def take_snapshot(daemon: Daemon) -> None:
-    with paused(daemon):
+    with faults.freeze(daemon):
         shutil.copytree(daemon.state_dir / "cluster", daemon.state_dir / "snapshot")
 
 

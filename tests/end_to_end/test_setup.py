@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.cluster import PATIENT, Cluster, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.lab.cluster import PATIENT, all_tasks
+from tests.lab.cluster import all_tasks
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs_hosts
 from tests.trials.failovers import KINDS, staged
 

@@ -12,7 +12,9 @@ from random import Random
 import pytest
 
 from nefia.base.errors import NefiaError
-from tests.lab.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.waiting import as_soon_as, until
 
 pytestmark = pytest.mark.realtime
@@ -140,7 +142,7 @@ def leader_killed_while_sending(cluster: Cluster, follower: Daemon) -> Daemon:
     leader = cluster.wait_leader()
     follower.start()
     as_soon_as((snapshots(follower) / ".incoming" / "data").exists, "some of it is there")
-    with paused(follower):
+    with faults.freeze(follower):
         leader.kill()
         assert newest(follower) == 0
     until(lambda: newest(follower) > 0, "another leader brings its own")

@@ -9,7 +9,8 @@ from urllib.request import urlopen
 import pytest
 
 from nefia.base.errors import Overloaded
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
 from tests.processes import free_ports
 from tests.trials.memory import MIB, configure

@@ -20,7 +20,7 @@ from nefia.base.text import parse_duration
 from nefia.daemon.daemon import STOP_SECONDS
 from nefia.daemon.runtime import ServiceManager
 from tests import ROOT
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -16,7 +16,8 @@ from nefia.base.streams import MAX_PENDING_HANDSHAKES
 from nefia.cli.dev import nodes
 from nefia.config import load
 from tests.end_to_end.raw_connections import MAX_GROWTH_KIB, dial, read_to_the_end
-from tests.lab.cluster import PATIENT, Cluster, Daemon, certified, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.processes import free_ports, memory_kib, open_files
 from tests.tls.certificates import RECIPES, bake, signer, write
 from tests.trials import tls_matrix

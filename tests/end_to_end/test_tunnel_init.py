@@ -11,7 +11,8 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.tls.tunnel_keys import new_preshared_key
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.lab.tunnels import VIRTUAL_IP, Network, needs_wireguard
 from tests.trials.tunnel_peers import reaches

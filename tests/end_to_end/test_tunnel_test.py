@@ -14,7 +14,8 @@ import pytest
 from nefia.hub.answers.watches import POLL_SECONDS
 from nefia.hub.gateway import keeper
 from tests.end_to_end.vpn import address_service
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import ADD_SECONDS, needs
 from tests.lab.tcp import listen
 from tests.lab.tunnels import PORT, VIRTUAL_IP, Network, needs_wireguard, new_pair
@@ -251,7 +252,7 @@ def test_on_the_leader_of_a_full_tunnel_with_ipv6_an_import_ends_with_it(tmp_pat
             host.run(*daemon.argv("tunnel", "defaults", "--dns", "10.42.42.43"))
             old = tmp_path / "old.conf"
             old.write_text(f"[Peer]\nPublicKey = {new_pair().public}\nAllowedIPs = 10.77.0.50\n")
-            imported = daemon.run([*host.prefix, *daemon.argv("tunnel", "import", str(old))])
+            imported = daemon.execute([*host.prefix, *daemon.argv("tunnel", "import", str(old))])
             assert imported.returncode == 0
             assert "FAILED      The name server 10.42.42.43" in imported.stderr
             assert not host.run("sh", "-c", "ls /run/wireguard | grep nefia", check=False)

@@ -13,7 +13,9 @@ from nefia.base.errors import EXIT_CODES, NewerFormat
 from nefia.cli.drill.observers import Pusher
 from nefia.cli.node_client import NodeClient
 from nefia.state.codec import FEATURES
-from tests.lab.cluster import CALL_SECONDS, PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
+from tests.lab.node import CALL_SECONDS
 from tests.lab.patched import Patch, patched_tree
 from tests.waiting import until
 

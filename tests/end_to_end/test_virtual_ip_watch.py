@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.lab.hosts import Hosts, needs_hosts
+from tests.lab.virtual_ip_watch import on_one_host
 from tests.waiting import until
 
 pytestmark = [needs_hosts, pytest.mark.realtime]

@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from nefia.base.errors import EXIT_DEGRADED
-from tests.lab.cluster import PATIENT, Cluster, new_cluster, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.disks import needs_mount, small_disk
 from tests.waiting import until
 
@@ -33,7 +35,7 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
         cluster, cluster.daemons.index(one)
     )
 
-    with paused(one):  # The peer stays connected, but silent.
+    with faults.freeze(one):  # The peer stays connected, but silent.
         until(lambda: one.node_id in why(cluster, at), "the silent voter is named")
         checked = leader.cli("cluster", "status", "--check")
         assert checked.returncode == 3

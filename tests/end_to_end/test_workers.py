@@ -17,7 +17,9 @@ import pytest
 from attrs import define, field, frozen
 
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from tests.lab.cluster import Cluster, Daemon, all_tasks, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster, all_tasks
+from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -150,7 +152,7 @@ def disturb(cluster: Cluster) -> None:
         leader.start()
         cluster.wait_healthy()
     leader = cluster.wait_leader()
-    with paused(leader):
+    with faults.freeze(leader):
         until(lambda: other_leader(cluster, leader), "another leader")
     cluster.wait_healthy()
 
@@ -189,7 +191,7 @@ def test_a_late_release_does_not_give_the_task_to_a_second_worker(cluster: Clust
     leader.call("queue_push", payload=1)
     claim = {"lease": "5m", "forward": True}
     repeated = claim | {"worker": "first", "wait": "1m", "request_id": "r"}
-    with paused(leader):
+    with faults.freeze(leader):
         with pytest.raises(OutcomeUnknown):
             follower.call("queue_claim", timeout=0.3, **repeated)
         held = follower.call("queue_claim", **repeated)["task"]

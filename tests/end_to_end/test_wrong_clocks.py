@@ -11,7 +11,8 @@ import pytest
 from nefia.tls.certificates import CA_LIFETIME, NODE_LIFETIME, make_ca, make_node
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, TlsFiles, write_files
 from tests import faked_time
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

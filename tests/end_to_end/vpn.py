@@ -25,7 +25,8 @@ from tests.end_to_end.vpn_network import (
     VpnNetwork,
     await_reply,
 )
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.opened import Opened
 from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure
@@ -54,8 +55,8 @@ class Hub(Daemon):
     def install(self, host: Host, _stack: ExitStack) -> None:
         self.host, self.prefix = host, host.prefix
 
-    def run(self, command: list[str], timeout: float = 60.0):
-        return Daemon.run([*self.host.prefix, *command], timeout * SLOWDOWN)
+    def execute(self, command: list[str], timeout: float = 60.0):
+        return Daemon.execute([*self.host.prefix, *command], timeout * SLOWDOWN)
 
     def lose_power(self) -> None:
         signal_all(self.host, signal.SIGKILL)

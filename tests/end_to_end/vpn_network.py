@@ -20,8 +20,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from tests.lab.hosts import TOOLS, Host, Switch, needs
-from tests.lab.traffic import socket_on
+from tests.lab.hosts import TOOLS, Host, Switch, needs, socket_on
 from tests.lab.tunnels import new_pair
 from tests.opened import Opened
 from tests.waiting import until

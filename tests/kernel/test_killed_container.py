@@ -9,11 +9,11 @@ import shutil
 import socket
 
 from tests.end_to_end.office import IPV4, NefiaOffice, Office
-from tests.end_to_end.virtual_ip_watch import has_address
 from tests.kernel.unit_hub import needs_guest
 from tests.lab.cluster import Cluster
 from tests.lab.conversations import socket_on
 from tests.lab.tunnels import PORT
+from tests.lab.virtual_ip_watch import has_address
 from tests.waiting import at_leisure
 
 pytestmark = needs_guest

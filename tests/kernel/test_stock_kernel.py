@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.end_to_end.vpn import FAULTS, Vpn, address_service
 from tests.end_to_end.vpn_network import IPV4, VpnNetwork
 from tests.kernel.unit_hub import UnitHub, needs_guest
 from tests.lab.hosts import Host
+from tests.lab.virtual_ip_watch import on_one_host
 from tests.trials import ruleset
 from tests.waiting import as_soon_as
 
@@ -106,7 +106,7 @@ def test_a_hub_runs_under_apparmor(tmp_path):
         # The profiles are in force, since they deny access to a copy of the file in /run.
         hub.host.run("cp", "/etc/wireguard/wg4.conf", "/run")
         for argv in ("wg-quick strip /run/wg4.conf", "wg set wg4 private-key /run/wg4.conf"):
-            assert "Permission denied" in hub.run(argv.split()).stderr
+            assert "Permission denied" in hub.execute(argv.split()).stderr
 
 
 def test_a_thousand_peers_delay_no_fencing(tmp_path):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from tests.lab.site import Site
+from tests.lab.hub import Hub
 from tests.lab.tunnels import PORT
 
 NOT_MOVED = f"""table ip cloud {{ chain through {{
@@ -14,7 +14,7 @@ NOT_MOVED = f"""table ip cloud {{ chain through {{
 
 
 class Provider:
-    """`service` is for `later_services`. It is ready while the address leads to the hub."""
+    """`service` goes after the hub's. It is ready while the address leads to the hub."""
 
     def __init__(self, directory: Path) -> None:
         self._moved = directory / "moved"
@@ -27,13 +27,13 @@ class Provider:
             "start_timeout": "60s",
         }
 
-    def begin_move(self, site: Site) -> None:
+    def begin_move(self, hub: Hub) -> None:
         """A hub's calls still reach the devices, but their answers reach no hub."""
         self._moved.unlink()
-        site.router.run("nft", NOT_MOVED)
+        hub.router.run("nft", NOT_MOVED)
 
-    def finish_move(self, site: Site) -> float:
+    def finish_move(self, hub: Hub) -> float:
         """Return the time at which the address has arrived, on the monotonic clock."""
-        site.router.run("nft", "delete", "table", "ip", "cloud")
+        hub.router.run("nft", "delete", "table", "ip", "cloud")
         self._moved.touch()
         return time.monotonic()

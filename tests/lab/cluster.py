@@ -2,161 +2,33 @@
 
 from __future__ import annotations
 
-import json
-import os
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
 
-from nefia.admin.client import AdminClient
-from nefia.base.errors import NefiaError
-from nefia.tls.keystore import TlsFiles
-from tests import fork_server
+from tests.lab.daemon import Daemon, certified
+from tests.lab.node import CALL_SECONDS
+from tests.lab.observer import Observer
 from tests.opened import Opened
 from tests.processes import free_ports
-from tests.tls.certificates import Recipe, bake, write
-from tests.waiting import IN_GUEST, SLOWDOWN, until
-
-PATIENT = {"heartbeat_timeout": "3s", "election_timeout": "3s", "leader_lease": "1500ms"}
-"""With these timeouts only a test's faults cost a leader its lease, and a busy machine does not."""
-EMULATED = {"heartbeat_timeout": "6s", "election_timeout": "6s", "leader_lease": "3s"}
-"""Every daemon has these in the guest of tests/kernel, whatever its test asks for."""
-STOP_SECONDS = 15.0 * SLOWDOWN
-CALL_SECONDS = 15.0 * SLOWDOWN
-
-
-class Daemon:
-    """One node: its files, its process while it runs, and ways to talk to it.
-
-    `prefix` goes before the daemon's command, for example `ip netns exec NAME`.
-    """
-
-    def __init__(
-        self,
-        directory: Path,
-        node_id: str,
-        address: str,
-        *,
-        raft: dict[str, Any] | None = None,
-        prefix: tuple[str, ...] = (),
-        peers: dict[str, str] | None = None,
-        tls: TlsFiles | None = None,
-    ) -> None:
-        self.node_id = node_id
-        self.address = address
-        self.state_dir = directory / node_id
-        self.config = directory / f"{node_id}.yaml"
-        self.log = directory / f"{node_id}.log"
-        self.prefix = prefix
-        self.process: subprocess.Popen[bytes] | None = None
-        self.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        cluster: dict[str, Any] = {
-            "enabled": True,
-            "node_id": node_id,
-            "bind_addr": address,
-            "advertise_addr": address,
-            "peers": [{"id": peer, "address": at} for peer, at in (peers or {}).items()],
-            "raft": (raft or {}) | (EMULATED if IN_GUEST else {}),
-        }
-        if tls is not None:
-            paths = {"cert": tls.cert, "key": tls.key, "ca": tls.ca}
-            cluster |= {f"tls_{name}_file": str(path) for name, path in paths.items()}
-            cluster["tls_enabled"] = True
-        self.config.write_text(json.dumps({"cluster": cluster}))  # JSON is YAML
-
-    @property
-    def socket(self) -> Path:
-        return self.state_dir / "admin.sock"
-
-    @property
-    def pid(self) -> int:
-        assert self.process is not None
-        return self.process.pid
-
-    def argv(self, *arguments: str) -> list[str]:
-        options = ["--config", str(self.config), "--state-dir", str(self.state_dir)]
-        return [sys.executable, "-m", "nefia", *options, *arguments]
-
-    def cli(self, *arguments: str, timeout: float = 60.0) -> subprocess.CompletedProcess[str]:
-        return self.run(self.argv(*arguments), timeout)
-
-    @staticmethod
-    def run(command: list[str], timeout: float = 60.0) -> subprocess.CompletedProcess[str]:
-        return fork_server.run(command, timeout)
-
-    def start(self) -> None:
-        with self.log.open("ab") as log:
-            self.process = fork_server.Process(
-                [*self.prefix, *self.program()],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=os.environ | {"NO_COLOR": "1", "NEFIA_STATE_DIR": str(self.state_dir)},
-            )
-
-    def program(self) -> list[str]:
-        """Return the command that runs the node."""
-        return self.argv("daemon")
-
-    def wait_ready(self) -> None:
-        until(lambda: self.ask("status") is not None, f"{self.node_id} answers")
-
-    def kill(self) -> None:
-        assert self.process is not None
-        self.process.kill()
-        self.process.wait()
-
-    def stop(self) -> int:
-        """Send SIGTERM, and return the exit code."""
-        assert self.process is not None
-        self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(STOP_SECONDS)
-
-    def pause(self) -> None:
-        os.kill(self.pid, signal.SIGSTOP)
-
-    def resume(self) -> None:
-        os.kill(self.pid, signal.SIGCONT)
-
-    def call(self, action: str, timeout: float = CALL_SECONDS, **params: Any) -> dict[str, Any]:
-        with AdminClient(self.socket) as client:
-            return client.call(action, timeout=timeout, **params)
-
-    def ask(self, action: str, timeout: float = SLOWDOWN, **params: Any) -> dict[str, Any] | None:
-        """Like `call`, but return None on an error."""
-        try:
-            return self.call(action, timeout=timeout, **params)
-        except NefiaError:
-            return None
-
-    def status(self) -> dict[str, Any]:
-        return self.call("status")
-
-    @property
-    def log_text(self) -> str:
-        return self.log.read_text(errors="replace")
+from tests.waiting import until
 
 
 class Cluster(Opened):
-    """The daemons of one cluster. Closing it kills them all."""
+    """The nodes of one cluster, and their observer. Closing it kills the daemons."""
 
     def __init__(self, daemons: list[Daemon]) -> None:
         self.daemons = daemons
+        self.observer = Observer(lambda: self.daemons)
 
     def open(self, stack: ExitStack) -> None:
-        stack.push(self._end)
+        stack.callback(self._end)
+        stack.enter_context(self.observer)
 
-    def _end(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        for daemon in self.daemons:
-            if daemon.process is not None and daemon.process.poll() is None:
-                daemon.process.kill()
-                daemon.process.wait()
-            if error is not None and daemon.log.exists():
-                print(f"=== {daemon.node_id}\n{daemon.log_text[-4000:]}")
+    def _end(self) -> None:
+        for daemon in self.running:
+            if not daemon.is_supervised:
+                daemon.kill()
 
     def form(self) -> Self:
         """Form the cluster as documented: init on the first, daemon on each, add-peer for the
@@ -194,7 +66,7 @@ class Cluster(Opened):
 
     @property
     def running(self) -> list[Daemon]:
-        return [d for d in self.daemons if d.process is not None and d.process.poll() is None]
+        return [daemon for daemon in self.daemons if daemon.is_running]
 
     def wait_leader(self) -> Daemon:
         found: Daemon = until(self.leader, "a leader")
@@ -270,20 +142,6 @@ def new_cluster(
     )
 
 
-def certified(directory: Path, node_id: str, recipe: str | Recipe = "both") -> TlsFiles:
-    """Write a node's TLS files, with a new certificate and key each time."""
-    return write(directory / f"{node_id}-tls", bake(recipe, node_id))
-
-
-@contextmanager
-def paused(daemon: Daemon) -> Iterator[None]:
-    daemon.pause()
-    try:
-        yield
-    finally:
-        daemon.resume()
-
-
 def all_tasks(daemon: Daemon, **which: Any) -> list[dict[str, Any]]:
     """Return every task that this node has applied. `which` are filters of `queue_list`."""
     tasks: list[dict[str, Any]] = []
@@ -294,8 +152,3 @@ def all_tasks(daemon: Daemon, **which: Any) -> list[dict[str, Any]]:
         if page["cursor"] is None:
             return tasks
         position = {"cursor": page["cursor"]}
-
-
-def configure(daemon: Daemon, *services: dict[str, object]) -> None:
-    config = json.loads(daemon.config.read_text()) | {"services": services}
-    daemon.config.write_text(json.dumps(config))

@@ -17,8 +17,7 @@ from pathlib import Path
 from attrs import field, frozen
 
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
-from tests.lab.hosts import Host
-from tests.lab.traffic import socket_on
+from tests.lab.hosts import Host, socket_on
 from tests.lab.tunnels import write_tunnel
 from tests.lab.wire import Handshake, Wire
 from tests.waiting import LIMIT_SECONDS, until
@@ -56,7 +55,7 @@ class Device:
 
 
 class Devices:
-    """`Site.connect` makes them. A socket on `host` uses the device whose address it binds."""
+    """`Hub.connect` makes them. A socket on `host` uses the device whose address it binds."""
 
     def __init__(self, devices: list[Device], server: str, stack: ExitStack) -> None:
         self.all = devices

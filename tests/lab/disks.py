@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 

@@ -10,9 +10,13 @@ import ctypes
 import os
 import shutil
 import signal
+import socket
 import subprocess
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 
@@ -20,6 +24,7 @@ from tests import fork_server
 from tests.opened import Opened
 from tests.waiting import SLOWDOWN
 
+T = TypeVar("T")
 TOOLS = ("ip", "nft", "ping", "nsenter", "unshare")
 DROPPING = {
     "incoming": "type filter hook input priority 0; iif eth0 drop;",
@@ -50,10 +55,11 @@ class Host(Opened):
         assert self._holder.stdout is not None
         assert self._holder.stdout.readline() == b"ready\n"
         self._net = self._net_of(self.pid)
-        self._kept: list[subprocess.Popen[bytes]] = []
-        for family in ("all", "default"):
-            # Otherwise IPv6 addresses would be unusable for their first second or two.
-            self.run("sysctl", "-qw", f"net.ipv6.conf.{family}.accept_dad=0")
+        self._kept: list[subprocess.Popen] = []
+        # Otherwise IPv6 addresses would be unusable for their first second or two.
+        self.run(
+            "sysctl", "-qw", *(f"net.ipv6.conf.{it}.accept_dad=0" for it in ("all", "default"))
+        )
 
     @property
     def pid(self) -> int:
@@ -75,10 +81,17 @@ class Host(Opened):
             raise AssertionError(f"{' '.join(argv)}: {done.stdout}{done.stderr}")
         return done.stdout
 
+    def shell(self, *lines: str) -> str:
+        """Run the lines until one fails, and return their output."""
+        return self.run("sh", "-ec", "\n".join(lines))
+
     def start(self, *argv: str) -> subprocess.Popen[str]:
-        return fork_server.Process(
+        """Start a command whose input and output are pipes. They are closed with the host."""
+        process = fork_server.Process(
             (*self.prefix, *argv), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
+        self._kept.append(process)
+        return process
 
     def keep(self, *argv: str, output: Path = Path(os.devnull)) -> int:
         """Run a command for as long as the host lives, and return its pid."""
@@ -94,6 +107,18 @@ class Host(Opened):
         with Path(f"/proc/{self.pid}/ns/net").open() as namespace:
             assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
 
+    def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call a function in this host's network, where the sockets that it makes then stay."""
+        with ThreadPoolExecutor(1, initializer=self.move_thread_here) as there:
+            return there.submit(function, *arguments).result()
+
+    def signal_all(self, number: signal.Signals, program: str | None = None) -> None:
+        """Signal all processes on this host, or those of one program."""
+        for pid in set(self.processes()) - {self.pid}:
+            with suppress(ProcessLookupError, FileNotFoundError):
+                if program in (None, Path(f"/proc/{pid}/comm").read_text().strip()):
+                    os.kill(pid, number)
+
     def processes(self) -> list[int]:
         """Return the pids of all processes on this host, including the holder."""
         pids = (int(each.name) for each in Path("/proc").iterdir() if each.name.isdecimal())
@@ -107,9 +132,8 @@ class Host(Opened):
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         for process in (*self._kept, self._holder):
-            process.wait()
-        if self._holder.stdout is not None:
-            self._holder.stdout.close()
+            with suppress(BrokenPipeError), process:  # This closes its pipes.
+                process.wait()
 
     @staticmethod
     def _net_of(pid: int) -> str:
@@ -163,3 +187,9 @@ class Hosts(Opened):
 
     def heal(self, number: int) -> None:
         self.all[number].run("nft", "delete", "table", "inet", "cut")
+
+
+def socket_on(
+    host: Host, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM, protocol: int = 0
+) -> socket.socket:
+    return host.call(socket.socket, family, kind, protocol)

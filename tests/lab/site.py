@@ -1,155 +1,194 @@
-"""A hub with NAT on three machines, an office's server, and a router that leads to the devices.
+"""Machines on a switch, under the eyes of an observer. Everything else is added to that.
 
-nodes 192.0.2.1-3, virtual IP .10 ─┬─ router .254 ── a link ── devices at 198.18.N.2
-server 192.0.2.100 ────────────────┘
+eth0  192.0.2.1 and so on ── switch ── the observer, and any hosts that a test adds
+eth1  10.231.7.1 and so on ── a second switch, only with a `backbone`
 """
 
 from __future__ import annotations
 
-import json
-from collections.abc import Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.office import IPV4, Node
-from tests.end_to_end.vpn import address_service
+from tests.lab.clients import Client, Pings, Requests
 from tests.lab.cluster import Cluster
-from tests.lab.devices import Device, Devices
 from tests.lab.hosts import Host, Switch
-from tests.lab.links import Link
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
+from tests.lab.machines.base import Kind, Machine, Place
+from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.network import MACHINE_MACS, MACHINE_PORTS, OFFICE, Cable, Network
+from tests.lab.owners import Owners
 from tests.opened import Opened
-from tests.waiting import at_leisure
+from tests.waiting import LIMIT_SECONDS, at_leisure
 
-VIRTUAL_IP = IPV4.virtual_ip
-SERVER = IPV4.server
-ROUTER = "192.0.2.254"
 PASSED_OVER_SECONDS = 660
 """A node that has failed often is passed over for up to ten minutes."""
+FIRST_CLIENT = 240
 
 
 class Site(Opened):
-    """It runs this checkout, or `release`. The `later_services` start after the tunnel."""
+    """Entering it boots `count` machines of one `kind`, which have no cluster yet.
+
+    The clients are on `network`. So is Raft, unless the machines have a `backbone` of their own.
+    """
 
     def __init__(
         self,
         directory: Path,
+        kind: Kind = NamespaceMachine,
         *,
-        release: str | None = None,
-        raft: dict[str, str] | None = None,
-        later_services: Sequence[dict[str, Any]] = (),
+        count: int = 3,
+        network: Network = OFFICE,
+        backbone: Network | None = None,
     ) -> None:
         self.directory = directory
-        self.groups: list[Devices] = []
-        self._keys = new_pair()
-        self._device_count = 0
-        self._ports: dict[Node, str] = {}
-        self.nodes = [
-            Node(directory, f"node-{n}", f"{IPV4.office}{n}:9700", raft=raft) for n in (1, 2, 3)
-        ]
-        for node in self.nodes:
-            node.release = release
-            node.configure([*self._hub_services(), *later_services])
-
-    def _hub_services(self) -> list[dict[str, Any]]:
-        own = {"PrivateKey": self._keys.private, "ListenPort": PORT}
-        file = write_tunnel(self.directory / "hub", own | {"Address": f"{HUB_IN_TUNNEL}/16"})
-        tunnel = {"name": "wg0", "kind": "wireguard", "config": str(file), "source": VIRTUAL_IP}
-        gateway = {"gateway": True, "nat_source": VIRTUAL_IP}
-        return [address_service("address", f"{VIRTUAL_IP}/24"), tunnel | gateway]
+        self.network = network
+        self.machines: list[Any] = []
+        """All that were ever added, also those that are off."""
+        self.cluster = Cluster(self.machines)
+        self.observer = self.cluster.observer
+        self._kind = kind
+        self._count = count
+        self._networks = [network, backbone] if backbone else [network]
+        self._at_boot: list[Callable[[Machine], object]] = []
 
     def open(self, stack: ExitStack) -> None:
-        self._switch = stack.enter_context(Switch())
-        self.router = stack.enter_context(Host())
-        self._switch.plug_in(self.router, f"{ROUTER}/24")
-        self.router.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-        self.server = stack.enter_context(Host())
-        self._switch.plug_in(self.server, f"{SERVER}/24")
-        self._later = stack.enter_context(ExitStack())  # `stack` takes nothing once this returns.
-        for node in self.nodes:
-            self.boot(node)
-        self.cluster = stack.enter_context(Cluster(self.nodes)).form()
-        stack.callback(self._require_no_traceback)
-        self.settle()
+        self._switches = [stack.enter_context(Switch()) for _ in self._networks]
+        self.switch = self._switches[0]
+        self.observer.owners = stack.enter_context(Owners(self.switch))
+        self._parts = stack.enter_context(ExitStack())
+        stack.enter_context(self.observer)  # It ends first, while it can still ask the machines.
+        for _ in range(self._count):
+            self.add_machine()
 
-    def _require_no_traceback(self) -> None:
-        for node in self.nodes:
-            assert "Traceback" not in node.log_text, f"{node.node_id} has logged a traceback"
+    # Building it.
 
-    def boot(self, node: Node) -> None:
-        """Give the node a fresh machine. Its files stay, and its daemon does not run yet."""
-        number = self.nodes.index(node) + 1
-        host = self._later.enter_context(Host())
-        self._ports[node] = self._switch.plug_in(host, f"{IPV4.office}{number}/24")
-        host.run("ip", "link", "set", "eth0", "address", f"02:00:00:00:00:0{number}")
-        host.run("ip", "route", "add", "default", "via", ROUTER)
-        node.install(host, self._later)
+    def add(self, part: Any) -> Any:
+        """Enter a context manager, which then lasts as long as the site."""
+        return self._parts.enter_context(part)
 
-    def unplug(self, node: Node) -> None:
-        self._switch.set_port(self._ports[node], "down")
+    def add_machine(self, name: str = "", *, number: int = 0, kind: Kind | None = None) -> Any:
+        """Boot one more machine. By default the Nth is node-N, and has the Nth addresses."""
+        serial = len(self.machines) + 1
+        number = number or serial
+        cables = []
+        for index, network in enumerate(self._networks):
+            cable = Cable(
+                self._switches[index],
+                port=f"{MACHINE_PORTS}{serial}",
+                interface=f"eth{index}",
+                mac=f"{MACHINE_MACS}00:{index:02x}:{serial:02x}",
+                addresses=network.addresses(network.first_machine + number - 1),
+            )
+            cables.append(cable)
+        directory = self.directory / f"m{serial}"
+        directory.mkdir(parents=True, exist_ok=True)
+        place = Place(name or f"node-{number}", directory, cables, self._at_boot)
+        machine = self.add((kind or self._kind)(place))
+        self.machines.append(machine)
+        return machine
 
-    def hub(self, *, but: Node | None = None) -> Node:
-        """Wait until a node runs all services, and return it."""
+    def at_boot(self, prepare: Callable[[Machine], object]) -> None:
+        """Prepare each machine's `host` now, and again whenever a machine boots."""
+        self._at_boot.append(prepare)
+        for machine in self.powered:
+            prepare(machine)
 
-        def serving() -> list[Node]:
-            return [it for it in self.cluster.running if it is not but and it.runs_services()]
+    def add_host(self, number: int) -> Host:
+        """Plug in a host without nefia, such as a server. `number` ends its addresses."""
+        host = self.add(Host())
+        first, *others = self.network.addresses(number)
+        self.switch.plug_in(host, first)
+        for address in others:
+            host.run("ip", "address", "add", address, "dev", "eth0")
+        return host
 
-        return at_leisure(serving, "a node runs all services")[0]
+    def add_router(self, number: int = 254) -> Host:
+        """Plug in a host that forwards, and make it the machines' default gateway."""
+        router = self.add_host(number)
+        router.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+        ips = [each.partition("/")[0] for each in self.network.addresses(number)]
+        routes = [f"ip route add default via {each}" for each in ips]
+        self.at_boot(lambda machine: machine.host.shell(*routes))
+        return router
 
-    def settle(self) -> None:
-        """Wait until a hub runs, and every node could take over."""
+    def add_client(self, address: str, port: int = 0, *, on: Host | None = None) -> Client:
+        """From now on, a client pings the address, or connects to its TCP port.
+
+        The observer holds status and history to what the client sees. This waits until it is
+        served. By default it gets a host of its own.
+        """
+        host = on or self.add_host(FIRST_CLIENT + len(self.observer.clients))
+        client = self.add(Requests(host, address, port) if port else Pings(host, address))
+        client.await_service()
+        self.observer.clients.append(client)
+        return client
+
+    def configure(self, **keys: Any) -> None:
+        """Give these keys to the nefia.yaml of each machine, as `Daemon.configure` does."""
+        for machine in self.machines:
+            machine.configure(**keys)
+
+    def form(self, *services: dict[str, Any]) -> Any:
+        """Form a cluster of machines in namespaces, and return the one that runs the services."""
+        if services:
+            self.configure(services=services)
+        self.cluster.form()
+        return self.serving()
+
+    # Waiting for it.
+
+    @property
+    def powered(self) -> list[Any]:
+        return [machine for machine in self.machines if machine.is_on]
+
+    def others(self, machine: Machine) -> list[Any]:
+        return [each for each in self.powered if each is not machine]
+
+    def leader(self) -> Any:
+        """Wait until a machine leads, however degraded the cluster is, and return it."""
+        return at_leisure(self.cluster.leader, "a machine leads")
+
+    def serving(self, *, but: Machine | None = None) -> Any:
+        """Wait until a machine says that it runs all services, and return it."""
+
+        def find() -> Any:
+            candidates = (each for each in self.cluster.running if each is not but)
+            return next((each for each in candidates if each.runs_services()), None)
+
+        return at_leisure(find, "a machine runs all services")
+
+    def settle(self) -> Any:
+        """Wait until all machines could take over and clients are served. Return the leader."""
 
         def are_eligible() -> bool:
-            members = self.cluster.wait_healthy().call("members")["members"]
-            return all(each["fitness"] == "fit" for each in members)
+            answer = self.cluster.wait_healthy().ask("members")
+            return answer is not None and all(it["fitness"] == "fit" for it in answer["members"])
 
         at_leisure(are_eligible, "all nodes are eligible", PASSED_OVER_SECONDS)
-        self.hub()
+        self._await_clients()
+        return self.serving()
 
-    def nefia(self, *words: str) -> Any:
-        """Run a command on the hub's machine, and return its JSON."""
-        done = self.hub().cli(*words, "-o", "json")
-        assert done.returncode == 0, done.stdout + done.stderr
-        return json.loads(done.stdout)
+    def healthy(self, seconds: float = LIMIT_SECONDS) -> Any:
+        """Wait until no status has a problem and the clients are served. Return the leader."""
 
-    def connect(self, count: int, link: Link) -> Devices:
-        """Admit so many new devices behind `link`, and wait until all nodes know where they are."""
-        first = self._device_count
-        self._device_count += count
-        group = Devices([Device(first + n) for n in range(count)], SERVER, self._later)
-        self.groups.append(group)
-        self._admit(group.all)
-        self._lay(link, group)
-        hub = {"PublicKey": self._keys.public, "Endpoint": f"{VIRTUAL_IP}:{PORT}"}
-        group.bring_up(hub | {"AllowedIPs": SERVER}, self.directory)
-        group.await_server()
-        at_leisure(self._are_endpoints_known, "all nodes know where the devices are", pause=0.5)
-        return group
+        def problems() -> list[str]:
+            return [f"{each}: {problem}" for each in self.powered for problem in each.problems()]
 
-    def _admit(self, devices: list[Device]) -> None:
-        peers = (
-            {"PublicKey": it.public_key, "PresharedKey": it.preshared_key, "AllowedIPs": it.address}
-            for it in devices
-        )
-        self.nefia("tunnel", "import", str(write_tunnel(self.directory / "peers", {}, *peers)))
+        try:
+            at_leisure(lambda: not problems(), "all nodes are healthy", seconds, pause=0.2)
+        except AssertionError as error:
+            error.add_note("\n".join(problems()))
+            raise
+        self._await_clients()
+        return self.leader()
 
-    def _lay(self, link: Link, group: Devices) -> None:
-        name = f"wan{len(self.groups)}"
-        network = f"198.18.{len(self.groups)}"
-        ends = (self.router, name), (group.host, name)
-        self._later.enter_context(link.between(*ends, group.wire.lets_through))
-        for number, host in enumerate((self.router, group.host), 1):
-            # A lost ARP packet would hold up all devices at once, which real devices do not share.
-            without_arp = ("arp", "off", "address", "02:00:00:00:01:00")
-            host.run("ip", "link", "set", name, *without_arp, "txqueuelen", "10000", "up")
-            host.run("ip", "address", "add", f"{network}.{number}/24", "dev", name)
-        group.host.run("ip", "route", "add", VIRTUAL_IP, "via", f"{network}.1")
+    def _await_clients(self) -> None:
+        for client in self.observer.clients:
+            if not client.is_away:
+                client.await_service()
 
-    def _are_endpoints_known(self) -> bool:
-        return all(peer["endpoint"] for node in self.nodes for peer in _peers_of(node))
-
-    def record_of_move(self, to: Node) -> dict[str, Any]:
+    def record_of_move(self, to: Machine) -> dict[str, Any]:
         """Wait for the history's record of the failover to this leader, and return the event."""
         term = to.status()["term"]
 
@@ -158,12 +197,3 @@ class Site(Opened):
             return [it for it in events if it["kind"] == "failover" and it["term"] == term]
 
         return at_leisure(recorded, "the failover is recorded")[0]
-
-
-def _peers_of(node: Node) -> list[dict[str, Any]]:
-    page = node.call("tunnel_list", consistency="local", limit=1000)
-    peers = page["peers"]
-    while page["cursor"]:
-        page = node.call("tunnel_list", consistency="local", limit=1000, cursor=page["cursor"])
-        peers += page["peers"]
-    return peers

@@ -6,7 +6,7 @@ import os
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.lab.cluster import Daemon
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.opened import Opened
 from tests.waiting import until
@@ -60,7 +60,7 @@ class Systemd(Opened):
         return True
 
     def systemctl(self, *arguments: str) -> str:
-        return Daemon.run([*self.prefix, "systemctl", *arguments]).stdout.strip()
+        return Daemon.execute([*self.prefix, "systemctl", *arguments]).stdout.strip()
 
 
 def only_child(pid: int) -> int:

@@ -1,9 +1,5 @@
-"""A failover ends when the last device is back, also on links that lose packets.
+"""A failover ends when the last device is back, also on links that lose packets."""
 
-With NEFIA_TEST_RELEASE=COMMIT, the sites run that release instead of this checkout.
-"""
-
-import os
 import shutil
 import time
 
@@ -12,9 +8,10 @@ import pytest
 from tests.end_to_end.office import lost_among
 from tests.lab import faults
 from tests.lab.cloud import Provider
-from tests.lab.cluster import PATIENT
 from tests.lab.hosts import needs
+from tests.lab.hub import Hub
 from tests.lab.links import Link
+from tests.lab.machines.namespace import namespaces
 from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS
 from tests.lab.tunnels import needs_wireguard
@@ -24,7 +21,6 @@ from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
 
-RELEASE = os.environ.get("NEFIA_TEST_RELEASE")
 DELAY = 0.015
 GRACE_SECONDS = 2.0
 
@@ -32,25 +28,28 @@ GRACE_SECONDS = 2.0
 class TestOffice:
     @pytest.fixture(scope="class")
     @staticmethod
-    def site(tmp_path_factory):
-        with Site(tmp_path_factory.mktemp("site"), release=RELEASE, raft=PATIENT) as site:
-            site.connect(3, Link(DELAY))
-            yield site
+    def hub(tmp_path_factory, pytestconfig):
+        kind = namespaces(release=pytestconfig.option.release)
+        with Site(tmp_path_factory.mktemp("site"), kind) as site:
+            hub = Hub(site)
+            site.form(*hub.services())
+            hub.connect(3, Link(DELAY))
+            yield hub
 
     @pytest.fixture
-    def devices(self, site):
-        devices = site.groups[0]
+    def devices(self, hub):
+        devices = hub.groups[0]
         devices.await_server()
         devices.wire.forget()
         return devices
 
     @pytest.mark.parametrize("packet", PACKETS)
-    def test_a_lost_packet_costs_a_device_less_than_two_seconds(self, site, devices, packet):
+    def test_a_lost_packet_costs_a_device_less_than_two_seconds(self, hub, devices, packet):
         lucky, sending, idle = devices.all
         devices.handshake(sending).to_drop = packet
         devices.handshake(idle).to_drop = packet
 
-        with devices.sending([sending], every=0.1), faults.switchover(site):
+        with devices.sending([sending], every=0.1), faults.switchover(hub.site.settle()):
             without_loss, *with_loss = devices.await_back([lucky, sending, idle])
 
         assert devices.handshake(sending).to_drop == ""
@@ -61,11 +60,11 @@ class TestOffice:
         devices.await_server()
         assert not any(devices.handshake(each).has_called for each in devices.all)
 
-    def test_a_device_with_a_round_trip_of_700_ms_gets_in(self, site, devices):
-        satellite = site.connect(1, Link(delay=0.35))
+    def test_a_device_with_a_round_trip_of_700_ms_gets_in(self, hub, devices):
+        satellite = hub.connect(1, Link(delay=0.35))
         satellite.wire.forget()
 
-        with faults.switchover(site):
+        with faults.switchover(hub.site.settle()):
             near = max(devices.await_back())
             [far] = satellite.await_back()
 
@@ -75,49 +74,51 @@ class TestOffice:
         assert not satellite.handshake(satellite.all[0]).has_called
 
 
-def test_the_record_and_the_drill_tell_how_many_devices_answered_and_when(tmp_path):
-    with Site(tmp_path, release=RELEASE, raft=PATIENT) as site:
-        devices = site.connect(3, Link(DELAY))
-        devices.switch_off(devices.all[2])
-        devices.wire.forget()
-        devices.handshake(devices.all[1]).to_drop = "call"
+def test_the_record_and_the_drill_tell_how_many_devices_answered_and_when(site):
+    hub = Hub(site)
+    site.form(*hub.services())
+    devices = hub.connect(3, Link(DELAY))
+    devices.switch_off(devices.all[2])
+    devices.wire.forget()
+    devices.handshake(devices.all[1]).to_drop = "call"
 
-        with faults.kill(site) as began:
-            last = max(devices.await_back())
-            record = site.record_of_move(site.hub())
+    with faults.kill(site.settle()) as began:
+        last = max(devices.await_back())
+        record = site.record_of_move(site.serving())
 
-        assert "2 of 3 devices answered within " in record["detail"]
-        counted = record["data"]["devices"]
-        assert counted["within_ms"] / 1000 == pytest.approx(last - began, abs=1)
-        assert counted["within_ms"] > record["data"]["downtime_ms"] + 300
-        assert site.hub().status()["last_failover"]["devices"] == counted
-        assert "2 of 3 devices answered within " in site.hub().cli("drill", "--yes").stdout
+    assert "2 of 3 devices answered within " in record["detail"]
+    counted = record["data"]["devices"]
+    assert counted["within_ms"] / 1000 == pytest.approx(last - began, abs=1)
+    assert counted["within_ms"] > record["data"]["downtime_ms"] + 300
+    assert site.serving().status()["last_failover"]["devices"] == counted
+    assert "2 of 3 devices answered within " in site.settle().cli("drill", "--yes").stdout
 
 
 @pytest.fixture
-def cloud(tmp_path):
-    provider = Provider(tmp_path)
-    with Site(tmp_path, release=RELEASE, raft=PATIENT, later_services=[provider.service]) as site:
-        yield site, provider, site.connect(1, Link(DELAY))
+def cloud(site):
+    provider = Provider(site.directory)
+    hub = Hub(site)
+    site.form(*hub.services(), provider.service)
+    return hub, provider, hub.connect(1, Link(DELAY))
 
 
-def test_devices_are_called_again_once_a_provider_has_moved_the_address(cloud):
-    site, provider, devices = cloud
+def test_devices_are_called_again_once_a_provider_has_moved_the_address(site, cloud):
+    hub, provider, devices = cloud
     devices.wire.forget()
-    provider.begin_move(site)
+    provider.begin_move(hub)
 
-    with faults.switchover(site):
+    with faults.switchover(site.settle()):
         at_leisure(lambda: devices.handshake(devices.all[0]).session, "the device answers in vain")
         time.sleep(8)  # The last round was at 6 s, and WireGuard calls by itself at 11 s.
-        moved = provider.finish_move(site)
+        moved = provider.finish_move(hub)
         [back] = devices.await_back()
 
     assert back - moved < GRACE_SECONDS
     devices.await_server()
 
 
-def test_a_device_returns_although_wg_hangs_between_its_removal_and_its_call(cloud, tmp_path):
-    site, provider, devices = cloud
+def test_a_device_returns_although_wg_hangs_between_its_removal_and_its_call(site, cloud, tmp_path):
+    hub, provider, devices = cloud
     hung = tmp_path / "hung"
     wrapper = tmp_path / "wrapper"
     real = shutil.copy(shutil.which("wg"), tmp_path)
@@ -126,27 +127,29 @@ def test_a_device_returns_although_wg_hangs_between_its_removal_and_its_call(clo
         f'if [ "$5" = remove ] && mkdir {hung}; then exec sleep infinity; fi\n'
     )
     wrapper.chmod(0o755)
-    for node in site.nodes:
+    for node in site.machines:
         node.host.run("mount", "--bind", str(wrapper), shutil.which("wg"))
     devices.wire.forget()
-    provider.begin_move(site)
+    provider.begin_move(hub)
 
-    with faults.switchover(site):
+    with faults.switchover(site.settle()):
         at_leisure(hung.exists, "the hub has removed the device")
-        provider.finish_move(site)
+        provider.finish_move(hub)
         devices.await_back()
 
     devices.await_server()
 
 
 @needs(*SSH_PROGRAMS)
-def test_ssh_sessions_behind_a_lossy_link_survive_each_fault(tmp_path):
-    with Site(tmp_path, release=RELEASE, raft=PATIENT) as site:
-        devices = site.connect(5, Link(DELAY, loss=0.02))
-        start_server(site)
-        for name, fault in faults.FAULTS.items():
-            with typing_users(site, devices) as sessions:
-                devices.wire.forget()
-                with fault(site):
-                    devices.await_back()
-                    assert lost_among(sessions) == {}, name
+def test_ssh_sessions_behind_a_lossy_link_survive_each_fault(site):
+    hub = Hub(site)
+    site.form(*hub.services())
+    devices = hub.connect(5, Link(DELAY, loss=0.02))
+    start_server(hub)
+    for name, fault in faults.MOVES.items():
+        old = site.settle()
+        with typing_users(hub, devices) as sessions:
+            devices.wire.forget()
+            with fault(old):
+                devices.await_back()
+                assert lost_among(sessions) == {}, name

@@ -4,16 +4,13 @@ import json
 import os
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 
 import pytest
 
 from tests.alerts.servers import WebServer
 from tests.lab import faults
-from tests.lab.cluster import PATIENT
+from tests.lab.hub import SERVER, Hub
 from tests.lab.links import Link
-from tests.lab.site import SERVER, Site
 from tests.lab.tunnels import needs_wireguard
 from tests.waiting import at_leisure
 
@@ -23,11 +20,12 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, pytest
 class Chat:
     """A channel of all nodes, on the office's server."""
 
-    def __init__(self, site, stack):
-        with ThreadPoolExecutor(1, initializer=site.server.move_thread_here) as there:
-            self._web = there.submit(lambda: stack.enter_context(WebServer(SERVER))).result()
-        argv = site.hub().argv("alerts", "add")  # The nodes share the file's directory.
-        subprocess.run(argv, input=self._web.chat_url, text=True, check=True)
+    def __init__(self, hub):
+        self._web = hub.server.call(lambda: hub.site.add(WebServer(SERVER)))
+        for machine in hub.site.machines:
+            subprocess.run(
+                machine.argv("alerts", "add"), input=self._web.chat_url, text=True, check=True
+            )
 
     def hears(self, words, seconds=90):
         found = at_leisure(lambda: [it for it in self._web.posts if words in it], words, seconds)
@@ -35,55 +33,57 @@ class Chat:
         return found[0]
 
 
-def test_a_laptop_in_the_office_does_not_hide_the_people_at_home(tmp_path):
-    with Site(tmp_path, raft=PATIENT) as site, ExitStack() as stack:
-        for number, node in enumerate(site.nodes, 11):  # This makes the first link a local one.
-            address = f"198.18.1.{number}/24"
-            node.host.run("ip", "address", "add", address, "dev", "eth0", "noprefixroute")
-        internet = Link()
-        for group in (site.connect(1, Link()), site.connect(4, internet)):
-            stack.enter_context(group.sending(group.all, every=2))
-        chat = Chat(site, stack)
+def test_a_laptop_in_the_office_does_not_hide_the_people_at_home(site):
+    hub = Hub(site)
+    site.form(*hub.services())
+    for number, node in enumerate(site.machines, 11):  # This makes the first link a local one.
+        address = f"198.18.1.{number}/24"
+        node.host.run("ip", "address", "add", address, "dev", "eth0", "noprefixroute")
+    internet = Link()
+    for group in (hub.connect(1, Link()), hub.connect(4, internet)):
+        site.add(group.sending(group.all, every=2))
+    chat = Chat(hub)
 
-        internet.loss = 1
-        told = chat.hears("4 of 4 devices outside the site fell silent together", 330)
-        assert "Clients may NOT be served" in told
-        assert site.hub().cli("cluster", "status", "--check").returncode == 0
-        internet.loss = 0
-        chat.hears("all clear")
-        site.groups[1].await_server()
+    internet.loss = 1
+    told = chat.hears("4 of 4 devices outside the site fell silent together", 330)
+    assert "Clients may NOT be served" in told
+    assert site.serving().cli("cluster", "status", "--check").returncode == 0
+    internet.loss = 0
+    chat.hears("all clear")
+    hub.groups[1].await_server()
 
-        internet.loss = 1
-        with faults.kill(site):
-            assert "so far, 1 of 5 devices answered" in chat.hears("is down")
-            chat.hears("4 of 4 devices outside the site have not followed")
+    internet.loss = 1
+    with faults.kill(site.settle()):
+        assert "so far, 1 of 5 devices answered" in chat.hears("is down")
+        chat.hears("4 of 4 devices outside the site have not followed")
 
 
-def test_crashes_and_jobs_alert_and_any_node_shows_the_warning_of_another(tmp_path):
+def test_crashes_and_jobs_alert_and_any_node_shows_the_warning_of_another(site):
     app = {"name": "app", "kind": "command", "run": ["sh", "-c", "sleep 32; exit 1"]}
-    with Site(tmp_path, raft=PATIENT, later_services=[app]) as site, ExitStack() as stack:
-        chat = Chat(site, stack)
-        hub = site.hub()
-        one, other = (each for each in site.nodes if each is not hub)
+    vpn = Hub(site)
+    site.form(*vpn.services(), app)
+    chat = Chat(vpn)
+    hub = site.serving()
+    one, other = (each for each in site.machines if each is not hub)
 
-        def has_pushed_four_periods():
-            push = ("queue", "push", "--period", "2s", "--only-newest", "--queue", "reprot", "{}")
-            return int(site.nefia(*push)["task"]["id"]) >= 4
+    def has_pushed_four_periods():
+        push = ("queue", "push", "--period", "2s", "--only-newest", "--queue", "reprot", "{}")
+        return int(site.serving().json(*push)["task"]["id"]) >= 4
 
-        at_leisure(has_pushed_four_periods, "four periods have passed")
-        site.nefia("queue", "push", "--period", "1h", "--queue", "report", "{}")
-        work = hub.argv("queue", "work", "--queue", "report", "--retry-on", "75", "--", "false")
-        stack.callback(stack.enter_context(subprocess.Popen(work)).terminate)
-        chat.hears("in the queue report has failed (exit code 1)")
-        chat.hears("in the queue reprot has waited in vain")
-        chat.hears("service app keeps failing", 150)
+    at_leisure(has_pushed_four_periods, "four periods have passed")
+    site.serving().json("queue", "push", "--period", "1h", "--queue", "report", "{}")
+    work = hub.argv("queue", "work", "--queue", "report", "--retry-on", "75", "--", "false")
+    hub.host.keep(*work)
+    chat.hears("in the queue report has failed (exit code 1)")
+    chat.hears("in the queue reprot has waited in vain")
+    chat.hears("service app keeps failing", 150)
 
-        one.config.write_text("mistake: true\n")
-        os.kill(one.pid, signal.SIGHUP)
-        chat.hears("[reload_failed]")
-        for node, count in ((hub, 1), (other, 1), (one, 0)):
-            why = json.loads(node.cli("cluster", "why", "-o", "json").stdout)["why"]
-            assert sum(each.startswith("Recorded for") for each in why) == count, why
-        hub.kill()
-        one.kill()
-        assert f"Recorded for {one.node_id} at " in other.cli("cluster", "why").stdout
+    one.config.write_text("mistake: true\n")
+    os.kill(one.pid, signal.SIGHUP)
+    chat.hears("[reload_failed]")
+    for node, count in ((hub, 1), (other, 1), (one, 0)):
+        why = json.loads(node.cli("cluster", "why", "-o", "json").stdout)["why"]
+        assert sum(each.startswith("Recorded for") for each in why) == count, why
+    hub.kill()
+    one.kill()
+    assert f"Recorded for {one.node_id} at " in other.cli("cluster", "why").stdout

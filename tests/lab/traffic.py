@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 
 from attrs import define, frozen
 
-from tests.lab.hosts import Host
+from tests.lab.hosts import Host, socket_on
 from tests.opened import Opened
 from tests.waiting import LIMIT_SECONDS, at_leisure
 
@@ -37,17 +37,6 @@ PATTERNS = {
     "idle, client first": Pattern(client_sends=True, streams=False),
     "idle, server first": Pattern(client_sends=False, streams=False),
 }
-
-
-def socket_on(
-    host: Host, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM, protocol: int = 0
-) -> socket.socket:
-    def make() -> socket.socket:
-        host.move_thread_here()
-        return socket.socket(family, kind, protocol)
-
-    with ThreadPoolExecutor(1) as thread:  # Only this short-lived thread changes its namespace.
-        return thread.submit(make).result()
 
 
 @define

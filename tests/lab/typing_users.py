@@ -8,27 +8,27 @@ from contextlib import ExitStack, closing, contextmanager
 
 from tests.lab.conversations import Conversation
 from tests.lab.devices import Devices
-from tests.lab.site import Site
+from tests.lab.hub import Hub
 from tests.lab.ssh import ssh_from, start_sshd
 
 COPIED_SECONDS = 3.0
 """A crash may end the connections that are younger."""
 
 
-def start_server(site: Site) -> None:
-    start_sshd(site)
-    for host in (site.server, *(each.host for each in site.groups)):
+def start_server(hub: Hub) -> None:
+    start_sshd(hub)
+    for host in (hub.server, *(each.host for each in hub.groups)):
         # Otherwise a session would inherit the round-trip times that an earlier one has suffered.
         host.run("sysctl", "-qw", "net.ipv4.tcp_no_metrics_save=1")
 
 
 @contextmanager
-def typing_users(site: Site, devices: Devices) -> Iterator[dict[str, Conversation]]:
+def typing_users(hub: Hub, devices: Devices) -> Iterator[dict[str, Conversation]]:
     """Yield the sessions by their device's address."""
     with ExitStack() as stack:
         keyboards = {
             each.address: stack.enter_context(
-                ssh_from(devices.host, site.directory, "cat", "-b", each.address)
+                ssh_from(devices.host, hub.directory, "cat", "-b", each.address)
             )
             for each in devices.all
         }

@@ -21,7 +21,8 @@ from pathlib import Path
 
 from ruamel.yaml import YAML
 
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import until
@@ -85,7 +86,7 @@ class Machine(Daemon):
             case ["nefia", *words] if not _NEEDS_A_SHELL.search(command):
                 done = self.cli(*words)
             case _:
-                done = self.run([*self.prefix, "bash", "-o", "pipefail", "-c", command])
+                done = self.execute([*self.prefix, "bash", "-o", "pipefail", "-c", command])
         assert done.returncode == 0, f"{self.node_id}# {command}\n{done.stdout}{done.stderr}"
         return done.stdout
 

@@ -21,8 +21,8 @@ from pyrage.x25519 import Identity
 from nefia.admin.why import degradations
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.admin.statuses import received
-from tests.end_to_end.virtual_ip_watch import has_address
 from tests.lab.hosts import TOOLS, needs
+from tests.lab.virtual_ip_watch import has_address
 from tests.manual import fake_cloud
 from tests.manual.contents import PAGES
 from tests.manual.exemptions import is_run_here, runnable

@@ -10,7 +10,8 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.services.systemd_units import DROP_INS
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import TOOLS, needs
 from tests.lab.systemd import Systemd, only_child
 from tests.manual.pages import blocks

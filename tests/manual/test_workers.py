@@ -11,7 +11,8 @@ from shutil import which
 
 import pytest
 
-from tests.lab.cluster import PATIENT, Daemon, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.trials.workers import at_work, finished, workers
 from tests.waiting import until
 

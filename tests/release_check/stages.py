@@ -25,7 +25,7 @@ from tests.release_check.stage import Stage, shards
 PLUGIN = "-p tests.release_check.plugin"
 PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
 SIMULATED = "release and not realtime"
-SIDE_BY_SIDE = "release and realtime and not alone"
+SIDE_BY_SIDE = "release and realtime and not alone and not trial"
 OTHER_PYTHON = "tests.release_check.other_python"
 SIMULATE = "tests.simulation.run --first $SEED --kind"
 SCENARIOS = "tests.trials.machines"

@@ -52,7 +52,7 @@ class Usage:
         """Return the test code and the pages that the stage uses, in any of its forms."""
         commands = [command for form in FORMS for command in stage.commands(form)]
         programs = {command[0] for command in commands}
-        if not programs.isdisjoint(RUN_THE_SUITE):
+        if any(map(_runs_the_suite, commands)):
             return (self._test_code | self._pages) - self.common
         used = set() if programs.isdisjoint(READ_EVERY_PAGE) else set(self._pages)
         words = " ".join(word for command in commands for word in command)
@@ -137,6 +137,11 @@ class Usage:
         directories = name.split("/")[:-1]
         lengths = range(len(directories) + 1)
         return {"/".join([*directories[:length], file]) for length in lengths} & self._code
+
+
+def _runs_the_suite(command: list[str]) -> bool:
+    names_trials = any(word.startswith("tests/trials/") for word in command)
+    return command[0] in RUN_THE_SUITE and not names_trials
 
 
 def _is_test(name: str) -> bool:

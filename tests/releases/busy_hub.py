@@ -10,7 +10,8 @@ from pathlib import Path
 
 from nefia.state.codec import FEATURES
 from tests.end_to_end.office import IPV4, NefiaOffice, Node, lost_among
-from tests.lab.cluster import PATIENT, all_tasks
+from tests.lab.cluster import all_tasks
+from tests.lab.daemon import PATIENT
 from tests.releases import RELEASES
 from tests.releases.installed import program_of
 from tests.trials.running_job import JOB

@@ -10,7 +10,8 @@ from contextlib import contextmanager
 
 import pyrage
 
-from tests.lab.cluster import PATIENT, Cluster
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host, Switch
 from tests.manual.machines import Machine
 from tests.releases import FIXTURES

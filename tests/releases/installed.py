@@ -8,7 +8,6 @@ import tempfile
 from pathlib import Path
 
 from tests import ROOT
-from tests.lab.cluster import Daemon
 
 ENVIRONMENTS = ROOT / ".nox" / "releases"
 
@@ -34,18 +33,3 @@ def program_of(release, name):
     e82f0cb starts its guard with `python -m`, which would search the working directory first.
     """
     return ["env", "-u", "PYTHONPATH", "PYTHONSAFEPATH=1", str(install(release) / name)]
-
-
-class ReleaseDaemon(Daemon):
-    """A node whose daemon and commands are those of `release`, or today's while that is None."""
-
-    release: str | None = None
-
-    def argv(self, *arguments: str) -> list[str]:
-        return self.argv_of(self.release, *arguments)
-
-    def argv_of(self, release: str | None, *arguments: str) -> list[str]:
-        today = super().argv(*arguments)
-        if release is None:
-            return today
-        return [*program_of(release, "nefia"), *today[today.index("--config") :]]

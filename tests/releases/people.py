@@ -13,13 +13,12 @@ from nefia.base.errors import EXIT_CODES
 from nefia.state.codec import FEATURES
 from tests.end_to_end.vpn import Hub
 from tests.portal.browser import Page
-from tests.releases.installed import ReleaseDaemon
 from tests.trials.lemonldap import PASSWORD, LemonLdap
 from tests.trials.portal_company import NAME, SERVER, VIRTUAL_IP, Company
 from tests.waiting import LIMIT_SECONDS, at_leisure
 
 
-class OldHub(ReleaseDaemon, Hub):
+class OldHub(Hub):
     release = "83fbd0e"
     """It has a portal, and no records of people."""
 

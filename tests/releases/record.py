@@ -15,9 +15,10 @@ from pathlib import Path
 
 from nefia.base.errors import NefiaError
 from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.releases import FIXTURES, RELEASES
 from tests.releases.hub import record_hub
-from tests.releases.installed import ReleaseDaemon, program_of
+from tests.releases.installed import program_of
 from tests.waiting import until
 
 NODES = ("node-1", "node-2", "node-3")
@@ -34,7 +35,7 @@ def cluster_of(release, directory, **raft):
     for number, name in enumerate(NODES, 1):
         compacts = {"trailing_logs": 5} if name == "node-2" else {}
         address = f"{prefix}.{number}:19700"
-        daemons.append(ReleaseDaemon(directory, name, address, raft=raft | compacts))
+        daemons.append(Daemon(directory, name, address, raft=raft | compacts))
     return Cluster(daemons)
 
 

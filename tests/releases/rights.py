@@ -5,7 +5,6 @@ from __future__ import annotations
 from nefia.state.codec import FEATURES
 from tests.end_to_end.vpn import Hub
 from tests.hub.actions.authenticator import Authenticator
-from tests.releases.installed import ReleaseDaemon
 from tests.releases.people import OldCompany, Visitor
 from tests.trials.lemonldap import LemonLdap
 from tests.trials.portal_company import NAME, SERVER, SSH, WEB
@@ -17,7 +16,7 @@ EVERYTHING = {WEB, SSH}
 OF_STAFF = {WEB}
 
 
-class LastHub(ReleaseDaemon, Hub):
+class LastHub(Hub):
     release = "bda0c91"
 
 

@@ -11,11 +11,11 @@ from contextlib import ExitStack
 
 from attrs import frozen
 
-from tests.lab.cluster import PATIENT, Cluster
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import Host
 from tests.lab.tunnels import new_pair
 from tests.opened import Opened
-from tests.releases.installed import ReleaseDaemon
 from tests.waiting import until
 
 SERVICES = """
@@ -116,7 +116,7 @@ class SetUpHub(Opened):
         for name, text in files.items():
             (directory / name).touch(0o700 if name.endswith(".sh") else 0o600)
             (directory / name).write_text(text)
-        self.daemon = daemon = ReleaseDaemon(
+        self.daemon = daemon = Daemon(
             directory, "node-1", "127.0.0.1:9700", raft=PATIENT, prefix=self._host.prefix
         )
         cluster = json.dumps(json.loads(daemon.config.read_text())["cluster"])

@@ -8,7 +8,8 @@ import pytest
 from nefia import __version__
 from nefia.base.build import build_id
 from nefia.state.codec import FEATURES
-from tests.lab.cluster import PATIENT, all_tasks
+from tests.lab.cluster import all_tasks
+from tests.lab.daemon import PATIENT
 from tests.releases import RELEASES, data
 from tests.releases.record import cluster_of
 from tests.tiers import mostly_for_release

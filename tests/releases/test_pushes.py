@@ -6,7 +6,6 @@ import pytest
 
 from tests.alerts.servers import WebServer
 from tests.config.pushed_files import as_root, with_namespaces
-from tests.end_to_end.conftest import workdir  # noqa: F401
 from tests.end_to_end.own_disks import machines
 from tests.processes import free_ports
 from tests.waiting import at_leisure
@@ -34,7 +33,7 @@ def drift_seen_by(leader):
     return [each["config_drift"] for each in leader.call("members")["members"]]
 
 
-def test_a_cluster_with_a_member_of_0_2_0(workdir):  # noqa: F811
+def test_a_cluster_with_a_member_of_0_2_0(workdir):
     with machines(workdir, 2) as (cluster, (old, new)):
         old.release = "6a9db37"
         old.found(services := services_of(old))
@@ -66,7 +65,7 @@ def test_a_cluster_with_a_member_of_0_2_0(workdir):  # noqa: F811
         assert old.config.read_text() == before
 
 
-def test_alerts_and_backups_beside_a_member_of_0_6_0(workdir):  # noqa: F811
+def test_alerts_and_backups_beside_a_member_of_0_6_0(workdir):
     with machines(workdir, 2) as (cluster, (old, new)), WebServer() as web:
         old.release = "fbd323d"
         old.found([{"name": "job", "kind": "command", "run": ["sleep", "infinity"]}])

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from tests.alerts.proxy import PAGE, PROXY, block, start_proxy
 from tests.alerts.servers import HOOK, PASSWORD, PING, Mail, MailServer, WebServer, tls_of
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.disks import frozen
 from tests.lab.machines.images import image_of_checkout, scratch, with_packages
 from tests.lab.machines.nspawn import COMMAND_SECONDS, Machine

@@ -25,7 +25,7 @@ from attrs import frozen
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Switch
 from tests.lab.machines.docker import DockerMachine, build_image
 from tests.lab.machines.images import scratch

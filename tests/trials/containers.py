@@ -40,12 +40,12 @@ from nefia.admin.why import degradations
 from nefia.base.errors import NefiaError
 from tests.admin.statuses import received
 from tests.end_to_end.office import lost_among
-from tests.end_to_end.virtual_ip_watch import has_address
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host
 from tests.lab.machines.images import scratch
 from tests.lab.machines.podman import IMAGE, ContainerHost, build_image
 from tests.lab.tcp import connects
+from tests.lab.virtual_ip_watch import has_address
 from tests.manual.pages import blocks, commands, prose
 from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider

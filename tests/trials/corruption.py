@@ -35,7 +35,8 @@ from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from nefia.storage.wal.reader import replay_set_aside
 from nefia.storage.wal.stable_store import read_identity
 from tests.admin.statuses import received
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 MEMORY_BYTES = 512 * 1024 * 1024

@@ -23,7 +23,8 @@ import trio
 from attrs import define, field
 
 from nefia.base.clock import BootClock
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 LEASE_SECONDS = 30.0

@@ -21,7 +21,8 @@ from nefia.base.errors import NefiaError
 from nefia.raft.entries import HardState
 from nefia.storage.interface import Stored
 from nefia.storage.wal.log_files import DIRECTORY
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.storage.corruption import (
     Case,
     Files,

@@ -28,10 +28,9 @@ from typing import Any, TypeAlias
 from attrs import frozen
 
 from nefia.guard.linux.syscalls import boottime
-from tests.end_to_end import web_service
 from tests.end_to_end.sites import CLIENT_SIDE, Site
-from tests.lab import recording_service
-from tests.lab.cluster import Daemon
+from tests.lab import recording_service, web_service
+from tests.lab.daemon import Daemon
 from tests.opened import Opened
 from tests.trials.failovers import Run, guard_of, overlaps_of, runs_in
 from tests.waiting import until

@@ -16,7 +16,8 @@ from pathlib import Path
 from random import Random
 
 from nefia.base.errors import NefiaError
-from tests.lab.cluster import Cluster, Daemon, certified, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import Daemon, certified
 from tests.lab.hosts import Hosts
 
 LIMIT_SECONDS = 20.0

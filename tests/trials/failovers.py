@@ -31,7 +31,8 @@ from attrs import frozen
 from nefia.base.errors import NefiaError
 from nefia.guard.linux.syscalls import boottime
 from tests.lab import recording_service
-from tests.lab.cluster import Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import Daemon
 from tests.lab.disks import SLOW, hung_disk
 from tests.lab.hosts import Hosts
 from tests.lab.patched import patched_tree

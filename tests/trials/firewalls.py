@@ -27,7 +27,7 @@ from attrs import frozen
 from nefia.config.parsing.writer import with_cluster
 from nefia.hub.gateway import firewalld
 from nefia.hub.gateway.keeper import RECORDS
-from tests.lab.cluster import EMULATED
+from tests.lab.daemon import EMULATED
 from tests.lab.hosts import Host, Switch
 from tests.lab.machines.images import image_of_checkout, scratch, with_packages
 from tests.lab.machines.nspawn import Machine

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from nefia.config.parsing.writer import with_cluster
 from tests import ROOT
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host
 from tests.lab.machines.images import image_of_checkout, scratch, with_packages
 from tests.lab.machines.nspawn import Machine

@@ -20,11 +20,11 @@ from nefia.admin.why import degradations
 from nefia.cli.drill.observers import Observer, Pusher, read_node_state
 from nefia.cli.node_client import NodeClient
 from tests.admin.statuses import received, sent
-from tests.end_to_end.virtual_ip_watch import on_one_host
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host, Switch
 from tests.lab.machines.nspawn import LOOK_SECONDS, Machine
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
+from tests.lab.virtual_ip_watch import on_one_host
 from tests.manual.pages import STEP_BY_STEP, blocks
 from tests.opened import Opened
 from tests.waiting import until

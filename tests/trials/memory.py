@@ -26,9 +26,10 @@ from pathlib import Path
 from nefia.admin.client import connect
 from nefia.base.errors import NefiaError
 from nefia.base.text import parse_size
-from tests.end_to_end.virtual_ip_watch import holders
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Hosts
+from tests.lab.virtual_ip_watch import holders
 from tests.waiting import until
 
 MIB = 2**20

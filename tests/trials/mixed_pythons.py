@@ -20,7 +20,8 @@ from pathlib import Path
 
 from nefia.base.errors import InvalidArgument, TooLarge
 from tests import ROOT
-from tests.lab.cluster import PATIENT, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.release_check.not_tested import not_tested
 from tests.release_check.other_python import LOCKED, UV, find
 from tests.state.any_python import NEW_CHARACTERS, UnicodeChoices, stories

@@ -26,7 +26,8 @@ from trio_websocket import ConnectionClosed, ConnectionRejected
 import nefia
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import Sender, open_beacon
-from tests.lab.cluster import PATIENT, Cluster, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import PATIENT
 from tests.trials.reactor_load import with_reactors
 from tests.trials.webhooks import Receiver, kill_leader, spread
 from tests.waiting import LIMIT_SECONDS, until

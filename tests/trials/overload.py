@@ -32,7 +32,8 @@ from nefia.net.handshake import ASK, RAFT, WAIT, Hello, Welcome, decode, encode
 from nefia.raft.messages import PreVote
 from nefia.state.codec import MESSAGES
 from tests.end_to_end.raw_connections import ENTRIES, admin, frame
-from tests.lab.cluster import Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import Daemon
 from tests.processes import free_ports, memory_kib
 from tests.trials.reactor_load import UPGRADE, running_reactor, with_reactors
 from tests.waiting import until

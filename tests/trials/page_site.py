@@ -11,7 +11,7 @@ from pathlib import Path
 
 from nefia.admin.why import degradations
 from tests.admin.statuses import received
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.machines.images import image_of_checkout, scratch, with_packages
 from tests.lab.machines.nspawn import LOOK_SECONDS, Machine
 from tests.manual.pages import Block, blocks, commands

@@ -19,8 +19,7 @@ from random import Random
 from typing import Any
 
 from tests.end_to_end.sites import CLIENT_SIDE, Site
-from tests.lab import recording_service
-from tests.lab.cluster import paused
+from tests.lab import faults, recording_service
 from tests.trials.failovers import overlaps_of, runs_in
 from tests.waiting import until
 
@@ -56,7 +55,7 @@ def trial(directory: Path, order: list[int], scale: float) -> bool:
         earlier = len(runs_in(lives)) - 1
         for number in order:
             time.sleep(BETWEEN_SECONDS * scale)
-            with paused(site.cluster.daemons[number]):
+            with faults.freeze(site.cluster.daemons[number]):
                 time.sleep(PAUSE_SECONDS * scale)
         time.sleep(BETWEEN_SECONDS * scale)
         until(serves, "the services run again")

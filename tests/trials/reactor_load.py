@@ -25,7 +25,8 @@ from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnec
 
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 

@@ -25,8 +25,8 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.end_to_end.lan import V4, Lan
-from tests.lab.cluster import Daemon
-from tests.lab.traffic import socket_on
+from tests.lab.daemon import Daemon
+from tests.lab.hosts import socket_on
 from tests.waiting import until
 
 JOB = """

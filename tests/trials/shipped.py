@@ -25,7 +25,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.end_to_end.virtual_ip_watch import repeating
 from tests.lab.freezer import has_freezer, unkillable
 from tests.lab.hosts import Switch
 from tests.lab.machines.images import scratch
@@ -44,7 +43,7 @@ from tests.trials.package_steps import (
     try_units,
     upgrade,
 )
-from tests.waiting import at_leisure
+from tests.waiting import at_leisure, repeating
 from tools.debian_package import build_system
 
 SAMPLE_SECONDS = 0.05

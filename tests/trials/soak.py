@@ -28,7 +28,7 @@ from typing import NamedTuple, TypeAlias
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from tests.end_to_end.readme_hub import HubNode, ReadmeHub
-from tests.lab.cluster import paused
+from tests.lab import faults
 from tests.processes import anonymous_kib
 from tests.waiting import at_leisure
 
@@ -112,7 +112,7 @@ def switchover(hub: ReadmeHub, leader: HubNode) -> None:
 
 
 def freeze(hub: ReadmeHub, leader: HubNode) -> None:
-    with paused(leader):
+    with faults.freeze(leader):
         await_successor(hub, leader)
 
 

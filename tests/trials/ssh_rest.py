@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.end_to_end.office import IPV4, NefiaOffice
-from tests.lab.cluster import PATIENT
+from tests.lab.daemon import PATIENT
 from tests.lab.ssh import ssh, start_sshd
 from tests.waiting import LIMIT_SECONDS
 

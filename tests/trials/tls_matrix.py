@@ -25,7 +25,8 @@ from nefia.net.channel import FrameKind, FrameReader, header
 from nefia.net.handshake import PROBE, Hello, Welcome, decode, encode
 from nefia.state.codec import Malformed
 from tests import ROOT
-from tests.lab.cluster import Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import Daemon
 from tests.tls.certificates import RECIPES, bake, write
 from tests.waiting import until
 

@@ -16,7 +16,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.tunnels import VIRTUAL_IP, Network, Ping, longest_gap
 from tests.opened import Opened
 from tests.waiting import until

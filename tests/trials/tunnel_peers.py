@@ -18,7 +18,7 @@ from pathlib import Path
 
 from nefia.base.errors import EXIT_DEGRADED
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.lab.cluster import PATIENT, Daemon
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import Host
 from tests.lab.tunnels import HUB_IN_TUNNEL, Ping, longest_gap, write_tunnel
 from tests.trials.tunnel_outage import Tunnelled

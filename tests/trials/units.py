@@ -34,7 +34,6 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.guard.linux import cgroups
 from tests import DEVELOPMENT_LOCK, ROOT
-from tests.end_to_end.virtual_ip_watch import repeating
 from tests.lab.freezer import unkillable
 from tests.lab.hosts import Host, Switch
 from tests.lab.machines.nspawn import Machine
@@ -43,7 +42,7 @@ from tests.lab.tunnels import new_pair, write_tunnel
 from tests.manual.pages import blocks
 from tests.opened import Opened
 from tests.trials.lan_observer import PORT, TUNNEL, Observer, Sightings
-from tests.waiting import at_leisure, until
+from tests.waiting import at_leisure, repeating, until
 from tools.debian_system import system
 
 PACKAGES = "systemd-sysv,dbus,iproute2,python3,nftables,nginx-light,wireguard-tools,wireguard-go"

@@ -44,11 +44,11 @@ from nefia.state.codec import FEATURES
 from nefia.storage.file_store import open_store
 from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.snapshot.backup import newest_in
-from tests.lab.cluster import PATIENT, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.busy_hub import busy
 from tests.releases.crashing import crash_at
-from tests.releases.installed import ReleaseDaemon
 from tests.releases.load import Load
 from tests.releases.people import people
 from tests.releases.record import stories_of
@@ -90,7 +90,7 @@ def configure(daemon, **keys):
 
 @contextmanager
 def running(release, directory, size=3):
-    with new_cluster(directory, size, raft=PATIENT | SHORT_LOG, of=ReleaseDaemon) as cluster:
+    with new_cluster(directory, size, raft=PATIENT | SHORT_LOG, of=Daemon) as cluster:
         for daemon in cluster.daemons:
             daemon.release = release
             configure(daemon, services=SERVICES)
@@ -116,7 +116,7 @@ def serving(cluster):
 
 def run(release, daemon, *words, status=0):
     """Run a release's command against a node, and return what it printed."""
-    done = daemon.run(daemon.argv_of(release, *words))
+    done = daemon.execute(daemon.argv_of(release, *words))
     assert done.returncode == status, (release, words, done.returncode, done.stderr)
     return done.stdout.strip() if status == 0 else done.stderr
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from benchmarks.virtual_ip import VIP_PROFILE
 from tests.end_to_end.lan import SERVICE, V4, V6, Lan
-from tests.lab.cluster import EMULATED, PATIENT
+from tests.lab.daemon import EMULATED, PATIENT
 from tests.trials.lan_observer import Observer, Sightings
 from tests.waiting import IN_GUEST, at_leisure
 

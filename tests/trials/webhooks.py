@@ -27,7 +27,8 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import Sender
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.manual.pages import program
 from tests.processes import free_ports
 from tests.trials.reactor_load import with_reactors

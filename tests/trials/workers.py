@@ -18,7 +18,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.lab.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.daemon import Daemon
 from tests.manual.pages import program
 from tests.waiting import until
 

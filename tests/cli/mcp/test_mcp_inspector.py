@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.end_to_end.conftest import workdir  # noqa: F401
-from tests.lab.cluster import PATIENT, Daemon, new_cluster
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 
 INSPECTOR = shutil.which("mcp-inspector")
 SECONDS = 60.0
@@ -28,7 +28,7 @@ pytestmark = [
 
 
 @pytest.fixture
-def daemon(workdir: Path) -> Iterator[Daemon]:  # noqa: F811
+def daemon(workdir: Path) -> Iterator[Daemon]:
     with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         [one] = cluster.daemons
         one.start()

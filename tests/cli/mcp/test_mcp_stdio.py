@@ -17,8 +17,8 @@ from mcp_types import TextContent
 
 from nefia.cli.mcp.models import NOTICE
 from tests.cli.mcp.tools import READING
-from tests.end_to_end.conftest import workdir  # noqa: F401
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 
 pytestmark = pytest.mark.end_to_end
 
@@ -75,7 +75,7 @@ async def reads_what_others_wrote_as_data(client: Client, leader: Daemon) -> Non
 
 
 @pytest.fixture
-def two(workdir: Path) -> Iterator[Cluster]:  # noqa: F811
+def two(workdir: Path) -> Iterator[Cluster]:
     """Two nodes that are neither initialized nor started."""
     with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         yield cluster

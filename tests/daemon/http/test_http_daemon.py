@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.daemon.http.browser import BROWSER, browse
-from tests.end_to_end.conftest import workdir  # noqa: F401
-from tests.lab.cluster import PATIENT, Cluster, Daemon, new_cluster, paused
+from tests.lab import faults
+from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
@@ -77,7 +78,7 @@ def test_the_page_in_a_browser(three: tuple[Cluster, dict[str, str]], tmp_path: 
     assert '<span class="good"><span class="dot"></span>running</span>' in dom
 
     silent = next(daemon for daemon in cluster.daemons if daemon is not leader)
-    with paused(silent):
+    with faults.freeze(silent):
         until(lambda: leader.status()["healthy"] is False, "it is missed")
         dom = browse(at[leader.node_id], tmp_path, "--dump-dom")
         for shown in (">degraded<", "Unreachable", f"{silent.node_id} ({silent.address})"):
@@ -125,7 +126,7 @@ def test_load_balancers_follow_the_leader(three: tuple[Cluster, dict[str, str]])
     assert "nefia_has_leader 0.0" in text(at[last.node_id] + "/metrics")
 
 
-def test_an_address_that_is_taken_is_waited_for(workdir: Path) -> None:  # noqa: F811
+def test_an_address_that_is_taken_is_waited_for(workdir: Path) -> None:
     with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         first, second = cluster.daemons
         observable(first, *free_ports(1))

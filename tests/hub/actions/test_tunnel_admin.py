@@ -13,7 +13,8 @@ from nefia.base.errors import Conflict, NoLeader
 from nefia.hub.actions.peer_import import PeerImport
 from nefia.state.commands import AddTunnelPeer
 from nefia.state.records import TimeOutcome
-from tests.lab.cluster import Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.lab.tunnels import needs_wireguard
 from tests.state.peers import key

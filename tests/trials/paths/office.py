@@ -25,7 +25,8 @@ from pathlib import Path
 
 from nefia.config import alert_channels
 from tests.alerts.servers import WebServer
-from tests.lab.cluster import PATIENT, Cluster, Daemon
+from tests.lab.cluster import Cluster
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.hosts import Host, Switch
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import re
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.lab.hosts import Host
-from tests.waiting import SLOWDOWN
+from tests.waiting import SLOWDOWN, repeating
 
 SAMPLE_SECONDS = 0.01 * SLOWDOWN
 """A shorter overlap may go unseen."""
@@ -33,24 +31,6 @@ def holders(hosts: Mapping[str, Host], address: str) -> tuple[str, ...]:
     hosts = dict(hosts)  # Another thread may add a host.
     first = [name for name, host in hosts.items() if has_address(host, address)]
     return tuple(name for name in first if has_address(hosts[name], address))
-
-
-@contextmanager
-def repeating(sample: Callable[[], object], seconds: float) -> Iterator[None]:
-    """Call `sample` in a thread during the block. Its exception is raised at the end."""
-    ended = threading.Event()
-
-    def repeat() -> None:
-        while not ended.wait(seconds):
-            sample()
-
-    with ThreadPoolExecutor(1) as thread:
-        sampling = thread.submit(repeat)
-        try:
-            yield
-        finally:
-            ended.set()
-    sampling.result()
 
 
 @contextmanager

@@ -1,0 +1,91 @@
+"""Makes a site a VPN hub with NAT, with an office's server and a router that leads to devices.
+
+machines 192.0.2.1-3, virtual IP .10 ─┬─ router .254 ── a link ── devices at 198.18.N.2
+server 192.0.2.100 ───────────────────┘
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Any
+
+from tests.lab.devices import Device, Devices
+from tests.lab.links import Link
+from tests.lab.network import VIRTUAL_IP
+from tests.lab.node import Node
+from tests.lab.services import virtual_ip
+from tests.lab.site import Site
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
+from tests.waiting import at_leisure
+
+SERVER = "192.0.2.100"
+
+
+class Hub:
+    """Form the site with its `services`, and then `connect` devices."""
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.directory = site.directory
+        self.router = site.add_router()
+        self.server = site.add_host(100)
+        self.groups: list[Devices] = []
+        self.keys = new_pair()
+        self._device_count = 0
+        own = {"PrivateKey": self.keys.private, "ListenPort": PORT}
+        self.file = write_tunnel(self.directory / "hub", own | {"Address": f"{HUB_IN_TUNNEL}/16"})
+
+    def services(self, **settings: Any) -> list[dict[str, Any]]:
+        """Return the virtual IP and the tunnel, whose keys `settings` replace."""
+        tunnel = {"name": "wg0", "kind": "wireguard", "config": str(self.file)}
+        gateway = {"source": VIRTUAL_IP, "gateway": True, "nat_source": VIRTUAL_IP}
+        return [virtual_ip(), tunnel | gateway | settings]
+
+    def connect(self, count: int, link: Link) -> Devices:
+        """Admit so many new devices behind `link`, and wait until all nodes know where they are."""
+        first = self._device_count
+        self._device_count += count
+        group = Devices(
+            [Device(first + n) for n in range(count)], SERVER, self.site.add(ExitStack())
+        )
+        self.groups.append(group)
+        self._admit(group.all)
+        self._lay(link, group)
+        hub = {"PublicKey": self.keys.public, "Endpoint": f"{VIRTUAL_IP}:{PORT}"}
+        group.bring_up(hub | {"AllowedIPs": SERVER}, self.directory)
+        group.await_server()
+        at_leisure(self._are_endpoints_known, "all nodes know where the devices are", pause=0.5)
+        return group
+
+    def _admit(self, devices: list[Device]) -> None:
+        peers = (
+            {"PublicKey": it.public_key, "PresharedKey": it.preshared_key, "AllowedIPs": it.address}
+            for it in devices
+        )
+        self.site.serving().ok(
+            "tunnel", "import", str(write_tunnel(self.directory / "peers", {}, *peers))
+        )
+
+    def _lay(self, link: Link, group: Devices) -> None:
+        name = f"wan{len(self.groups)}"
+        network = f"198.18.{len(self.groups)}"
+        ends = (self.router, name), (group.host, name)
+        self.site.add(link.between(*ends, group.wire.lets_through))
+        for number, host in enumerate((self.router, group.host), 1):
+            # A lost ARP packet would hold up all devices at once, which real devices do not share.
+            without_arp = ("arp", "off", "address", "02:00:00:00:01:00")
+            host.run("ip", "link", "set", name, *without_arp, "txqueuelen", "10000", "up")
+            host.run("ip", "address", "add", f"{network}.{number}/24", "dev", name)
+        group.host.run("ip", "route", "add", VIRTUAL_IP, "via", f"{network}.1")
+
+    def _are_endpoints_known(self) -> bool:
+        return all(peer["endpoint"] for node in self.site.machines for peer in _peers_of(node))
+
+
+def _peers_of(node: Node) -> list[dict[str, Any]]:
+    page = node.call("tunnel_list", consistency="local", limit=1000)
+    peers = page["peers"]
+    while page["cursor"]:
+        page = node.call("tunnel_list", consistency="local", limit=1000, cursor=page["cursor"])
+        peers += page["peers"]
+    return peers

@@ -1,0 +1,119 @@
+"""Each of the observer's checks can fail, and none fails while nefia keeps its promise."""
+
+import os
+import signal
+import sys
+import time
+
+import pytest
+
+from tests.lab import faults
+from tests.lab.hosts import needs_hosts
+from tests.lab.machines.namespace import namespaces
+from tests.lab.network import DUAL_STACK, VIRTUAL_IP, VIRTUAL_IPV6
+from tests.lab.observer import FAR_SECONDS, LASTING_SECONDS, Check
+from tests.lab.services import command, virtual_ip, web_server
+from tests.lab.site import Site
+from tests.waiting import until
+
+pytestmark = [pytest.mark.netns, needs_hosts]
+
+OUTAGE_SECONDS = LASTING_SECONDS + 4
+NO_PINGS = "net.ipv4.icmp_echo_ignore_all"
+
+
+@pytest.mark.parametrize("address", [f"{VIRTUAL_IP}/24", f"{VIRTUAL_IPV6}/64"])
+def test_it_sees_a_second_owner(workdir, address):
+    with Site(workdir, count=1, network=DUAL_STACK) as site:
+        site.form(virtual_ip(address))
+        second = site.add_machine()
+        site.observer.check()
+
+        second.run("ip", "address", "add", address, "dev", "eth0")
+        until(lambda: site.observer.owners.overlaps, "both have answered")
+
+        with pytest.raises(AssertionError, match=f"two owners: .* {second.mac} both answered"):
+            site.observer.check()
+
+
+def test_it_fails_a_block_for_a_traceback_unless_that_is_waived(workdir):
+    def crash(site):
+        [machine] = site.machines
+        machine.program = lambda: [sys.executable, "-c", "1 / 0"]
+        machine.start()
+        machine.process.wait()
+
+    with pytest.raises(AssertionError, match="traceback: node-1"), Site(workdir, count=1) as site:
+        crash(site)
+    with Site(workdir, count=1) as site:
+        site.observer.waive(Check.TRACEBACK, because="the program crashes on purpose")
+        crash(site)
+
+
+def test_it_sees_an_outage_that_the_status_and_the_history_hide(site):
+    old = site.form(virtual_ip())
+    new = site.others(site.settle())[0]
+    client = site.add_client(VIRTUAL_IP)
+    new.run("sysctl", f"{NO_PINGS}=1")
+
+    with faults.switchover(old, to=new):
+        site.record_of_move(site.serving(but=old))
+        time.sleep(OUTAGE_SECONDS)
+    new.run("sysctl", f"{NO_PINGS}=0")
+    client.await_service()
+
+    with pytest.raises(AssertionError, match=r"(?s)a wrong downtime.*beside a green status"):
+        site.observer.check()
+
+
+def switch_over_beside_a_job(site, *, kills_service):
+    """The scene asserts nothing."""
+    job = 'touch "$0/begun"; until [ -e "$0/go" ]; do sleep 0.1; done'
+    for machine in site.machines:
+        nefia = machine.argv_of(machine.release)[:-4]
+        work = (*nefia, "queue", "work", "--queue=q", "--", "sh", "-c", job, site.directory)
+        machine.configure(
+            services=[virtual_ip(), web_server(), command("job", *work, stop_timeout="10m")]
+        )
+    site.form()
+    old = site.settle()
+    site.add_client(VIRTUAL_IP, 80)
+    old.call("queue_push", queue="q", payload=None)
+    until((site.directory / "begun").exists, "the job runs")
+
+    with faults.switchover(old):
+        until(lambda: old.status()["services"][-1]["state"] == "stopping", "the switchover waits")
+        if kills_service:
+            _, pid = old.run("curl", "--silent", "--noproxy", "*", VIRTUAL_IP).stdout.split()
+            os.kill(int(pid), signal.SIGKILL)
+        time.sleep(OUTAGE_SECONDS if kills_service else 3 * FAR_SECONDS)
+        (site.directory / "go").touch()
+    site.record_of_move(site.settle())
+
+
+@pytest.mark.parametrize(
+    ("kills_service", "check"), [(True, Check.GREEN_OUTAGE), (False, Check.WRONG_DOWNTIME)]
+)
+def test_it_alone_finds_what_0_6_0_did_during_a_job(workdir, kills_service, check):
+    with (
+        pytest.raises(AssertionError, match=f"^The observer has seen {check.value}"),
+        Site(workdir, namespaces(release="fbd323d")) as site,
+    ):
+        switch_over_beside_a_job(site, kills_service=kills_service)
+
+
+def test_a_service_that_crashes_during_a_switchover_beside_a_job_passes_today(site):
+    switch_over_beside_a_job(site, kills_service=True)
+
+
+def test_each_fault_moves_the_services_and_the_observer_agrees_with_its_record(site):
+    site.form(virtual_ip(), web_server())
+    client = site.add_client(VIRTUAL_IP, 80)
+    others = (faults.stop, faults.freeze, faults.freeze_all, faults.partition, faults.pulled_cable)
+    for fault in (*faults.MOVES.values(), *others, faults.kill_with_guard):
+        old = site.healthy()
+        with fault(old):
+            record = site.record_of_move(site.serving(but=old))
+            client.await_service()
+        assert record["data"]["from"] == old.node_id, fault.__name__
+        print(fault.__name__, record["data"]["downtime_ms"], client.outages[-1].seconds)
