@@ -5,10 +5,11 @@ ARG BASE=docker.io/library/debian:13-slim
 
 FROM $BASE AS system
 # iptables admits the tunnel where Docker or ufw drop forwarded packets, and nft reads the host's
-# other chains. wireguard-go is for a kernel without WireGuard.
+# other chains. wireguard-go is for a kernel without WireGuard. dnsmasq answers the devices' DNS.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        ca-certificates iproute2 iptables nftables python3 tini wireguard-go wireguard-tools \
+        ca-certificates dnsmasq-base iproute2 iptables nftables python3 tini wireguard-go \
+        wireguard-tools \
     && apt-get clean \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --user-group --home-dir /nonexistent --shell /usr/sbin/nologin nefia-portal
