@@ -7,14 +7,14 @@ handshake, so a new hub calls them all. All but the client have left, and must n
 
 from __future__ import annotations
 
-from contextlib import ExitStack
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from benchmarks.virtual_ip import VIP, Nefia
+from benchmarks.virtual_ip import Nefia
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
 from tests.lab.hosts import Host
+from tests.lab.network import VIRTUAL_IP
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
 from tests.releases import RELEASES
 from tests.waiting import at_leisure, until
@@ -44,36 +44,34 @@ class Hub(Nefia):
         self._rules, self._key, self._preshared = rules, new_private_key(), new_preshared_key()
         self._peers = {public_key_of(key := new_private_key()): key for _ in range(peers)}
 
-    def _services(self) -> list[dict[str, object]]:
+    def services(self) -> list[dict[str, object]]:
         own = {"PrivateKey": self._key, "ListenPort": PORT, "Address": f"{HUB_IN_TUNNEL}/16"}
         file = write_tunnel(self._directory, own)
-        tunnel = {"kind": "wireguard", "config": str(file), "source": VIP, "gateway": True}
-        return [*super()._services(), {"name": "wg0"} | tunnel]
+        tunnel = {"kind": "wireguard", "config": str(file), "source": VIRTUAL_IP, "gateway": True}
+        return [*super().services(), {"name": "wg0"} | tunnel]
 
-    def open(self, stack: ExitStack) -> None:
-        super().open(stack)
+    def start(self) -> None:
+        super().start()
         first = IPv4Address(HUB_IN_TUNNEL) + 1
         peers = (
             {"PublicKey": key, "PresharedKey": self._preshared, "AllowedIPs": first + number}
             for number, key in enumerate(self._peers)
         )
-        self._tunnel("import", str(write_tunnel(self._directory / "peers", {}, *peers)))
+        self.site.leader().ok(
+            "tunnel", "import", str(write_tunnel(self._directory / "peers", {}, *peers))
+        )
         for rule in self._rules:
-            self._tunnel("access", "allow", *rule.split())
+            self.site.leader().ok("tunnel", "access", "allow", *rule.split())
         client, *others = self._peers
-        self._connect(others, stack.enter_context(Host()))
+        self._connect(others, self.site.add_host(101))
         self._client.run("wg-quick", "up", self._file_of(client, Address=f"{first}/16"))
         at_leisure(lambda: self._is_replicated(client), "the standbys know the endpoints")
-
-    def _tunnel(self, *arguments: str) -> None:
-        done = self._cluster.wait_leader().cli("tunnel", *arguments)
-        assert done.returncode == 0, done.stderr
 
     def _file_of(self, peer: str, **own: str) -> str:
         hub = {
             "PublicKey": public_key_of(self._key),
             "PresharedKey": self._preshared,
-            "Endpoint": f"{VIP}:{PORT}",
+            "Endpoint": f"{VIRTUAL_IP}:{PORT}",
             "AllowedIPs": HUB_IN_TUNNEL,
             "PersistentKeepalive": 25,
         }
@@ -82,11 +80,10 @@ class Hub(Nefia):
 
     def _connect(self, peers: list[str], host: Host) -> None:
         """One link takes the key of each peer in turn."""
-        self._switch.plug_in(host, "192.0.2.101/24")
         host.run("sh", "-c", "wireguard-go crowd && ip link set crowd up")
 
         def are_connected() -> bool:
-            hub = self._hosts[self._daemons.index(self._cluster.wait_leader())]
+            hub = self.site.leader().host
             lines = hub.run("wg", "show", "wg0", "latest-handshakes").splitlines()
             heard = {key for key, time in map(str.split, lines) if int(time)}
             files = [
@@ -99,7 +96,9 @@ class Hub(Nefia):
         host.run("ip", "link", "delete", "crowd")
 
     def _is_replicated(self, peer: str) -> bool:
-        pages = (it.call("tunnel_list", consistency="local", search=peer) for it in self._daemons)
+        pages = (
+            it.call("tunnel_list", consistency="local", search=peer) for it in self.site.machines
+        )
         return all(page["peers"][0]["latest_handshake"] for page in pages)
 
 

@@ -13,7 +13,6 @@ loses the address counts as a needless failover.
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import random
 import signal
@@ -24,7 +23,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -32,16 +31,19 @@ from pathlib import Path
 from attrs import frozen
 
 from benchmarks.measure import machine, positive, require_known, table
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import Daemon
-from tests.lab.hosts import Host, Switch
+from tests.lab import faults
+from tests.lab.machines.base import Kind, Machine
+from tests.lab.machines.namespace import namespaces
+from tests.lab.network import VIRTUAL_IP
+from tests.lab.observer import Check
+from tests.lab.profiles import FAST_PROFILE, VIP_PROFILE
+from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import holders
 from tests.opened import Opened
 from tests.releases import RELEASES
 from tests.releases.installed import install
 from tests.waiting import at_leisure, until
 
-VIP = "192.0.2.10"
 FAULTS = {"kill": "`kill -9`", "vanish": "the machine vanishes", "stop": "planned stop"}
 OVERLAPS = {"kill": "two owners after a kill", "stop": "two owners after a stop"}
 SAMPLE_SECONDS = 0.02
@@ -52,8 +54,6 @@ AFTER_SECONDS = 0.2
 SETTLE_SECONDS = (4.0, 5.0)
 """The pause before a fault. It outlasts the start-up timer of a restarted keepalived, and is random
 so that faults keep no step with the heartbeats."""
-FAST_PROFILE = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election_timeout": "350ms"}
-VIP_PROFILE = {"leader_lease": "200ms", "heartbeat_timeout": "250ms", "election_timeout": "250ms"}
 REPORT_SECONDS = 300.0
 
 PYTHON = ("setsid", sys.executable, "-IS", "-c")
@@ -106,27 +106,32 @@ class Outcome:
 
 
 class Gateways(Opened):
-    """Three gateways, numbered from 0, and a client."""
+    """Makes the machines of a site gateways, and gives them a client."""
 
-    target = VIP
+    target = VIRTUAL_IP
     """The address that the client asks."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._answers = directory / "answers"
+        self._fault = ExitStack()
+
+    def kind(self) -> Kind:
+        return namespaces()
 
     def open(self, stack: ExitStack) -> None:
-        self._switch = stack.enter_context(Switch())
-        self._hosts = [self._gateway(stack, number) for number in (1, 2, 3)]
-        self._client = stack.enter_context(Host())
-        self._switch.plug_in(self._client, "192.0.2.100/24")
-        for host in self._hosts:
-            host.keep(*PYTHON, SERVER)
+        self.site = stack.enter_context(Site(self._directory, self.kind()))
+        self.site.at_boot(lambda gateway: gateway.host.keep(*PYTHON, SERVER))
+        self._client = self.site.add_host(100)
+        self.start()
 
-    def _gateway(self, stack: ExitStack, number: int) -> Host:
-        host = stack.enter_context(Host())
-        self._switch.plug_in(host, f"192.0.2.{number}/24")
-        return host
+    @abstractmethod
+    def start(self) -> None:
+        """Start the system on all gateways."""
+
+    @abstractmethod
+    def process_fault(self, name: str, gateway: Machine) -> AbstractContextManager[object]:
+        """Return "kill", "stop" or "switchover", like one of the lab's faults."""
 
     @contextmanager
     def asking(self) -> Iterator[None]:
@@ -138,69 +143,51 @@ class Gateways(Opened):
         finally:
             os.kill(pid, signal.SIGKILL)
 
-    @abstractmethod
-    def signal(self, number: int, which: signal.Signals) -> None:
-        """Signal the process that decides where the address is, without waiting for it."""
-
-    @abstractmethod
-    def restart(self, number: int) -> None:
-        """Start that process again, and wait until it could take over."""
-
-    def _owners(self) -> list[int]:
-        named = {str(number): host for number, host in enumerate(self._hosts)}
-        return [int(name) for name in holders(named, VIP)]
-
-    def switch_over(self, number: int) -> None:
-        self.signal(number, signal.SIGTERM)
+    def _owners(self) -> tuple[Machine, ...]:
+        return holders(self.site.machines, VIRTUAL_IP)
 
     def trial(self, fault: str) -> Outcome:
         with self.asking():
             time.sleep(random.uniform(*SETTLE_SECONDS))
             outcome = self.move(fault)
-        self.repair(fault)
+        self.repair()
         return outcome
 
     def move(self, fault: str) -> Outcome:
         """Inflict the fault on the owner, and wait until the client has an answer from the next."""
-        self._old, *_ = at_leisure(self._owners, "a gateway has the address")
-        began = time.monotonic()
-        if fault == "vanish":
-            self._switch.set_port(f"port{self._old + 1}", "down")
-        elif fault == "switchover":
-            self.switch_over(self._old)
-        else:
-            self.signal(self._old, signal.SIGKILL if fault == "kill" else signal.SIGTERM)
-        two_owners = self._watch(self._old, is_connected=fault != "vanish")
+        old, *_ = at_leisure(self._owners, "a gateway has the address")
+        inflict = faults.pulled_cable if fault == "vanish" else partial(self.process_fault, fault)
+        with ThreadPoolExecutor(1) as watcher:
+            two_owners = watcher.submit(self._watch, old, is_connected=fault != "vanish")
+            began = time.monotonic()
+            self._fault.enter_context(inflict(old))
         moved = time.monotonic()
         time.sleep(AFTER_SECONDS)
         at_leisure(lambda: self._answer_times()[-1] > moved + AFTER_SECONDS, "it answers again")
         times = [at for at in self._answer_times() if at > began]
-        return Outcome(max(b - a for a, b in pairwise([began, *times])), two_owners)
+        return Outcome(max(b - a for a, b in pairwise([began, *times])), two_owners.result())
 
-    def repair(self, fault: str) -> None:
+    def repair(self) -> None:
         """Undo the fault of the last `move`."""
-        if fault == "vanish":
-            self._switch.set_port(f"port{self._old + 1}", "up")
-        else:
-            self.restart(self._old)
+        self._fault.close()
         at_leisure(lambda: len(self._owners()) == 1, "one gateway has the address")
 
     def idle(self, seconds: float) -> Iterator[tuple[float, int]]:
         """Yield the seconds and the needless failovers so far, at intervals and at the end."""
         at_leisure(lambda: len(self._owners()) == 1, "one gateway has the address")
         time.sleep(max(SETTLE_SECONDS))
-        logs = [self._directory / f"addresses-{number}" for number in range(len(self._hosts))]
-        for host, log in zip(self._hosts, logs, strict=True):
-            host.keep("ip", "-oneline", "monitor", "address", output=log)
+        logs = [gateway.directory / "addresses" for gateway in self.site.machines]
+        for gateway, log in zip(self.site.machines, logs, strict=True):
+            gateway.host.keep("ip", "-oneline", "monitor", "address", output=log)
         began = time.monotonic()
         while (left := began + seconds - time.monotonic()) > 0:
             time.sleep(min(left, REPORT_SECONDS))
             at_leisure(self._owners, "a gateway has the address")
             lines = [line for log in logs for line in log.read_text().splitlines()]
-            losses = sum(line.startswith("Deleted") and f" {VIP}/" in line for line in lines)
+            losses = sum(line.startswith("Deleted") and f" {VIRTUAL_IP}/" in line for line in lines)
             yield time.monotonic() - began, losses
 
-    def _watch(self, old: int, *, is_connected: bool) -> float:
+    def _watch(self, old: Machine, *, is_connected: bool) -> float:
         """Wait until the address has moved. Return how long two connected gateways had it."""
         began = last = time.monotonic()
         two_owners = 0.0
@@ -225,42 +212,32 @@ class Nefia(Gateways):
         self, directory: Path, raft: dict[str, str] | None = None, release: str | None = None
     ) -> None:
         super().__init__(directory)
-        self._raft, self._release = raft, release
+        self._raft = raft or {}
+        self._release = release
 
-    def open(self, stack: ExitStack) -> None:
-        super().open(stack)
-        self._daemons = [self._daemon(number) for number in range(3)]
-        self._cluster = stack.enter_context(Cluster(self._daemons)).form()
+    def kind(self) -> Kind:
+        return namespaces(raft=self._raft, release=self._release)
 
-    def _daemon(self, number: int) -> Daemon:
-        name, address = f"node-{number + 1}", f"192.0.2.{number + 1}:9700"
-        prefix = self._hosts[number].prefix
-        daemon = Daemon(self._directory, name, address, prefix=prefix, raft=self._raft)
-        daemon.release = self._release
-        values = json.loads(daemon.config.read_text()) | {"services": self._services()}
-        daemon.config.write_text(json.dumps(values))
-        return daemon
+    def services(self) -> list[dict[str, object]]:
+        return [{"name": "vip", "kind": "address", "address": f"{VIRTUAL_IP}/24"}]
 
-    def _services(self) -> list[dict[str, object]]:
-        return [{"name": "vip", "kind": "address", "address": f"{VIP}/24"}]
+    def start(self) -> None:
+        self.site.form(*self.services())
 
-    def switch_over(self, number: int) -> None:
+    def process_fault(self, name: str, gateway: Machine) -> AbstractContextManager[object]:
+        by_name = {"kill": faults.kill, "stop": faults.stop, "switchover": self._switchover}
+        return by_name[name](gateway)
+
+    @contextmanager
+    def _switchover(self, gateway: Machine) -> Iterator[None]:
         """A starved cluster may give up, and is then asked again."""
-        ask = partial(self._daemons[number].ask, "transfer_leader", LIMIT_SECONDS)
-        at_leisure(lambda: ask() or {*self._owners()} - {number}, "the leader hands over")
+        ask = partial(gateway.ask, "transfer_leader", LIMIT_SECONDS)
+        at_leisure(lambda: ask() or {*self._owners()} - {gateway}, "the leader hands over")
+        yield
 
-    def repair(self, fault: str) -> None:
-        if fault != "switchover":
-            super().repair(fault)
-        self._cluster.wait_healthy()
-
-    def signal(self, number: int, which: signal.Signals) -> None:
-        os.kill(self._daemons[number].pid, which)
-
-    def restart(self, number: int) -> None:
-        daemon = self._daemons[number]
-        at_leisure(lambda: daemon not in self._cluster.running, "the daemon has ended")
-        daemon.start()
+    def repair(self) -> None:
+        super().repair()
+        self.site.cluster.wait_healthy()
 
 
 class Keepalived(Gateways):
@@ -269,30 +246,40 @@ class Keepalived(Gateways):
     ) -> None:
         super().__init__(directory)
         self._advert_seconds, self._prefix = advert_seconds, prefix
-        self._pids: dict[int, int] = {}
+        self._pids: dict[Machine, int] = {}
 
-    def open(self, stack: ExitStack) -> None:
-        super().open(stack)
-        for number in range(3):
-            self.restart(number)
+    def start(self) -> None:
+        self.site.observer.waive(Check.TWO_OWNERS, because="keepalived's overlaps are measured")
+        for gateway in self.site.machines:
+            self._start_on(gateway)
 
-    def signal(self, number: int, which: signal.Signals) -> None:
-        """SIGKILL goes to the VRRP child first, which would otherwise resign in good order."""
-        pid = self._pids[number]
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        for each in [*map(int, children), pid] if which == signal.SIGKILL else [pid]:
-            os.kill(each, which)
+    @contextmanager
+    def process_fault(self, name: str, gateway: Machine) -> Iterator[None]:
+        pid = self._pids[gateway]
+        if name == "kill":
+            # The VRRP child goes first, since it would otherwise resign in good order.
+            for each in (*Path(f"/proc/{pid}/task/{pid}/children").read_text().split(), pid):
+                os.kill(int(each), signal.SIGKILL)
+        else:
+            os.kill(pid, signal.SIGTERM)
+        yield
+        at_leisure(lambda: pid not in gateway.host.processes(), "keepalived has ended")
+        self._start_on(gateway)
 
-    def restart(self, number: int) -> None:
-        host = self._hosts[number]
-        at_leisure(lambda: self._pids.get(number) not in host.processes(), "keepalived has ended")
-        host.run("ip", "address", "delete", f"{VIP}/24", "dev", "eth0", check=False)
+    def _start_on(self, gateway: Machine) -> None:
+        host = gateway.host
+        number = self.site.machines.index(gateway)
+        host.run("ip", "address", "delete", f"{VIRTUAL_IP}/24", "dev", "eth0", check=False)
         host.run("rm", "-f", "/run/keepalived.pid", "/run/vrrp.pid")
         config, log = (self._directory / f"keepalived-{number}.{end}" for end in ("conf", "log"))
-        values = {"priority": 100 - number, "advert_seconds": self._advert_seconds, "vip": VIP}
+        values = {
+            "priority": 100 - number,
+            "advert_seconds": self._advert_seconds,
+            "vip": VIRTUAL_IP,
+        }
         config.write_text(KEEPALIVED.format(**values))
         options = ("--dont-fork", "--log-console", "--vrrp", "--use-file", str(config))
-        self._pids[number] = host.keep(*self._prefix, "keepalived", *options, output=log)
+        self._pids[gateway] = host.keep(*self._prefix, "keepalived", *options, output=log)
         at_leisure(lambda: "BACKUP STATE" in log.read_text(), "keepalived runs")
 
 
@@ -323,10 +310,10 @@ def side_by_side(
         yield sites
 
 
-def repair_all(sites: Iterable[Gateways], fault: str) -> None:
+def repair_all(sites: Iterable[Gateways]) -> None:
     """Also pause at random, so that the next fault keeps no step with the heartbeats."""
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda site: site.repair(fault), sites))
+        list(pool.map(lambda site: site.repair(), sites))
     time.sleep(random.uniform(0.2, 1.2))
 
 
@@ -337,16 +324,16 @@ def in_turn(sites: Mapping[str, Gateways], fault: str, trials: int) -> dict[str,
         for name in random.sample([*sites], len(sites)):
             with sites[name].asking():
                 silences[name].append(sites[name].move(fault).silence)
-        repair_all(sites.values(), fault)
+        repair_all(sites.values())
     return silences
 
 
-def measure(system: str, trials: int, faults: list[str]) -> list[str]:
+def measure(system: str, trials: int, chosen: list[str]) -> list[str]:
     """Return the system's row of the table."""
     with tempfile.TemporaryDirectory() as directory, SYSTEMS[system](Path(directory)) as gateways:
-        found = {fault: [gateways.trial(fault) for _ in range(trials)] for fault in faults}
-    silences = [summary([each.silence for each in found[fault]]) for fault in faults]
-    watched = [fault for fault in faults if fault in OVERLAPS]
+        found = {fault: [gateways.trial(fault) for _ in range(trials)] for fault in chosen}
+    silences = [summary([each.silence for each in found[fault]]) for fault in chosen]
+    watched = [fault for fault in chosen if fault in OVERLAPS]
     overlaps = [summary([each.two_owners for each in found[fault]]) for fault in watched]
     return [system, *silences, *overlaps]
 
@@ -370,15 +357,15 @@ def main() -> None:
     parser.add_argument("--idle", type=float, metavar="SECONDS", help="count needless failovers")
     options = parser.parse_args()
     require_known(parser, options.systems, SYSTEMS)
-    systems, faults = options.systems or [*SYSTEMS], options.fault or [*FAULTS]
+    systems, chosen = options.systems or [*SYSTEMS], options.fault or [*FAULTS]
     print(f"{machine()}\n", flush=True)
     with ProcessPoolExecutor(len(systems)) as pool:
         if options.idle:
             list(pool.map(partial(stay_idle, seconds=options.idle), systems))
             return
-        rows = list(pool.map(partial(measure, trials=options.trials, faults=faults), systems))
-    overlaps = [OVERLAPS[fault] for fault in faults if fault in OVERLAPS]
-    print(table(["median / worst", *(FAULTS[fault] for fault in faults), *overlaps], rows))
+        rows = list(pool.map(partial(measure, trials=options.trials, chosen=chosen), systems))
+    overlaps = [OVERLAPS[fault] for fault in chosen if fault in OVERLAPS]
+    print(table(["median / worst", *(FAULTS[fault] for fault in chosen), *overlaps], rows))
     print(f"Two owners are watched for at most {LIMIT_SECONDS:g} s after the fault.")
 
 

@@ -1,6 +1,6 @@
 """Watches from a client which machine uses each virtual IP, and which sends a tunnel's packets.
 
-    python -m tests.trials.lan_observer IP...
+    python -m tests.lab.sniffer IP...
 
 The program asks for the addresses every 2 ms, and notes the kernel's timestamp of each frame that
 comes from one. For each line of input, it prints `{"IP MAC": [first, last]}` since the line before.
@@ -24,8 +24,11 @@ TUNNEL = "tunnel"
 """Stands in place of an IP for the UDP packets from `PORT`, whatever their source address."""
 
 
-class Observer:
-    """Runs the program on `client`, which has the address 2001:db8::1100."""
+class Sniffer:
+    """Runs the program on `client`. For IPv6, that must be host 100 of `DUAL_STACK`.
+
+    Unlike the site's observer, it tells when one owner fell silent, and when the next began.
+    """
 
     def __init__(self, client, ips):
         self._process = client.start(sys.executable, "-m", __name__, *ips)
@@ -74,7 +77,7 @@ def main():
     while True:
         if time.monotonic() >= asked_at + 0.002:
             asked_at = time.monotonic()
-            probe(socket.if_nametoindex("eth0"), ips, packed("2001:db8::1100"))
+            probe(socket.if_nametoindex("eth0"), ips, packed("2001:db8::100"))
         readable, _, _ = select.select([frames, sys.stdin], [], [], 0.002)
         if frames in readable:
             packet, [(_, _, stamp)], _, (_, protocol, _, _, mac) = frames.recvmsg(64, 64)
