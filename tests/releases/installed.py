@@ -12,14 +12,21 @@ from tests import ROOT
 ENVIRONMENTS = ROOT / ".nox" / "releases"
 
 
+def export(commit: str, directory: Path) -> Path:
+    """Write a commit's files into the directory, and return the directory."""
+    directory.mkdir(exist_ok=True)
+    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+    return directory
+
+
 def install(commit: str) -> Path:
     """Return the `bin` directory of the release's environment, which is built on first use."""
     environment = ENVIRONMENTS / commit
     if not (environment / "bin" / "nefia").exists():
         uv = (sys.executable, "-m", "uv", "--quiet")
         with tempfile.TemporaryDirectory() as source:
-            archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
-            subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
+            export(commit, Path(source))
             subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
             pip = (*uv, "pip", "install", "--compile-bytecode")
             with_extras = f"{source}[alerts,backup,openid]"

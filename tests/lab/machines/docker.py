@@ -10,19 +10,19 @@ starts dockerd, which is the order of a real boot.
 from __future__ import annotations
 
 import fcntl
+import json
 import re
-import shlex
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.lab.hosts import Host
+from tests.lab.machines.base import COMMAND_SECONDS, Place
+from tests.lab.machines.container import ContainerMachine
 from tests.lab.machines.images import cached_layer, run_in
 from tests.lab.machines.nspawn import (
-    COMMAND_SECONDS,
     CONFINED,
     ENVIRONMENT,
     WITHHELD,
@@ -31,7 +31,6 @@ from tests.lab.machines.nspawn import (
     own_group,
 )
 from tests.lab.machines.podman import CA_BUNDLE, NOT_IN_BASE, debian_for_images
-from tests.opened import Opened
 from tests.waiting import at_leisure
 from tools.debian_system import layer, system
 
@@ -82,25 +81,14 @@ DOCKERD = ("dockerd", "--default-ulimit=nofile=1024:8192")
 """Like Docker 29, it gives a container 1,024 open files, and lets it take more."""
 
 
-class DockerMachine(Opened):
-    """One machine. `root` is its file system as seen from here, and `host` has its network.
+class DockerMachine(ContainerMachine):
+    """`disk` is its /var/lib/docker."""
 
-    `connect` plugs the network in at each boot. `disk` is /var/lib/docker.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        directory: Path,
-        connect: Callable[[Host], None] = lambda host: None,
-        disk: Path | None = None,
-    ) -> None:
-        self.name = name
-        self.root = directory / "root"
-        self.disk = disk or directory / "docker"
-        self._connect = connect
-        self._power = ExitStack()
-        self._init = 0
+    def __init__(self, place: Place, disk: Path | None = None) -> None:
+        super().__init__(place)
+        self.root = self.directory / "root"
+        self.checkout = self.root / CHECKOUT.lstrip("/")
+        self.disk = disk or self.directory / "docker"
 
     def open(self, stack: ExitStack) -> None:
         base = system("trixie", f"--include={PACKAGES}")
@@ -108,16 +96,12 @@ class DockerMachine(Opened):
         stack.enter_context(layer(Path(f"{ssh}:{base}"), self.root))
         for each in (self.disk, self.root / "var/lib/docker", self.checkout):
             each.mkdir(parents=True, exist_ok=True)
-        (self.root / "etc/hostname").write_text(f"{self.name}\n")
+        (self.root / "etc/hostname").write_text(f"{self}\n")
         (self.root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
-        stack.callback(self.cut_power)
-        self.boot()
+        super().open(stack)
 
-    def boot(self) -> None:
-        """Return once dockerd answers."""
-        self.host = self._power.enter_context(Host())
-        self._connect(self.host)
-        group = Path(tempfile.mkdtemp(prefix=f"nefia-{self.name}-", dir=own_group()))
+    def start_system(self, power: ExitStack) -> None:
+        group = Path(tempfile.mkdtemp(prefix=f"nefia-{self}-", dir=own_group()))
         argv = [*self.host.prefix, *ENVIRONMENT, "sh", "-ec", CONFINED, str(group)]
         argv += ["unshare", "--uts", "--ipc", "setpriv", f"--bounding-set={WITHHELD}"]
         argv += ["sh", "-ec", BOOT, str(self.root), str(self.disk), *DOCKERD]
@@ -126,66 +110,34 @@ class DockerMachine(Opened):
             process = subprocess.Popen(
                 argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
-        self._power.callback(process.wait)
-        self._power.callback(end_group, group)
+        power.callback(process.wait)
+        power.callback(end_group, group)
 
-        def answers() -> bool:
+        def find_init() -> int | None:
             assert process.poll() is None, console.read_text()
             # Only the machine's init makes this cgroup, once it has changed its root.
             with suppress(OSError):
                 pids = map(int, (group / "init/cgroup.procs").read_text().split())
-                self._init = next((pid for pid in pids if inner_pid(pid) == 1), 0)
-            return bool(self._init) and self.succeeds("docker version")
+                return next((pid for pid in pids if inner_pid(pid) == 1), None)
+            return None
 
-        at_leisure(answers, f"{self.name} has booted", COMMAND_SECONDS)
-
-    @property
-    def is_on(self) -> bool:
-        return bool(self._init)
-
-    def cut_power(self) -> None:
-        """End all processes and the network at once, without a packet."""
-        if self.is_on:
-            self.host.run("ip", "link", "delete", "eth0", check=False)
-        self._init = 0
-        self._power.close()
-
-    @property
-    def prefix(self) -> tuple[str, ...]:
-        """The prefix that runs a command there as root, until the next boot."""
-        assert self.is_on, f"{self.name} is off"
-        enter = ("nsenter", f"--target={self._init}", "--all", "--root", "--wd", *ENVIRONMENT)
-        return (*enter, "setpriv", f"--bounding-set={WITHHELD}", "env", "-C", CHECKOUT)
-
-    def run(
-        self, *argv: str, check: bool = True, seconds: float = COMMAND_SECONDS
-    ) -> subprocess.CompletedProcess[str]:
-        """Run a command there as root. With `check`, a failure raises AssertionError."""
-        done = subprocess.run(
-            (*self.prefix, *argv), input="", capture_output=True, text=True, timeout=seconds
+        init = at_leisure(find_init, f"{self} has booted", COMMAND_SECONDS)
+        enter = ("nsenter", f"--target={init}", "--all", "--root", "--wd", *ENVIRONMENT)
+        self.prefix = (*enter, "setpriv", f"--bounding-set={WITHHELD}", "env", "-C", CHECKOUT)
+        at_leisure(
+            lambda: find_init() and self.succeeds("docker version"),
+            f"dockerd answers on {self}",
+            COMMAND_SECONDS,
         )
-        if check and done.returncode:
-            told = f"{self.name}: {' '.join(argv)}: {done.returncode}\n{done.stdout}{done.stderr}"
-            raise AssertionError(told)
-        return done
 
-    def succeeds(self, command: str) -> bool:
-        return self.run(*shlex.split(command), check=False).returncode == 0
+    def log_files(self) -> Iterator[Path]:
+        for file in self.disk.glob("containers/*/*-json.log"):
+            with suppress(FileNotFoundError):  # Another container is being removed.
+                if json.loads(file.with_name("config.v2.json").read_text())["Name"] == "/nefia":
+                    yield file
 
-    def inspect(self, field: str) -> str:
-        return self.run("docker", "inspect", f"--format={{{{.{field}}}}}", "nefia").stdout.strip()
-
-    def log(self) -> str:
-        """Return what nefia's container has written to stdout."""
-        return self.run("docker", "logs", "nefia", check=False).stdout
-
-    @property
-    def checkout(self) -> Path:
-        return self.root / CHECKOUT.lstrip("/")
-
-    @property
-    def volume(self) -> Path:
-        return self.disk / "volumes/nefia/_data"
+    def text_of(self, record: str) -> str:
+        return json.loads(record)["log"]
 
     def check_out(self, source: Path) -> None:
         """Make the machine's checkout a copy of `source`, without the tests."""
@@ -203,7 +155,7 @@ def build_image(source: Path, directory: Path) -> Path:
     disk = debian_for_images().with_name("docker")
     with disk.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        with DockerMachine("builder", directory / "builder", disk=disk) as builder:
+        with DockerMachine(Place("builder", directory / "builder"), disk) as builder:
             builder.check_out(source)
             _import_base(builder)
             image = builder.run("docker", "compose", "config", "--images").stdout.strip()

@@ -10,13 +10,14 @@ import json
 import shlex
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import nefia
-from tests.lab.hosts import Host
-from tests.lab.machines.nspawn import COMMAND_SECONDS, ENVIRONMENT
-from tests.opened import Opened
+from tests.lab.machines.base import COMMAND_SECONDS, Place
+from tests.lab.machines.container import ContainerMachine
+from tests.lab.machines.nspawn import ENVIRONMENT
 from tools.debian_package import ROOT
 from tools.debian_system import system
 
@@ -99,47 +100,34 @@ def build_image() -> Path:
     return store
 
 
-class ContainerHost(Opened):
-    """A host with Podman, on which commands run in the checkout."""
+class PodmanMachine(ContainerMachine):
+    """It shares the test's files. A power loss leaves it the volume, but not the container."""
 
-    def __init__(self, name: str, host: Host, directory: Path, store: Path) -> None:
-        self.name = name
-        self.host = host
-        self._directory = directory
+    def __init__(self, place: Place, store: Path) -> None:
+        super().__init__(place)
+        self.disk = self.directory / "storage"
         self._store = store
-        self.prefix = (*host.prefix, *environment(directory, store), "env", "-C", str(ROOT))
 
-    def open(self, stack: ExitStack) -> None:
+    def start_system(self, power: ExitStack) -> None:
+        self.root = Path(f"/proc/{self.host.pid}/root")
+        with_podman = environment(self.directory, self._store)
+        self.prefix = (*self.host.prefix, *with_podman, "env", "-C", str(ROOT))
         # What the manual's commands write there stays on this host.
         for private in ("/etc/sysctl.d", "/etc/modules-load.d", "/usr/local/bin"):
             self.host.run("mount", "-t", "tmpfs", "tmpfs", private)
-        docker = Path(f"/proc/{self.host.pid}/root/usr/local/bin/docker")
+        docker = self.root / "usr/local/bin/docker"
         docker.write_text(DOCKER.format(compose=_compose_beside(self._store)))
         docker.chmod(0o755)
         # A new network namespace inherits this from the machine.
         self.host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
-        stack.callback(self.run, "sh", "-c", "podman unpause -a; podman rm -af -t0", check=False)
+        self.host.run("iptables", "-P", "FORWARD", "DROP")  # Docker does this to its host.
+        end = (*self.prefix, "sh", "-c", "podman unpause -a; podman rm -af -t0")
+        power.callback(subprocess.run, end, capture_output=True, timeout=COMMAND_SECONDS)
 
-    def run(self, *argv: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run a command on the host. With `check`, a failure raises AssertionError."""
-        done = subprocess.run(
-            (*self.prefix, *argv), input="", capture_output=True, text=True, timeout=COMMAND_SECONDS
-        )
-        if check and done.returncode:
-            told = f"{self.name}: {' '.join(argv)}: {done.returncode}\n{done.stdout}{done.stderr}"
-            raise AssertionError(told)
-        return done
+    def log_files(self) -> Iterator[Path]:
+        return self.disk.glob("overlay-containers/*/userdata/ctr.log")
 
-    def succeeds(self, command: str) -> bool:
-        return self.run(*shlex.split(command), check=False).returncode == 0
-
-    def inspect(self, field: str) -> str:
-        return self.run("podman", "inspect", f"--format={{{{.{field}}}}}", "nefia").stdout.strip()
-
-    def log(self) -> str:
-        """Return what the container has written to stdout."""
-        return self.run("podman", "logs", "nefia", check=False).stdout
-
-    @property
-    def volume(self) -> Path:
-        return self._directory / "storage/volumes/nefia/_data"
+    def text_of(self, record: str) -> str:
+        _time, _stream, tag, text = record.split(" ", 3)
+        is_partial = tag == "P"
+        return text if is_partial else f"{text}\n"
