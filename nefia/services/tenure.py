@@ -706,4 +706,6 @@ class TenureManager(LeaderServices):
         at_latest = self._lease_end  # This process may have been frozen since.
         if all(kind_of(each.service.config).is_kept for each in wanted):
             at_latest += extension_of(self._budget)
-        self._node.failovers.services_down(min(self._clock.now(), at_latest))
+        since = min(self._clock.now(), at_latest)
+        has_failed = any(each.has_failed for each in wanted)
+        self._node.failovers.services_down(since, has_failed=has_failed)

@@ -103,6 +103,19 @@ async def test_a_power_loss_shows_everywhere(services):
     assert f"\nnefia_last_failover_downtime_seconds {seconds}\n" in metrics
 
 
+@pytest.mark.parametrize("run_seconds", [0.1, 3])
+async def test_a_crash_loop_is_one_downtime_unless_its_runs_last(services, run_seconds):
+    crashes = []
+    for _ in range(2):
+        await services.cluster.until(lambda: len(services.lives.running()) == 2)
+        await trio.sleep(run_seconds)
+        crashes.append(trio.current_time())
+        services.guards["n1"].services[1].fail()
+        await trio.sleep(0.1)
+    await services.cluster.ask("n1", "transfer_leader")
+    await only_record(services, crashes[0] if run_seconds < 1 else crashes[-1])
+
+
 @pytest.mark.parametrize("leaves", [False, True])
 async def test_a_switchover_counts_from_the_first_stop(services, leaves):
     services.guards["n1"].services[0].stop_seconds = 1.5

@@ -45,6 +45,9 @@ PATIENCE_SECONDS = 60.0
 """If the services do not all run this long after their start, the record is written anyway."""
 DEVICES_SECONDS = 15.0
 """The record waits at most this long for the devices' answers, once the services run."""
+BRIEF_RUN_SECONDS = 2.0
+"""If a service fails again this soon, the outage has not ended. A command without `ready` counts
+as running from its start, even if it exits before it serves anybody."""
 CONGESTED_LEASES = 0.4
 """A link is congested if packets wait for this fraction of the lease. The lease ends at 0.8, but
 the kernel's average lags behind a queue that grows."""
@@ -120,6 +123,8 @@ class FailoverRecorder:
         """The newest term that `record` has dealt with, so that it can tell a resumed one."""
         self._sightings: dict[int, _Sighting] = {}
         """By term. There are two, since the next leader asks when its own services already run."""
+        self._before_run: _Sighting | None = None
+        """When the services last went down here in this term, before their present run."""
         self._count_devices: CountDevices | None = None
         self._waiting: dict[int, Failover] = {}
         """The record that waits for the devices, by its term. A lapse can cancel that wait."""
@@ -134,13 +139,17 @@ class FailoverRecorder:
         """Note that all services run on this node."""
         raft = self._replica.raft
         if raft.leader is not None and self._member_health.own.serving_term != raft.term:
+            self._before_run = self._sightings.get(raft.term)
             self._see(raft.term, raft.node_id, self._clock.now())
             self._member_health.update(serving_term=raft.term)
 
-    def services_down(self, since: float) -> None:
+    def services_down(self, since: float, *, has_failed: bool = False) -> None:
         """Note that they do not all run here. `since` is in the past if this process was frozen."""
         if term := self._member_health.own.serving_term:
-            since = max(since, self._sightings[term].at)
+            up_since = self._sightings[term].at
+            since = max(since, up_since)
+            if has_failed and self._before_run and since - up_since < BRIEF_RUN_SECONDS:
+                since = self._before_run.at
             self._see(term, self._replica.raft.node_id, since).is_open = False
             self._member_health.update(serving_term=0)
 
