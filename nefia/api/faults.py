@@ -31,6 +31,8 @@ LeaderServices: TypeAlias = Sequence[ServiceStatus] | None
 
 MOVING_MS = 10_000
 """How long a follower takes a service that has not failed to be part of a switchover."""
+IDLE_WORKER_MS = 1_000
+"""A worker without a job stops within this time. With one, a switchover can take hours."""
 
 
 def faults_of(status: Status, leader_services: LeaderServices = None) -> list[Fault]:
@@ -95,6 +97,8 @@ def _why_down(service: ServiceStatus, leader: str) -> Fault:
 def _is_moving(service: ServiceStatus) -> bool:
     """Return whether a service that is not running may be starting or stopping as planned."""
     state, error = service.state, service.error
+    if service.awaits_jobs:
+        return service.since_ms < IDLE_WORKER_MS
     if error and state in ("waiting", "starting"):
         return False
     if state == "stopped" and not error:
