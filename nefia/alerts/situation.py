@@ -215,7 +215,7 @@ def _missing_devices(
     heard = sum(_heard(each.detail) for each in services if each.detail)
     answered = max(failover.devices.answered, heard)
     expected = failover.devices.connected
-    is_enough = 2 * answered >= expected or (answered >= LISTED_DEVICES and not is_recent)
+    is_enough = 2 * answered > expected or (answered >= LISTED_DEVICES and not is_recent)
     return None if is_enough else DevicesBack(expected, answered)
 
 

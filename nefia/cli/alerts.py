@@ -79,7 +79,7 @@ def add(
 
     URL is one of Apprise, such as mailtos://USER:PASSWORD@SERVER?from=ADDRESS&to=ADDRESS. It is a
     secret: leave it out, and it is asked for or read from stdin. Each server's daemon sends a test,
-    unless the channel exists already. It needs root, and the operator key if there are other
+    also if the channel exists already. It needs root, and the operator key if there are other
     members.
     """
     _config(setup)  # Nobody should type a secret before a refusal.
@@ -115,8 +115,7 @@ def add_channel(
         if same and is_same_kind and name in (None, same.name) and cluster == old.cluster:
             if _can_push(config):  # An interrupted run may have left the channel only here.
                 _require_nothing_to_push(setup, config)
-            unchanged = _shown(same) | {"changed": False, "results": []}
-            show(unchanged, f"The channel {same.name} exists already. nefia alerts test tries it.")
+            _test_existing(setup, same)
             return
         service = _test_url(setup, AlertsTestUrl(url, cluster, is_heartbeat))
         name = name or (same.name if same else _free_name(service, others))
@@ -339,6 +338,15 @@ def _test_url(setup: Setup, request: AlertsTestUrl) -> str:
     except ServiceFailed as error:
         hint = f"correct that, and try again; {MANUAL}{_about_the_shell()}"
         raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
+
+
+def _test_existing(setup: Setup, channel: Channel) -> None:
+    """The channel stays after a failed test, so a repeated `add` must not succeed unchecked."""
+    results = _ask(setup, AlertsTest(channel.name)).results
+    _show_results(channel, results)
+    _require_no_failure(results)
+    unchanged = _shown(channel) | {"changed": False, "results": results}
+    show(unchanged, f"The channel {channel.name} exists already.")
 
 
 def _test_other_servers(setup: Setup, channel: Channel) -> list[ServerTested]:

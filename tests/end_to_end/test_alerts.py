@@ -89,7 +89,9 @@ def test_a_repetition_and_a_rollback_leave_the_channels_alone(workdir: Path) -> 
         assert not changed(first.cli("config", "push", "--yes", "-o", "json"))
         assert changed(add(first, web.chat_url, "-o", "json"))
         assert not changed(add(second, web.chat_url, "-o", "json"))
-        assert len(web.posts) == 2, "one test from each server"
+        assert len(web.posts) == 4, "each add is tested by each server"
+        web.is_broken = True
+        assert "the test has failed" in add(second, web.chat_url).stderr
         first.ok("alerts", "remove", "heartbeat")
         channels = (first.disk / FILE).read_text()
 

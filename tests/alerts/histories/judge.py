@@ -1,29 +1,32 @@
 """Reads the messages as a person would, and compares them with what really held.
 
-The delays are those of docs/operate/alert-messages.md, rounded up for the longer timeouts of
-`world`, and for a move of the lead in between.
+The delays are those of docs/operate/alert-messages.md and the runbook, for the timeouts of `world`.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import NamedTuple
 
-from tests.alerts.histories.world import NODES, Made, Record, Truth
+from tests.alerts.histories.world import NODES, OPTIONS, Made, Record, Truth
 from tests.alerts.simulated import MAIL, MONITOR
 
 NOTICE_SECONDS = 12
 """A sender cannot know yet what has changed on another machine within this time."""
-TOLD_SECONDS = 60
-"""A fault has to last, and the leader then gathers the news."""
-OUTAGE_SECONDS = 100
-"""The same if the quorum is lost, or if nefia first tries the service on each node."""
-CUT_OFF_AGAIN_SECONDS = 340
-"""The same for a lost quorum, after a server has been cut off by itself."""
-ARRIVAL_SECONDS = 150
-"""From when the channel works again. The pauses between the attempts grow while it fails."""
+GATHER_SECONDS = 15 + 5 * OPTIONS.heartbeat_timeout
+AFTER_LOST_QUORUM_SECONDS = 25
+DEAD_MACHINE_SECONDS = 5 * OPTIONS.heartbeat_timeout
+WARNING_SECONDS = 10
+SERVICE_DOWN_SECONDS = 15
+LOST_QUORUM_SECONDS = 60
+CUT_OFF_AGAIN_SECONDS = 300
+RETRY_SECONDS = 60
+LATEST_SECONDS = 60
+"""A fault is told within this time even if the lead keeps moving."""
+LATEST_OUTAGE_SECONDS = 100
+"""The same for a service that nefia first tries on each node."""
 QUICK_ENDS = 3
 """So many ends of one condition are held back for a minute at most."""
 NOT_PRESENT = ("No longer", "It came", "For a short", "Over for now", "Last known")
@@ -149,14 +152,27 @@ def _of_title(made: Made, recent: list[Truth]) -> Iterator[str]:
 # What can be detected is told.
 
 
+def _due(record: Record, start: float, lasting: float, latest: float = LATEST_SECONDS) -> float:
+    """Return by when the manual promises to tell of a fault that has to last for so long."""
+    seconds = lasting + GATHER_SECONDS
+    due = start + seconds
+    for before, now in pairwise(record.seconds):
+        if now.at <= due and now.term != before.term:
+            due = max(due, now.at + seconds)
+        if now.at <= due and not before.has_quorum:
+            due = max(due, now.at + AFTER_LOST_QUORUM_SECONDS + seconds)
+    return min(due, start + latest)
+
+
 def _outages(record: Record) -> Iterator[Violation]:
     """A lasting outage is told while it lasts."""
     for start, end in _spans(record, lambda it: it.is_outage and not (it.is_stopped or it.is_dark)):
-        due = start + OUTAGE_SECONDS
+        due = _due(record, start, SERVICE_DOWN_SECONDS, LATEST_OUTAGE_SECONDS)
         if without_quorum := [it.at for it in _between(record, start, due) if not it.has_quorum]:
             cuts = (it for it in record.episodes if it.name == "loose_network_cable")
             was_cut_off = any(each.start < due for each in cuts)
-            due = without_quorum[0] + (CUT_OFF_AGAIN_SECONDS if was_cut_off else OUTAGE_SECONDS)
+            lasting = CUT_OFF_AGAIN_SECONDS if was_cut_off else LOST_QUORUM_SECONDS
+            due = without_quorum[0] + lasting + GATHER_SECONDS
         if end >= due and not any("NOT" in each for each in _texts(record, 0, due)[-1:]):
             yield Violation("an outage is not told", start)
 
@@ -164,7 +180,7 @@ def _outages(record: Record) -> Iterator[Violation]:
 def _useless_services(record: Record) -> Iterator[Violation]:
     for node in NODES:
         for start, end in _spans(record, lambda it, on=node: it.lacks_nat and it.runs_on == on):
-            due = start + TOLD_SECONDS
+            due = _due(record, start, WARNING_SECONDS)
             if end >= due and not any("NOT" in each for each in _texts(record, 0, due)[-1:]):
                 yield Violation("a missing NAT is not told", start)
 
@@ -187,9 +203,9 @@ def _past_outages(record: Record) -> Iterator[Violation]:
     """An outage that nobody could tell at the time is told afterwards, as more than a failover."""
     long_pause = re.compile(r"has had no leader|were down for|paused for (\d\d|\d+m)")
     serving = _spans(record, lambda it: it.has_quorum and it.runs_on is not None)
-    calm_from = [start for start, end in serving if end >= start + TOLD_SECONDS]
+    calm_from = [start for start, end in serving if end >= start + LATEST_SECONDS]
     for start, end in _spans(record, lambda it: not it.has_quorum):
-        due = min(each for each in calm_from if each > end) + TOLD_SECONDS
+        due = _due(record, min(each for each in calm_from if each > end), lasting=0)
         texts = _texts(record, start, due)
         if not any(long_pause.search(each) or "Not running on" in each for each in texts):
             yield Violation("a past outage is not told", start)
@@ -198,15 +214,17 @@ def _past_outages(record: Record) -> Iterator[Violation]:
 def _lasting_faults(record: Record) -> Iterator[Violation]:
     """By the due time, the last word on the fault is not that it has ended."""
     for node in NODES:
-        for rule, holds, begun, ended in (
+        for rule, lasting, holds, begun, ended in (
             (
                 "a dead machine is not told",
+                DEAD_MACHINE_SECONDS,
                 lambda it, node=node: node in it.away - it.in_maintenance and it.has_quorum,
                 rf"{node} is down",
                 rf"{node} (was away|is back)",
             ),
             (
                 "a full disk is not told",
+                0,
                 lambda it, node=node: node in it.full_disks - it.away and it.has_quorum,
                 rf"low_disk on {node}|{node}: the disk",
                 rf"(No longer true|came and went|Over for now).*({node}: the disk|disk on {node})",
@@ -214,17 +232,19 @@ def _lasting_faults(record: Record) -> Iterator[Violation]:
         ):
             ends = re.compile(f"{ended}|: all clear")
             for start, end in _spans(record, holds):
-                texts = _texts(record, 0, start + TOLD_SECONDS)
+                due = _due(record, start, lasting)
+                texts = _texts(record, 0, due)
                 said = [each for each in texts if re.search(begun, each) or ends.search(each)]
-                if end >= start + TOLD_SECONDS and (not said or ends.search(said[-1])):
+                if end >= due and (not said or ends.search(said[-1])):
                     yield Violation(rule, start)
 
 
 def _crash_loops(record: Record) -> Iterator[Violation]:
     """Three crashes are enough, but the leader may die before it has recorded one."""
     for at in record.crashes[3:4]:
-        has_quorum = all(each.has_quorum for each in _between(record, at, at + TOLD_SECONDS))
-        texts = _texts(record, 0, at + TOLD_SECONDS)
+        due = _due(record, at, lasting=0)
+        has_quorum = all(each.has_quorum for each in _between(record, at, due))
+        texts = _texts(record, 0, due)
         if has_quorum and not any("vpn keeps failing" in each for each in texts):
             yield Violation("a crash loop is not told", at)
 
@@ -238,7 +258,7 @@ def _arrivals(record: Record) -> Iterator[Violation]:
             continue
         arrivals = [each.at for each in record.sent if each.message == made.message]
         for start, end in working:
-            due = max(start, at) + ARRIVAL_SECONDS
+            due = _due(record, max(start, at), RETRY_SECONDS, latest=2 * RETRY_SECONDS)
             if due <= end and not any(each <= due for each in arrivals):
                 yield Violation("a message does not arrive", at)
 

@@ -44,6 +44,8 @@ class Truth(NamedTuple):
     is_dark: bool
     """All machines are off."""
     does_channel_work: bool
+    term: int
+    """The newest term of any node, which tells when a new leader begins its times again."""
 
     @property
     def has_quorum(self) -> bool:
@@ -133,6 +135,7 @@ class World:
             are_devices_lost=self.devices_stuck_on not in (None, runs_on),
             is_dark=not self.nodes.up,
             does_channel_work=not self.phone.broken,
+            term=max((each.node.term for each in self.nodes.up.values()), default=0),
         )
 
     def say(self, what: str) -> None:
