@@ -124,7 +124,7 @@ class Observer(Opened):
         for client in self.clients:
             for recorded in _recorded_downtimes(self._history()):
                 around = Span(recorded.began - EDGE_SECONDS, recorded.ended + EDGE_SECONDS)
-                if any(each.overlaps(around) for each in client.absences):
+                if any(each.overlaps(recorded) for each in client.absences):
                     continue
                 seen = sum(each.seconds for each in client.outages if each.overlaps(around))
                 if _are_far_apart(recorded.seconds, seen):

@@ -14,6 +14,7 @@ from tests.lab.network import DUAL_STACK, VIRTUAL_IP, VIRTUAL_IPV6
 from tests.lab.observer import FAR_SECONDS, LASTING_SECONDS, Check
 from tests.lab.services import command, virtual_ip, web_server
 from tests.lab.site import Site
+from tests.releases.installed import install
 from tests.waiting import until
 
 pytestmark = [pytest.mark.netns, needs_hosts]
@@ -69,13 +70,10 @@ def test_it_sees_an_outage_that_the_status_and_the_history_hide(site):
 def switch_over_beside_a_job(site, *, kills_service):
     """The scene asserts nothing."""
     job = 'touch "$0/begun"; until [ -e "$0/go" ]; do sleep 0.1; done'
-    for machine in site.machines:
-        nefia = machine.argv_of(machine.release)[:-4]
-        work = (*nefia, "queue", "work", "--queue=q", "--", "sh", "-c", job, site.directory)
-        machine.configure(
-            services=[virtual_ip(), web_server(), command("job", *work, stop_timeout="10m")]
-        )
-    site.form()
+    release = site.machines[0].release
+    nefia = [install(release) / "nefia"] if release else [sys.executable, "-m", "nefia"]
+    work = (*nefia, "queue", "work", "--queue=q", "--", "sh", "-c", job, site.directory)
+    site.form(virtual_ip(), web_server(), command("job", *work, stop_timeout="10m"))
     old = site.settle()
     site.add_client(VIRTUAL_IP, 80)
     old.call("queue_push", queue="q", payload=None)
