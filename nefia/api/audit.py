@@ -40,7 +40,7 @@ class PolicyEdit(Params):
     """A change of the access policy. What is left out stays as it is."""
 
     remove: Annotated[tuple[WrittenRule, ...], Meta(max_length=1)] = ()
-    """A rule to remove, exactly as the policy has it."""
+    """A rule to remove, even if its exceptions have changed meanwhile."""
     allow: Annotated[tuple[WrittenRule, ...], Meta(max_length=MAX_GROUP_RULES)] = ()
     """Rules to add, as by `tunnel_access_allow`."""
     names: Annotated[dict[str, tuple[str, ...]], Meta(max_length=1)] = {}  # noqa: RUF012

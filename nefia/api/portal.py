@@ -529,7 +529,7 @@ class PortalList(WithSecret[DevicePage]):
     limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
     cursor: Cursor = ""
     search: Annotated[str, Meta(max_length=255)] = ""
-    """Only peers with this text in their name, owner, group or networks, or with this key."""
+    """Only peers with this text in their name, person, owner, group or networks, or this key."""
     group: str = ""
     """Only the peers in this group."""
     state: StateName | None = None

@@ -18,6 +18,7 @@ from nefia.api.access_policy import Policy, WrittenRule
 from nefia.api.audit import PolicyEdit, PortalAccess, PortalAccessWho, PortalChangeAccess
 from nefia.api.portal import refusal
 from nefia.base.errors import InvalidArgument
+from nefia.config.tunnel.peer_names import as_stored
 from nefia.portal import words
 from nefia.portal.site import Form
 from nefia.portal.visit import PAGE_ROWS, Visit
@@ -57,7 +58,7 @@ async def rule(visit: Visit) -> Response:
             WrittenRule(stored["group"], stored["to"], stored["ports"], _split(stored["except"])),
         )
 
-    def edit(form: Form) -> PolicyEdit:
+    def edit(form: Form, _: Policy) -> PolicyEdit:
         if form["remove"]:
             return PolicyEdit(remove=old)
         return PolicyEdit(remove=old, allow=_rules_in(form), default=form["default"])
@@ -82,10 +83,12 @@ async def name(visit: Visit) -> Response:
     def stored(policy: Policy) -> Form:
         return Form(networks=words.places(policy.names.get(old, ())))
 
-    def edit(form: Form) -> PolicyEdit:
+    def edit(form: Form, policy: Policy) -> PolicyEdit:
         if form["remove"]:
             return PolicyEdit(names={old: ()})
         chosen = old or _value(form, "name", api.checked_name)
+        if not old and as_stored(chosen) in policy.names:
+            raise words.Invalid("name", "This name exists. Choose another, or change it on Access.")
         networks = _values(form, "networks", api.checked_network, is_required=True)
         return PolicyEdit(names={chosen: networks})
 
@@ -98,18 +101,21 @@ async def includes(visit: Visit) -> Response:
     def stored(policy: Policy) -> Form:
         return Form(group=old, included=", ".join(policy.includes.get(old, ())))
 
-    def edit(form: Form) -> PolicyEdit:
-        group = _value(form, "group", api.checked_group)
-        return PolicyEdit(includes={group: _values(form, "included", api.checked_group)})
+    def edit(form: Form, policy: Policy) -> PolicyEdit:
+        group = as_stored(_value(form, "group", api.checked_group))
+        included = _values(form, "included", api.checked_group, is_required=group != old)
+        if group != old:  # The form has not shown what this group includes already.
+            included += policy.includes.get(group, ())
+        return PolicyEdit(includes={group: included})
 
-    return await _editor(visit, "access_includes", stored, edit)
+    return await _editor(visit, "access_includes", stored, edit, old=old)
 
 
 async def default(visit: Visit) -> Response:
     def stored(policy: Policy) -> Form:
         return Form(default=policy.default)
 
-    def edit(form: Form) -> PolicyEdit:
+    def edit(form: Form, _: Policy) -> PolicyEdit:
         return PolicyEdit(default=form["default"])
 
     return await _editor(visit, "access_default", stored, edit)
@@ -119,17 +125,17 @@ async def _editor(
     visit: Visit,
     template: str,
     stored: Callable[[Policy], Form],
-    edit: Callable[[Form], PolicyEdit],
+    edit: Callable[[Form, Policy], PolicyEdit],
     **values: Any,
 ) -> Response:
     """`stored` gives the form's first values, and `edit` the change that a sent form asks for."""
-    with words.mistakes() as wrong:
-        if visit.submitted and not visit.form["back"]:
-            return await _preview_or_change(visit, edit(visit.form))
     access = await visit.site.ask(PortalAccess(visit.secret))
     if not access.is_editable:
         raise refusal("editing_off")
     assert access.policy is not None
+    with words.mistakes() as wrong:
+        if visit.submitted and not visit.form["back"]:
+            return await _preview_or_change(visit, edit(visit.form, access.policy))
     form = visit.form if visit.submitted and not visit.form["remove"] else stored(access.policy)
     groups = await visit.groups()
     return visit.page(

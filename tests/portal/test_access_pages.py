@@ -52,7 +52,7 @@ async def test_a_change_is_previewed_confirmed_and_recorded(web, admin):
     what, by = (await web.office.history())[-1]
     assert what == "the group office of wg0 may reach office except payroll"
     assert by.startswith("desk (portal")
-    assert "changed or removed meanwhile" in (await admin.press(preview, "Confirm")).text
+    assert "The rules are so already" in (await admin.press(preview, "Confirm")).text
 
 
 async def test_a_preview_of_another_policy_is_shown_again(web, admin):
@@ -62,6 +62,36 @@ async def test_a_preview_of_another_policy_is_shown_again(web, admin):
     assert "your change was not made" in again.text
     assert "finance No device Loses 10.99.0.20" in again.text
     assert "were changed" in (await admin.press(again, "Confirm")).text
+
+
+async def test_a_preview_is_shown_again_if_its_own_rule_has_changed(web, admin):
+    preview = await preview_of_exception(admin)
+    await web.office.tunnel("access_allow", group="office", to=["office"], excluded=["10.99.0.7"])
+    again = await admin.press(preview, "Confirm")
+    assert "your change was not made" in again.text
+    assert "Gains 10.99.0.7" in again.text
+    assert "were changed" in (await admin.press(again, "Confirm")).text
+
+
+async def test_a_form_for_adding_replaces_nothing(web, admin):
+    form = await admin.open("/access/name")
+    page = await admin.press(form, "Show the effect", name="wiki", networks="10.99.0.31")
+    assert "This name exists" in page.wrong["name"]
+
+    await web.office.tunnel("access_include", group="finance", included=["office"])
+    form = await admin.open("/access/includes")
+    preview = await admin.press(form, "Show the effect", group="finance", included="contractors")
+    await admin.press(preview, "Confirm")
+    policy = (await web.office.tunnel("access"))["policy"]
+    assert policy["includes"] == {"finance": ["contractors", "office"]}
+
+
+async def test_an_expectation_about_an_unknown_group_keeps_warning(web, admin):
+    mistyped = [{"group": "contractor", "to": "payroll", "reaches": False}]
+    applied = await web.office.tunnel("access_apply", policy=POLICY | {"expectations": mistyped})
+    warning = "An expectation is about the group contractor, which has neither rules nor devices."
+    assert warning in applied["effect"]["warnings"]
+    assert warning in (await admin.open("/access")).text
 
 
 @pytest.mark.release

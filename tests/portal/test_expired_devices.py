@@ -16,6 +16,8 @@ async def test_an_administrator_renews_an_expired_device(web):
     await trio.sleep(3)
     devices = await admin.open("/?show=expired")
     assert devices.rows == ["tabletCarl"]
+    assert (await admin.open("/?search=carl")).rows == ["tabletCarl"]
+    assert (await admin.open("/?search=dora")).rows == []
     assert re.search(r"21 Sep 2026 \d\d:\d\d UTC", devices.text)
     page = await admin.follow(devices, "Extend tablet")
     assert re.search(r"ended on 21 Sep 2026, \d\d:\d\d UTC", page.text)

@@ -30,15 +30,18 @@ def allow(
     """
     rules = set(policy.rules)
     for rule in new:
-        same = {
-            it for it in rules if (it.group, it.to, it.ports) == (rule.group, rule.to, rule.ports)
-        }
+        same = variants_of(rule, rules)
         rules -= same
         if same and not resets_exceptions:
             rules |= {replace(it, excluded=_sorted((*it.excluded, *rule.excluded))) for it in same}
         else:
             rules.add(rule)
     return replace(policy, rules=tuple(sorted(rules)))
+
+
+def variants_of(rule: AccessRule, rules: Iterable[AccessRule]) -> set[AccessRule]:
+    """Return the rules that differ from this one at most in their exceptions."""
+    return {it for it in rules if (it.group, it.to, it.ports) == (rule.group, rule.to, rule.ports)}
 
 
 def revoke(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
 
@@ -17,7 +17,7 @@ from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.actions.rule_admin import RuleAdmin, needs_policies
 from nefia.hub.actions.visit import Visit
 from nefia.state.commands import SetAccess
-from nefia.state.records import AccessPolicy
+from nefia.state.records import AccessPolicy, AccessRule
 
 
 async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) -> AccessPreview:
@@ -52,13 +52,9 @@ def shown_to_visitor() -> Iterator[None]:
 
 
 def _edited(edit: PolicyEdit, policy: AccessPolicy) -> AccessPolicy:
-    removed = [*map(edits.stored_rule, edit.remove)]
-    for rule in removed:
-        if rule not in policy.rules:
-            raise NotFound(
-                "this rule was changed or removed meanwhile",
-                hint="open Access again, and change the rule as it is now",
-            )
+    removed = [
+        now for each in edit.remove for now in _as_it_is_now(edits.stored_rule(each), policy)
+    ]
     policy = edits.allow(edits.remove(policy, removed), map(edits.stored_rule, edit.allow))
     for name, networks in edit.names.items():
         if networks:
@@ -68,3 +64,11 @@ def _edited(edit: PolicyEdit, policy: AccessPolicy) -> AccessPolicy:
     for group, included in edit.includes.items():
         policy = edits.set_included(policy, as_stored(group), map(as_stored, included))
     return replace(policy, default=edits.spelled(edit.default) or policy.default)
+
+
+def _as_it_is_now(rule: AccessRule, policy: AccessPolicy) -> Collection[AccessRule]:
+    """Somebody may have changed the rule's exceptions, or removed it, since the form was opened.
+
+    The preview then shows what the change does to the present rule, before anything is confirmed.
+    """
+    return [rule] if rule in policy.rules else edits.variants_of(rule, policy.rules)

@@ -143,7 +143,7 @@ class KnownPeer:
     @property
     def searched(self) -> tuple[str, ...]:
         """The texts in which a search looks."""
-        return composed(self.name), self.owner, self.group, *self.allowed_ips
+        return composed(self.name), self.person_name, self.owner, self.group, *self.allowed_ips
 
     @property
     def cursor(self) -> str:
