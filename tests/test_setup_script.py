@@ -1,0 +1,50 @@
+"""scripts/setup, with which the README's commands begin, on machines with several Pythons."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests import ROOT
+
+TOO_OLD = "exit 1"
+WITHOUT_VENV = 'case "$2" in *ensurepip*) exit 1; esac'
+FIT = '[ "$1" = -c ] || { echo "chosen: ${0##*/}" >&2; exit 1; }'
+"""It passes the script's checks, and then stops it before anything is installed."""
+
+
+def said_by_setup(directory: Path, pythons: dict[str, str], **variables: str) -> str:
+    for tool in ("cat", "cmp", "dirname"):
+        (directory / tool).symlink_to(shutil.which(tool))
+    for name, text in pythons.items():
+        python = directory / name
+        python.parent.mkdir(parents=True, exist_ok=True)
+        python.write_text(f"#!/bin/sh\n{text}\n")
+        python.chmod(0o755)
+    environment = {"PATH": str(directory), "VENV": str(directory / "venv"), **variables}
+    done = subprocess.run([ROOT / "scripts/setup"], env=environment, capture_output=True, text=True)
+    assert done.returncode == 1
+    return done.stderr
+
+
+@pytest.mark.parametrize(
+    ("pythons", "said"),
+    [
+        ({"python3": FIT, "python3.12": FIT}, "chosen: python3\n"),
+        ({"python3": TOO_OLD, "python3.12": FIT}, "chosen: python3.12\n"),
+        ({"python3": TOO_OLD}, "dnf install python3.12"),
+        ({}, "needs Python 3.11 or newer"),
+        ({"python3": WITHOUT_VENV}, "apt install python3-venv"),
+        ({"python3.12": FIT, "venv/bin/python": TOO_OLD}, "Remove that directory"),
+    ],
+)
+def test_it_finds_a_python_or_says_what_to_do(
+    tmp_path: Path, pythons: dict[str, str], said: str
+) -> None:
+    assert said in said_by_setup(tmp_path, pythons)
+
+
+def test_it_takes_no_other_python_than_the_named_one(tmp_path: Path) -> None:
+    said = said_by_setup(tmp_path, {"python3": FIT, "python3.9": TOO_OLD}, PYTHON="python3.9")
+    assert "PYTHON=python3.9 is not Python 3.11 or newer" in said
