@@ -41,6 +41,15 @@ STATE_DIR = Path("/state")
 NOBODY = 65534
 
 
+@pytest.fixture(autouse=True)
+def _whoever_owns_the_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The examples are in the checkout and name /usr/local/bin, which need not be root's alone.
+
+    test_ownership.py tests that check.
+    """
+    monkeypatch.setattr("nefia.config.validation.checks.check_ownership", lambda _: ())
+
+
 def load(path: Path, *, state_dir: str | None = None) -> Config:
     return config.load(path, state_dir=state_dir, environ={}, is_root=True)
 
