@@ -30,7 +30,8 @@ RECIPE = (
 )
 DOWNLOADED = "--no-install-recommends haproxy ufw openresolv postgresql"
 """The packages that a scenario may install, although its machines have no network."""
-MEMORY, NEEDED_BYTES = Path("/dev/shm"), 3 << 30
+MEMORY = Path("/dev/shm")
+NEEDED_BYTES = 3 << 30
 
 
 @contextmanager
@@ -42,7 +43,7 @@ def scratch() -> Iterator[Path]:
 
 
 def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> Path:
-    """Return the layers for a `Machine`. Later edits of the checkout do not change them."""
+    """Return the layers for `nspawn`. Later edits of the checkout do not change them."""
     base = base_image(release)
     below = f"{_installed(release, base)}:{_downloaded(base)}:{base}"
     root = directory / "checkout"

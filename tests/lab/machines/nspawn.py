@@ -14,19 +14,18 @@ from __future__ import annotations
 import os
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
-from tests.lab.hosts import Host, Switch
-from tests.opened import Opened
+from nefia.admin import SOCKET_NAME
+from tests.lab.machines.base import COMMAND_SECONDS, Kind, Machine, Place
 from tests.waiting import until
 from tools.debian_system import layer, system
 
 BARE = "systemd-sysv,dbus,iproute2,iputils-ping,procps"
-LATER = "--no-install-recommends ca-certificates python3 wireguard-tools wireguard-go"
-COMMAND_SECONDS = 180.0
+LATER = "--no-install-recommends ca-certificates dnsmasq-base python3 wireguard-tools wireguard-go"
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 ENVIRONMENT = ("env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8")
 LOOK_SECONDS = 0.2
@@ -40,6 +39,8 @@ exec unshare --cgroup --pid --fork --mount-proc sh -ec '
 """A script for `sh -e` that runs its arguments in the cgroup `$0`, and hides all other cgroups."""
 WITHHELD = "-sys_module,-sys_time,-sys_rawio,-sys_boot,-syslog"
 """The capabilities to drop, which a command from outside would otherwise bring along."""
+OWN_SYSCTLS = {"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"}
+"""A gateway turns forwarding on, in the network that its machine has to itself."""
 
 
 def base_image(release: str) -> Path:
@@ -80,67 +81,102 @@ def is_init(pid: int, root: Path) -> bool:
         return False
 
 
-class Machine(Opened):
-    """One machine, with `eth0` on a switch. `root` is its file system as seen from here."""
+class NspawnMachine(Machine):
+    """It boots `image`. If that has nefia, the shipped units run it."""
 
-    def __init__(
-        self, image: Path, directory: Path, name: str, switch: Switch, address: str
-    ) -> None:
-        self.name, self.address = name, address
-        self.root = directory / name / "root"
-        self._image, self._switch = image, switch
-        self._power = ExitStack()
+    is_supervised = True
+
+    def __init__(self, place: Place, image: Path) -> None:
+        super().__init__(place)
+        self.root = place.directory / "root"
+        self._console = place.directory / "console.log"
+        self._image = image
 
     def open(self, stack: ExitStack) -> None:
         stack.enter_context(layer(self._image, self.root))
-        self.host = stack.enter_context(Host())
-        self._switch.plug_in(self.host, f"{self.address}/24")
-        stack.callback(self._power.close)
-        (self.root / "etc/hostname").write_text(f"{self.name}\n")
-        self.boot()
+        self.write("etc/hostname", f"{self.node_id}\n")
+        super().open(stack)
 
-    def boot(self) -> None:
-        """Boot the machine. This returns when its systemd answers, which may still be starting
-        units."""
-        self._group = group = Path(tempfile.mkdtemp(prefix=f"nefia-{self.name}-", dir=own_group()))
+    def write(self, path: str, text: str) -> Path:
+        """Write a file below `root`. A script becomes executable."""
+        file = self.root / path
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        if text.startswith("#!"):
+            file.chmod(0o755)
+        return file
+
+    # Power.
+
+    def start_system(self, power: ExitStack) -> None:
+        """This returns when systemd answers, which may still be starting units."""
+        self._group = group = Path(tempfile.mkdtemp(prefix=f"nefia-{self}-", dir=own_group()))
         argv = [*self.host.prefix, "sh", "-ec", CONFINED, str(group), "systemd-nspawn", "--boot"]
         argv += ["--quiet", "--register=no", "--keep-unit", "--console=pipe", "--link-journal=no"]
-        argv += [f"--machine={self.name}", f"--directory={self.root}"]
+        argv += [f"--machine={self}", f"--directory={self.root}"]
         argv += ["--capability=CAP_NET_ADMIN,CAP_IPC_LOCK"]  # The network is that of `host`.
-        with (self.root.parent / "console.log").open("ab") as log:
+        with self._console.open("ab") as log:
             self._container = subprocess.Popen(
-                argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+                argv,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=os.environ | OWN_SYSCTLS,
+                start_new_session=True,
             )
-        self._power.callback(self._container.wait)
-        self._power.callback(end_group, group)
-        until(self._answers, f"{self.name} has booted", COMMAND_SECONDS)
+        power.callback(self._container.wait)
+        power.callback(end_group, group)
+        until(self._answers, f"{self} has booted", COMMAND_SECONDS, LOOK_SECONDS)
 
     def _answers(self) -> bool:
-        time.sleep(LOOK_SECONDS)
-        assert self._container.poll() is None, (self.root.parent / "console.log").read_text()
+        assert self._container.poll() is None, self._console.read_text()
         if self._init() is None:
             return False
         state = self.run("systemctl", "is-system-running", check=False).stdout.strip()
         return state in ("starting", "running", "degraded")
 
-    def await_shutdown(self) -> None:
-        """Wait for the shutdown. With --keep-unit, nspawn does not boot again even after a
-        reboot.
-        """
-        self._container.wait(COMMAND_SECONDS)
-        self._power.close()
+    def reboot(self) -> None:
+        self.run("systemctl", "reboot", check=False)  # The reboot may kill the command itself.
+        self._container.wait(COMMAND_SECONDS)  # With --keep-unit, nspawn does not boot again.
+        self.switch_off()
+        self.boot()
 
-    def cut_power(self) -> None:
-        """Kill all processes at once, without a packet on the network, not even a reset."""
-        self.host.run("ip", "link", "set", "eth0", "down")
-        self._power.close()
-        self.host.run("ip", "address", "flush", "dev", "eth0")
-        self.host.run("nft", "flush", "ruleset")
+    # nefia.
 
-    def connect(self) -> None:
-        """Restore the machine's own address after `cut_power`."""
-        self.host.run("ip", "link", "set", "eth0", "up")
-        self.host.run("ip", "address", "add", f"{self.address}/24", "dev", "eth0")
+    @property
+    def socket(self) -> Path:
+        return self.root / "var/lib/nefia" / SOCKET_NAME
+
+    @property
+    def log_text(self) -> str:
+        return self.journal("nefia", "nefia-guard", "nefia-files@*")
+
+    def journal(self, *units: str) -> str:
+        """Return what these units have logged in all boots. The machine may be off."""
+        argv = ["journalctl", "--quiet", "--all", "--no-hostname", "--output=short-precise"]
+        argv += [f"--directory={self.root}/var/log/journal", *(f"--unit={it}" for it in units)]
+        return subprocess.check_output(argv, text=True, errors="replace")
+
+    def argv(self, *arguments: str) -> list[str]:
+        return [*self.prefix, "nefia", *arguments]
+
+    def start(self) -> None:
+        self.type("systemctl start nefia")
+
+    def stop(self) -> int:
+        self.type("systemctl stop nefia")
+        return int(self.show("nefia", "ExecMainStatus"))
+
+    # Units and processes.
+
+    def show(self, unit: str, name: str) -> str:
+        """Return one property of a unit."""
+        return self.run("systemctl", "show", "--value", f"--property={name}", unit).stdout.strip()
+
+    @property
+    def system_slice(self) -> Path:
+        """The directory of its units' cgroups, as seen from here."""
+        return self._group / "payload/system.slice"
 
     def _init(self) -> int | None:
         """Return the pid of the machine's systemd, as seen from here."""
@@ -151,7 +187,7 @@ class Machine(Opened):
 
     def _pids(self, unit: str = "") -> Iterator[int]:
         """Yield the processes of the machine or of one unit, as seen from here."""
-        top = self._group / "payload/system.slice" / unit if unit else self._group
+        top = self.system_slice / unit if unit else self._group
         for directory, _, _ in os.walk(top):
             with suppress(OSError):
                 yield from map(int, Path(directory, "cgroup.procs").read_text().split())
@@ -166,26 +202,18 @@ class Machine(Opened):
 
     def main_pid(self, service: str) -> int:
         """Return the pid of a service's main process, as seen from here."""
-        inner = self.run("systemctl", "show", "--value", "--property=MainPID", service).stdout
+        inner = self.show(service, "MainPID")
         pids = self._pids(f"{service}.service")
         [pid] = [each for each in pids if inner_pid(each) == int(inner)]
         return pid
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """The prefix that runs a command there as root, until the next boot. Raises AssertionError
-        if the machine is off."""
         if (init := self._init()) is None:
-            raise AssertionError(f"{self.name} is off")
+            raise AssertionError(f"{self} is off")
         enter = ("nsenter", f"--target={init}", "--all", "--root", "--wd")
         return (*enter, *ENVIRONMENT, "setpriv", f"--bounding-set={WITHHELD}")
 
-    def run(self, *argv: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run a command there as root. With `check`, a failure raises AssertionError."""
-        done = subprocess.run(
-            (*self.prefix, *argv), input="", capture_output=True, text=True, timeout=COMMAND_SECONDS
-        )
-        if check and done.returncode:
-            told = f"{self.name}: {' '.join(argv)}: {done.returncode}\n{done.stdout}{done.stderr}"
-            raise AssertionError(told)
-        return done
+
+def nspawn(image: Path) -> Kind:
+    return partial(NspawnMachine, image=image)

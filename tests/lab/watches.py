@@ -1,0 +1,84 @@
+"""Closer looks than the observer's, for the length of a `with` block."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+
+from attrs import define
+
+from nefia.cli.drill.observers import Observer, Pusher, read_node_state
+from nefia.cli.node_client import NodeClient
+from tests.lab.hosts import Host
+from tests.lab.site import Site
+from tests.lab.tunnels import Ping, longest_gap
+
+QUEUE = "machines"
+SETTLE_SECONDS = 2.0
+
+
+@define
+class Silence:
+    seconds: float = 0.0
+    """The longest time between two replies through the tunnel."""
+
+
+@contextmanager
+def listening(site: Site, device: Host) -> Iterator[Silence]:
+    """Ping the hub through the device's tunnel during the block, and until the site is healthy."""
+    ping = Ping(device)
+    silence = Silence()
+    try:
+        time.sleep(SETTLE_SECONDS)
+        yield silence
+        site.healthy()
+        time.sleep(SETTLE_SECONDS)
+    finally:
+        silence.seconds = longest_gap(ping.end())
+    print(f"The tunnel was silent for {silence.seconds:.2f} s.")
+
+
+@contextmanager
+def _admin_clients(site: Site) -> Iterator[list[NodeClient]]:
+    with ExitStack() as stack:
+        clients = [NodeClient(each.node_id, str(each.socket), None) for each in site.powered]
+        yield [stack.enter_context(closing(each)) for each in clients]
+
+
+def elections(site: Site) -> dict[int, str]:
+    """Return the cause of each term's election."""
+    with _admin_clients(site) as clients:
+        observer = Observer(clients)
+        for client in observer.clients:
+            with closing(client):
+                observer.remember_history(client)
+    return {term: str(cause) for term, cause in observer.causes.items()}
+
+
+@contextmanager
+def changes_go_on(site: Site) -> Iterator[None]:
+    """Make changes during the block. Every node must then have each acknowledged change once."""
+    with _admin_clients(site) as clients:
+        pusher = Pusher(clients, QUEUE)
+        pusher.start()
+        try:
+            yield
+        finally:
+            pusher.stop()
+        acknowledged = {each.number for each in pusher.acknowledged}
+        assert acknowledged, "no change was acknowledged"
+        for machine in site.powered:
+            machine.wait_ready()
+        site.cluster.wait_equal()
+        _require_once_everywhere(site, acknowledged)
+        assert not pusher.clean_up(), "the changes could not be removed"
+
+
+def _require_once_everywhere(site: Site, changes: set[int]) -> None:
+    with _admin_clients(site) as clients:
+        for client in clients:
+            held = Counter(read_node_state(client, QUEUE).changes)
+            assert changes <= held.keys(), f"{client.node_id} has lost {changes - held.keys()}"
+            assert set(held.values()) == {1}, f"{client.node_id} has made a change twice"

@@ -1,0 +1,44 @@
+"""Fixtures for the trials on Debian machines."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.lab.machines.images import image_of_checkout, scratch
+from tests.lab.machines.nspawn import nspawn
+from tests.lab.procedures import MANUAL
+from tests.lab.site import Site
+
+
+@pytest.fixture(scope="session")
+def debian(pytestconfig: pytest.Config) -> str:
+    """The release of --debian. This skips the test if no such machine can boot here."""
+    if os.geteuid() != 0 or not all(map(shutil.which, ("mmdebstrap", "systemd-nspawn"))):
+        pytest.skip("needs root, mmdebstrap and systemd-nspawn")
+    return pytestconfig.option.debian
+
+
+@pytest.fixture
+def disks() -> Iterator[Path]:
+    """A directory for a site whose machines have file systems of their own."""
+    with scratch() as directory:
+        yield directory
+
+
+@pytest.fixture(scope="session")
+def image(debian: str) -> Iterator[Path]:
+    """Debian with this checkout installed. A module overrides this to boot something else."""
+    with scratch() as directory:
+        yield image_of_checkout(debian, directory)
+
+
+@pytest.fixture
+def debian_site(disks: Path, image: Path) -> Iterator[Site]:
+    """A site on the manual's network, with no machine yet. `add_machine` boots the `image`."""
+    with Site(disks, nspawn(image), count=0, network=MANUAL) as site:
+        yield site
