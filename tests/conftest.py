@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import inspect
+import os
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -17,6 +18,7 @@ from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
 from nefia.hub.commands.probe import client
 from tests import fork_server, tiers
+from tests.lab import trusted
 from tests.node.simulated import run_simulated
 
 pytest_plugins = ["tests.lab.plugin"]
@@ -37,6 +39,9 @@ gc.set_threshold(20_000)
 # A shell's background jobs ignore SIGINT, and the processes that the tests interrupt would inherit
 # that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Root's daemon refuses a PATH with a directory that another user can change.
+os.environ["PATH"] = trusted.search_path(os.environ["PATH"])
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from tests.lab import web_service
+from tests.lab import trusted, web_service
 from tests.lab.network import VIRTUAL_IP
 
 
@@ -14,7 +14,7 @@ def virtual_ip(address: str = f"{VIRTUAL_IP}/24", name: str = "address") -> dict
 
 
 def command(name: str, *run: object, **keys: Any) -> dict[str, Any]:
-    return {"name": name, "kind": "command", "run": [*map(str, run)], **keys}
+    return {"name": name, "kind": "command", "run": trusted.command_line(*run), **keys}
 
 
 def web_server() -> dict[str, Any]:
