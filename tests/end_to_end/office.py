@@ -16,7 +16,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -33,10 +33,11 @@ from nefia.hub.link.matches import label
 from tests.end_to_end.vpn import Hub, address_service
 from tests.lab.cluster import Cluster
 from tests.lab.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
+from tests.lab.conversations import lost_among as lost_among
 from tests.lab.hosts import Host, Switch
 from tests.lab.tunnels import PORT, new_pair, write_tunnel
 from tests.opened import Opened
-from tests.waiting import LIMIT_SECONDS, at_leisure, until
+from tests.waiting import at_leisure, until
 
 
 class Family(NamedTuple):
@@ -241,15 +242,6 @@ class Office(Opened):
 
     @abstractmethod
     def transfer(self, source: int, target: int) -> None: ...
-
-
-def lost_among(traffic: dict[str, Conversation], seconds: float = LIMIT_SECONDS) -> dict[str, str]:
-    """Have each conversation prove itself. Return the reason for each that does not."""
-    for each in traffic.values():
-        each.check()
-    with suppress(AssertionError):
-        until(lambda: all(each.is_decided for each in traffic.values()), "all answer", seconds)
-    return {name: str(it.error or "silent") for name, it in traffic.items() if not it.survived}
 
 
 class Node(Hub):

@@ -15,7 +15,7 @@ from itertools import pairwise
 from typing import Any
 
 from tests.lab.hosts import Host
-from tests.waiting import IN_GUEST, LIMIT_SECONDS
+from tests.waiting import IN_GUEST, LIMIT_SECONDS, until
 
 PACE_SECONDS = 0.2 if IN_GUEST else 0.02
 BULK_BYTES = 2000 if IN_GUEST else 16_000
@@ -131,6 +131,15 @@ class Conversation:
             self._arrivals.append(time.monotonic())
         if b"!" in data:
             self._has_heard_end.set()
+
+
+def lost_among(traffic: dict[str, Conversation], seconds: float = LIMIT_SECONDS) -> dict[str, str]:
+    """Have each conversation prove itself. Return the reason for each that does not."""
+    for each in traffic.values():
+        each.check()
+    with suppress(AssertionError):
+        until(lambda: all(each.is_decided for each in traffic.values()), "all answer", seconds)
+    return {name: str(it.error or "silent") for name, it in traffic.items() if not it.survived}
 
 
 def _received(end: Any) -> bytes:

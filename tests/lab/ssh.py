@@ -1,4 +1,4 @@
-"""OpenSSH between a laptop and the server of an `office.Office`, without any keepalives."""
+"""OpenSSH between a laptop and an office's server, without any keepalives."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
-from tests.end_to_end.office import IPV4, Office
 from tests.lab.hosts import Host
+from tests.lab.hub import SERVER
 from tests.waiting import LIMIT_SECONDS, until
 
 SSHD_PROGRAM = "/usr/sbin/sshd"
@@ -35,13 +35,13 @@ def start_sshd(office) -> None:
     """`office` is anything with a `server` and a `directory`."""
     key, settings = office.directory / "ssh-key", office.directory / "sshd_config"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
-    settings.write_text(SSHD.format(server=IPV4.server, key=key))
+    settings.write_text(SSHD.format(server=SERVER, key=key))
     office.server.run("mkdir", "/run/sshd")
     office.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
     until(lambda: office.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
 
 
-def ssh(office: Office, program: str, *options: str) -> AbstractContextManager[socket.socket]:
+def ssh(office, program: str, *options: str) -> AbstractContextManager[socket.socket]:
     return ssh_from(office.laptops[0], office.directory, program, *options)
 
 
@@ -50,7 +50,7 @@ def ssh_from(host: Host, directory: Path, program: str, *options: str) -> Iterat
     """Run `program` on the server, and yield the keyboard and screen of `host`."""
     keyboard, terminal = socket.socketpair()
     argv = ["ssh", "-q", "-F", "none", "-i", str(directory / "ssh-key"), *options]
-    argv += [*(f"-o{each}" for each in OPTIONS), IPV4.server, f"printf .; exec {program}"]
+    argv += [*(f"-o{each}" for each in OPTIONS), SERVER, f"printf .; exec {program}"]
     with terminal:
         client = subprocess.Popen([*host.prefix, *argv], stdin=terminal, stdout=terminal)
     with keyboard:

@@ -66,6 +66,11 @@ def write_tunnel(directory: Path, interface: dict[str, str], *peers: dict[str, s
     return path
 
 
+def reaches(host: Host, address: str = HUB_IN_TUNNEL, seconds: float = 0.2) -> bool:
+    """Tell whether one ping is answered in time."""
+    return ", 0% packet loss" in host.run("ping", "-nc1", f"-W{seconds}", address, check=False)
+
+
 class Ping:
     """Pings the hub through the tunnel from a host, until `end` is called."""
 
