@@ -16,8 +16,8 @@ import pytest
 from nefia.cli.processes import cpu_seconds
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
+from tests.lab.reactors import UPGRADE, running_reactor, with_reactors
 from tests.processes import memory_kib, open_files, wait_idle
-from tests.trials.reactor_load import UPGRADE, running_reactor, with_reactors
 from tests.waiting import until
 
 WAITING = 40

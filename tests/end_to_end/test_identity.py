@@ -20,10 +20,10 @@ from nefia.net.handshake import ASK, Hello, Rejection
 from nefia.tls.certificates import KeyPair
 from nefia.tls.invitation import vouch_for
 from nefia.tls.keystore import TlsFiles
+from tests.end_to_end.tls_matrix import SECONDS, one_handshake, send
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.tls.certificates import Recipe, signer
-from tests.trials.tls_matrix import SECONDS, one_handshake, send
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -14,7 +14,7 @@ from nefia.base.text import parse_address
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
-from tests.trials.reactor_load import with_reactors
+from tests.lab.reactors import with_reactors
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

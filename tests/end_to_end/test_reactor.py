@@ -22,20 +22,19 @@ from trio_websocket import ConnectionClosed
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
 from tests.lab import faults
+from tests.lab.beacons import Beacons, check, send_through_failovers
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.crashes import recorded_leader
 from tests.lab.daemon import PATIENT, Daemon, certified
+from tests.lab.reactors import with_reactors
+from tests.lab.webhook import Receiver, assert_no_secret_is_kept
 from tests.manual.pages import program
 from tests.tls.certificates import Recipe
-from tests.trials.reactor_load import Beacons, check, go_through, with_reactors
-from tests.trials.webhooks import Receiver, assert_no_secret_is_kept, kill_leader
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
 
 TOKEN = "0123456789abcdef0123456789abcdef"
-EVENTS = 1000
-BEACONS = 20
-FAILOVERS = 2
 STOP_BUDGET_SECONDS = 0.5
 """`heartbeat_timeout - leader_lease` of the default settings."""
 
@@ -43,17 +42,7 @@ STOP_BUDGET_SECONDS = 0.5
 def test_events_through_failovers(workdir: Path) -> None:
     """On every node, each acknowledged event has exactly one task."""
     with new_cluster(workdir, raft=PATIENT) as cluster:
-        urls = with_reactors(cluster)
-        cluster.form()
-        beacons = Beacons(urls, BEACONS, EVENTS)
-        beacons.start()
-        go_through(cluster, beacons, FAILOVERS)
-        beacons.join(60)
-        assert beacons.acknowledged == EVENTS
-        cluster.wait_healthy()
-        cluster.wait_equal()
-        for daemon in cluster.daemons:
-            assert len(check(beacons, daemon)) == EVENTS
+        send_through_failovers(cluster, events=1000, failovers=2, rest_seconds=60)
 
 
 def test_the_check_notices(workdir: Path) -> None:
@@ -257,7 +246,8 @@ def test_a_webhook_receives_the_clusters_events(workdir: Path) -> None:
     with hook.listening(), new_cluster(workdir, raft=PATIENT, tls=True) as cluster:
         certified(workdir, "node-3", Recipe(usages=("serverAuth", "clientAuth"), valid=(-48, 1)))
         with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(workdir)]}])
-        first = kill_leader(cluster.form())
+        first = recorded_leader(cluster.form())
+        first.kill()
         hook.answers.set()
         leaders = {first.node_id, cluster.wait_leader().node_id}
         until(lambda: hosts("leader_changed") >= leaders, "both leaders are heard of")

@@ -11,8 +11,8 @@ import pytest
 from nefia.base.errors import Overloaded
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
-from tests.trials.reactor_load import with_reactors
-from tests.trials.webhooks import Receiver
+from tests.lab.reactors import with_reactors
+from tests.lab.webhook import Receiver
 from tests.waiting import until
 
 pytestmark = pytest.mark.end_to_end

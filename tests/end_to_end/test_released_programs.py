@@ -17,9 +17,9 @@ from tests import ROOT
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.manual.pages import blocks, program
+from tests.manual.workers import install, running
 from tests.processes import free_ports
 from tests.releases import RELEASES
-from tests.trials.workers import install, running
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

@@ -13,10 +13,11 @@ from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
 from tests.processes import free_ports
-from tests.trials.memory import MIB, configure
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
+
+MIB = 2**20
 
 
 @needs("prlimit")
@@ -24,7 +25,7 @@ def test_the_limit_is_derived_from_an_rlimit_and_lowered_by_a_reload(tmp_path):
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
         (daemon,), (port,) = cluster.daemons, free_ports(1)
         daemon.prefix = ("prlimit", f"--as={512 * MIB}")
-        configure(daemon, http={"listen": f"127.0.0.1:{port}"})
+        daemon.configure(http={"listen": f"127.0.0.1:{port}"})
         cluster.form()
 
         def has(limit_bytes):
@@ -33,7 +34,7 @@ def test_the_limit_is_derived_from_an_rlimit_and_lowered_by_a_reload(tmp_path):
         until(lambda: has(96 * MIB), "the limit is derived")
         for _ in range(10):
             daemon.call("queue_push", payload="x" * 100_000)
-        configure(daemon, state_limit="1MiB")
+        daemon.configure(state_limit="1MiB")
         os.kill(daemon.pid, signal.SIGHUP)
         until(lambda: has(MIB), "the limit is lowered")
 

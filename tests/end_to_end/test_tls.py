@@ -15,12 +15,12 @@ import pytest
 from nefia.base.streams import MAX_PENDING_HANDSHAKES
 from nefia.cli.dev import nodes
 from nefia.config import load
+from tests.end_to_end import tls_matrix
 from tests.end_to_end.raw_connections import MAX_GROWTH_KIB, dial, read_to_the_end
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.processes import free_ports, memory_kib, open_files
 from tests.tls.certificates import RECIPES, bake, signer, write
-from tests.trials import tls_matrix
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -38,7 +38,7 @@ def test_the_certificates_that_are_admitted(workdir: Path) -> None:
     }
     assert outcome == expected
     assert all(row.log for row in rows if not row.accepted)
-    # Regenerate it with `python -m tests.trials.tls_matrix --rewrite`.
+    # Regenerate it with `python -m tests.end_to_end.tls_matrix`.
     assert tls_matrix.rendered(rows) in tls_matrix.DOCUMENT.read_text()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.manual.pages import Block, commands
 
 FILES = {
-    "worker.py": "tests/trials/workers.py",
+    "worker.py": "tests/manual/workers.py",
     "async_worker.py": "tests/admin/test_worker.py",
     "docs/start/fleet.md": "tests/trials/fleet.py",
     "docs/guides/worker-socket.md": "tests/trials/worker_socket.py",

@@ -13,7 +13,7 @@ import pytest
 
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
-from tests.trials.workers import at_work, finished, workers
+from tests.manual.workers import at_work, finished, work_through_crashes
 from tests.waiting import until
 
 pytestmark = pytest.mark.end_to_end
@@ -29,7 +29,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
 @needs_jq
 def test_results_of_every_kind_through_a_crash(tmp_path: Path) -> None:
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
-        workers(cluster.form(), tmp_path, failovers=1, copies=1)
+        work_through_crashes(cluster.form(), tmp_path, failovers=1, copies=1)
 
 
 @needs_jq

@@ -1,48 +1,29 @@
-"""Floods real daemons with the default timeouts from clients, beacons, strangers and members.
-
-    python -m tests.trials.overload [ATTACK ...]
-
-Each attack gets three fresh nodes and lasts some seconds. Its line shows the longest wait of a
-bystander for a change, and the memory of the node that grew most: before, at its peak and after. It
-fails if a node has exited, stays silent or has grown too much, or if the leader was deposed. Its
-lease is half a second, so the machine must be otherwise idle.
-"""
+"""Floods a cluster's ports, and judges whether the cluster has withstood that."""
 
 from __future__ import annotations
 
 import json
 import selectors
 import socket
-import sys
-import tempfile
-import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from nefia.admin.client import AdminClient
-from nefia.base.errors import NefiaError
 from nefia.base.text import parse_address
-from nefia.net.channel import MAX_FRAME_BYTES, FrameKind
-from nefia.net.handshake import ASK, RAFT, WAIT, Hello, Welcome, decode, encode
-from nefia.raft.messages import PreVote
-from nefia.state.codec import MESSAGES
-from tests.end_to_end.raw_connections import ENTRIES, admin, frame
+from nefia.net.channel import FrameKind
+from nefia.net.handshake import RAFT, WAIT, Hello, encode
+from tests.end_to_end.raw_connections import admin, frame
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import Daemon
+from tests.lab.reactors import UPGRADE, running_reactor, with_reactors
 from tests.processes import free_ports, memory_kib
-from tests.trials.reactor_load import UPGRADE, running_reactor, with_reactors
-from tests.waiting import until
+from tests.waiting import repeating, until
 
 FLOOD_SECONDS = 3.0
 AFTER_SECONDS = 2.0
 MAX_GROWTH_MIB = 400
-LARGE = "x" * 250_000
-LABELS = {str(number): "x" * 1000 for number in range(64)}
 
 
 def line(action: str, **params: Any) -> bytes:
@@ -87,6 +68,8 @@ class Target:
         self.stack = stack
         self.leader = cluster.wait_leader()
         self.follower = next(each for each in cluster.daemons if each is not self.leader)
+        self.witness = self.leader
+        """The node that is asked afterwards who leads."""
         self.cluster_id = self.leader.status()["cluster_id"]
 
     def clients(self, count: int, of: Daemon | None = None) -> list[socket.socket]:
@@ -139,347 +122,48 @@ class Target:
             self.leader.call("queue_push", tasks=tasks)
 
 
-ATTACKS: dict[str, Callable[[Target], None]] = {}
-
-
-def attack(perform: Callable[[Target], None]) -> None:
-    ATTACKS[perform.__name__] = perform
-
-
-# Clients.
-
-
-@attack
-def request_ids(target: Target) -> None:
-    session = target.leader.call("session_open", host="h")["session"]["id"]
-    with AdminClient(target.leader.socket) as client, suppress(NefiaError):
-        for number in range(2000):
-            client.call("session_update", id=session, labels=LABELS, request_id=str(number))
-
-
-@attack
-def waiting_claims(target: Target) -> None:
-    for number, client in enumerate(target.clients(32)):
-        queues = [f"{number}-{n}" for n in range(128)]
-        client.sendall(
-            b"".join(line("queue_claim", worker="w", queue=q, wait="1m") for q in queues)
-        )
-    time.sleep(FLOOD_SECONDS)
-
-
-@attack
-def slow_watcher(target: Target) -> None:
-    [watcher] = target.clients(1)
-    watcher.sendall(line("watch"))
-    session = target.leader.call("session_open", host="h", labels=LABELS)["session"]["id"]
-    flood(target.clients(1), line("session_touch", id=session) * 4096)
-    flood([watcher], b"")
-
-
-@attack
-def many_watchers(target: Target) -> None:
-    for watcher in target.clients(64):
-        watcher.sendall(line("watch"))
-    flood(target.clients(1), line("queue_push", tasks=[{"payload": 1}] * 1000) * 100)
-
-
-@attack
-def many_queues(target: Target) -> None:
-    target.fill(8, lambda number: {"queue": f"q{number}"})
-    flood(target.clients(4), line("queue_stats") * 100, again=True)
-    flood(target.browsers(60), b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 100)
-
-
-@attack
-def many_priorities(target: Target) -> None:
-    target.fill(100, lambda number: {"priority": number})
-    flood(target.clients(1), line("queue_list", limit=1) * 100, again=True)
-
-
-@attack
-def large_pushes(target: Target) -> None:
-    flood(target.clients(8), line("queue_push", tasks=[{"payload": 1}] * 1000) * 25)
-
-
-@attack
-def large_claims(target: Target) -> None:
-    target.fill(100)
-    flood(target.clients(1), line("queue_claim", worker="w", limit=1000) * 1000)
-
-
-@attack
-def releases(target: Target) -> None:
-    target.fill(100)
-    for number in range(400):
-        target.leader.call("queue_claim", worker="w", limit=250, request_id=str(number))
-    flood(target.clients(1), b"".join(line("queue_release", claim=str(n)) for n in range(400)))
-
-
-@attack
-def removals(target: Target) -> None:
-    target.fill(100)
-    for thousand, client in enumerate(target.clients(100)):
-        client.sendall(
-            line("queue_remove", ids=[str(1000 * thousand + n + 1) for n in range(1000)])
-        )
-    time.sleep(FLOOD_SECONDS)
-
-
-@attack
-def large_removals(target: Target) -> None:
-    for _ in range(1000):
-        target.leader.call("queue_push", payload=LARGE)
-    target.leader.ask("queue_remove", ids=[str(number + 1) for number in range(1000)])
-
-
-@attack
-def due_together(target: Target) -> None:
-    due = time.monotonic() + 6
-    target.fill(150, lambda _: {"delay": f"{max(due - time.monotonic(), 0):.3f}s"})
-    time.sleep(max(due - time.monotonic() - 1, 0))
-    flood(target.clients(1), line("queue_cancel", id="999999") * 1000, again=True)
-
-
-@attack
-def one_key(target: Target) -> None:
-    target.leader.call("queue_push", payload=LARGE, key="k")
-    tasks = [{"payload": 1, "key": "k"}] * 1000
-    flood(target.clients(1), line("queue_push", tasks=tasks) * 4)
-    flood(target.clients(1), line("queue_push", tasks=tasks, request_id="r"))
-    target.leader.status()
-
-
-@attack
-def large_answers(target: Target) -> None:
-    task = target.leader.call("queue_push", payload=LARGE)["task"]["id"]
-    cancels = [line("queue_cancel", id=task, request_id=str(number)) for number in range(4000)]
-    flood(target.clients(4), b"".join(cancels))
-
-
-@attack
-def unknown_actions(target: Target) -> None:
-    flood(target.clients(4), line("queue_session_service") * 2000, again=True)
-
-
-@attack
-def empty_lines(target: Target) -> None:
-    flood(target.clients(200), b"\n" * 4000)
-
-
-@attack
-def many_requests(target: Target) -> None:
-    flood(target.clients(200), line("status") * 4096, reads=False)
-
-
-@attack
-def long_lines(target: Target) -> None:
-    all_at_once(target.clients(500), line("queue_push", payload=[0.5] * 250_000))
-
-
-@attack
-def padded_reads(target: Target) -> None:
-    target.leader.call("queue_push", payload=LARGE)
-    flood(target.clients(4), b" " * 1_000_000 + line("queue_list"), again=True, reads=False)
-
-
-@attack
-def forwarded(target: Target) -> None:
-    ack = line("queue_ack", id="1", token=1, result=[[]] * 40_000, forward=True)
-    flood(target.clients(4, target.follower), ack, again=True)
-
-
-# Beacons.
-
-
-def event(size: int) -> bytes:
-    text = msgspec.json.encode({"id": "1", "type": "t", "host": "h", "data": {"a": [[]] * size}})
-    return b"\x81\xfe" + len(text).to_bytes(2) + bytes(4) + text
-
-
-@attack
-def large_events(target: Target) -> None:
-    all_at_once(target.beacons(100), event(21_000))
-
-
-@attack
-def small_events(target: Target) -> None:
-    flood(target.beacons(1000), event(1300) * 16)
-
-
-# Strangers, and members that violate the protocol.
-
-
-@attack
-def many_entries(target: Target) -> None:
-    body = b"\x05\x98" + b"\x01" * 5 + ENTRIES + b"\x00\x01"
-    flood(target.strangers(4), frame(FrameKind.MESSAGE, body))
-
-
-@attack
-def many_digests(target: Target) -> None:
-    flood(target.members(4, ASK), frame(FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES))
-
-
-@attack
-def datagrams(target: Target) -> None:
-    sender = target.stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-    address = parse_address(target.leader.address)
-    for size in (0, 32, 64, 65, 60_000) * 50_000:
-        sender.sendto(bytes(size), address)
-
-
-@attack
-def pings(target: Target) -> None:
-    flood(target.strangers(60), frame(FrameKind.PING, b"") * 20_000, again=True)
-
-
-@attack
-def pre_votes(target: Target) -> None:
-    to = target.leader.node_id
-    asked = PreVote(sender="s", recipient=to, term=0, round=1, last_log_index=0, last_log_term=0)
-    stranger = target.caller("s", RAFT, "127.0.0.1:1")
-    flood([stranger], frame(FrameKind.MESSAGE, MESSAGES.encode(asked)) * 5000, again=True)
-
-
-def dialled_back(target: Target) -> list[socket.socket]:
-    """Return the connections that the leader opens to strangers that have given it an address."""
-    lanes = []
-    for number in range(16):
-        listener = target.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        listener.settimeout(10)
-        target.caller(f"guest-{number}", RAFT, f"127.0.0.1:{listener.getsockname()[1]}")
-        for _ in range(2):
-            lanes.append(target.stack.enter_context(listener.accept()[0]))
-            hello = decode(lanes[-1].recv(4096)[5:])
-            assert isinstance(hello, Hello)
-            me: Any = {"node_id": hello.expected_id, "instance_id": "", "incarnation": "siege"}
-            welcome = Welcome(cluster_id=target.cluster_id, **me)
-            lanes[-1].sendall(frame(FrameKind.HANDSHAKE, encode(welcome)))
-    return lanes
-
-
-UNFINISHED = frame(FrameKind.REQUEST, bytes(MAX_FRAME_BYTES - 1))[:-1]
-
-
-@attack
-def pongs(target: Target) -> None:
-    flood(dialled_back(target), frame(FrameKind.PONG, b"") * 20_000, again=True)
-
-
-@attack
-def unfinished_frames(target: Target) -> None:
-    flood(target.strangers(60), UNFINISHED)
-
-
-@attack
-def unfinished_of_guests(target: Target) -> None:
-    lanes = dialled_back(target)
-    flood(lanes + [target.caller(f"guest-{n % 16}", WAIT) for n in range(128)], UNFINISHED)
-
-
-@attack
-def unfinished_of_members(target: Target) -> None:
-    flood(target.members(128), UNFINISHED)
-
-
-@attack
-def long_requests(target: Target) -> None:
-    request = line("queue_push", payload=[[]] * 45_000, priority="x").strip()
-    all_at_once(target.members(100), frame(FrameKind.REQUEST, request))
-
-
-@attack
-def long_readiness(target: Target) -> None:
-    body = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 8_000_000])
-    flood(target.members(1, ASK), frame(FrameKind.REQUEST, body))
-
-
-@attack
-def absurd_questions(target: Target) -> None:
-    numbers = (-(2**63), -1, 0, 1, 3, 2**64 - 1)
-    bodies = [b"\x01" + msgspec.msgpack.encode([a, b, 1]) for a in numbers for b in numbers]
-    bodies += [b"\x03" + msgspec.msgpack.encode(["", each, True, []]) for each in numbers]
-    for body in bodies:
-        [member] = target.members(1, ASK)
-        member.sendall(frame(FrameKind.REQUEST, body))
-        member.recv(65536)
-        target.leader.call("members")
-
-
-# Measurement.
-
-
-class Bystander(threading.Thread):
-    """Keeps requesting a change, and samples the memory of all nodes."""
-
-    def __init__(self, cluster: Cluster, leader: Daemon) -> None:
-        super().__init__()
-        self.over = threading.Event()
-        self.longest_seconds = 0.0
-        self._cluster, self._leader = cluster, leader
-        self.before = self.memory_mib()
-        self.peak = dict(self.before)
-
-    def memory_mib(self) -> dict[str, int]:
+@contextmanager
+def bystander(cluster: Cluster, leader: Daemon) -> Iterator[None]:
+    """Keep requesting a change. Raises AssertionError if a node has exited, or grown too much."""
+    before = {daemon: memory_kib(daemon.pid) for daemon in cluster.daemons}
+    peaks = dict(before)
+
+    def look() -> None:
+        leader.ask("session_touch", id="00000000", timeout=10.0)
         with suppress(OSError, StopIteration):  # A node may have just exited.
-            return {each.node_id: memory_kib(each.pid) // 1024 for each in self._cluster.running}
-        return {}
+            for daemon in cluster.running:
+                peaks[daemon] = max(peaks[daemon], memory_kib(daemon.pid))
 
-    def run(self) -> None:
-        while not self.over.wait(0.03):
-            began = time.monotonic()
-            self._leader.ask("session_touch", id="00000000", timeout=10.0)
-            self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
-            self.peak |= {name: max(self.peak[name], n) for name, n in self.memory_mib().items()}
-
-
-def withstands(name: str, cluster: Cluster) -> bool:
-    leader = cluster.wait_leader()
-    term, faults = leader.status()["term"], []
-    bystander = Bystander(cluster, leader)
-    bystander.start()
-    try:
-        with ExitStack() as stack:
-            ATTACKS[name](Target(cluster, stack))
-    except (NefiaError, OSError) as error:
-        faults.append(f"cut short ({error})")
-    finally:
+    with repeating(look, seconds=0.03):
+        yield
         time.sleep(AFTER_SECONDS)
-        bystander.over.set()
-        bystander.join()
-    before, peak, after = bystander.before, bystander.peak, bystander.memory_mib()
-    grown = max(peak, key=lambda node: peak[node] - before[node])
-    # After a flood of `status`, the leader would answer only when it has worked off the backlog.
-    follower = next(each for each in cluster.daemons if each is not leader)
-    asked = follower if name == "many_requests" else leader
-    status = asked.ask("status", timeout=10.0)
-    unchanged = {"leader_id": leader.node_id, "term": term, "is_leader": asked is leader}
-    ended = set(cluster.daemons) - set(cluster.running)
-    faults += [f"{each.node_id} ENDED\n{each.log_text[-1500:]}" for each in ended]
-    if status is None:
-        faults.append(f"{asked.node_id} SILENT")
-    elif any(status[field] != value for field, value in unchanged.items()):
-        faults.append(f"DEPOSED\n{leader.log_text[-1500:]}")
-    if peak[grown] - before[grown] > MAX_GROWTH_MIB:
-        faults.append("MEMORY")
-    memory = f"{before[grown]} > {peak[grown]} > {after.get(grown)} MiB"
-    print(f"{name:22} {bystander.longest_seconds:5.2f} s  {memory:22}", *faults, flush=True)
-    return not faults
+    for daemon in cluster.daemons:
+        assert daemon.is_running, f"{daemon.node_id} has exited"
+        grown_mib = (peaks[daemon] - before[daemon]) / 1024
+        assert grown_mib <= MAX_GROWTH_MIB, f"{daemon.node_id} has grown by {grown_mib:.0f} MiB"
 
 
-def run_attack(name: str) -> bool:
-    with (
-        tempfile.TemporaryDirectory(prefix="nefia-") as workdir,
-        new_cluster(Path(workdir)) as cluster,
-    ):
-        with_reactors(cluster, max_connections_per_address=1000)
-        for daemon, port in zip(cluster.daemons, free_ports(3), strict=True):
-            http = {"http": {"listen": f"127.0.0.1:{port}"}}
-            daemon.config.write_text(json.dumps(json.loads(daemon.config.read_text()) | http))
-        return withstands(name, cluster.form())
+def withstood(overload: Callable[[Target], None]) -> Callable[..., None]:
+    """Make a test in which three fresh nodes bear this overload, and keep their leader."""
 
+    def test(workdir: Path, timeouts: dict[str, str]) -> None:
+        with new_cluster(workdir, raft=timeouts) as cluster:
+            with_reactors(cluster, max_connections_per_address=1000)
+            for daemon, port in zip(cluster.daemons, free_ports(3), strict=True):
+                daemon.configure(http={"listen": f"127.0.0.1:{port}"})
+            target = Target(cluster.form(), ExitStack())
+            leader = target.leader
+            term = leader.status()["term"]
 
-if __name__ == "__main__":
-    failed = [name for name in sys.argv[1:] or ATTACKS if not run_attack(name)]
-    if failed:
-        sys.exit(f"not withstood: {', '.join(failed)}")
+            with bystander(cluster, leader), target.stack:
+                overload(target)
+
+            status = target.witness.ask("status", timeout=10.0)
+            assert status, f"{target.witness.node_id} is silent"
+            assert status["term"] == term, "there was an election"
+            assert status["leader_id"] == leader.node_id, "the leader was deposed"
+            assert status["is_leader"] == (target.witness is leader), (
+                "the leader has lost its lease"
+            )
+
+    return test

@@ -1,30 +1,26 @@
-"""Many workers wait for tasks on followers, and often exit while they wait, through failovers.
-
-    python -m tests.trials.crowd --workers 200 --tasks 2000 --failovers 5
-
-It prints its figures. No task may die without having run, and none may run twice within one lease.
-"""
+"""Workers on every node go through failovers. No task is lost, or runs twice within a lease."""
 
 from __future__ import annotations
 
-import argparse
 import json
-import tempfile
+import math
 import threading
-import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from datetime import datetime, timedelta
 from itertools import count, pairwise
-from pathlib import Path
 from random import Random
+from shutil import which
 from typing import Any
 
+import pytest
 import trio
 from attrs import define, field
 
 from nefia.base.clock import BootClock
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.crashes import move_leader
 from tests.lab.daemon import Daemon
+from tests.manual.workers import work_through_crashes
 from tests.waiting import until
 
 LEASE_SECONDS = 30.0
@@ -43,17 +39,14 @@ DONE_WITHIN_SECONDS = 90.0
 
 @define
 class Crowd:
-    """The workers.
+    """Many workers that wait for tasks on any node, and often exit while they wait.
 
-    `runs` holds each task's lease periods, as far as a worker has learned of them. `ended` counts
-    the workers that exited while they waited.
+    `runs` holds each task's lease periods, as far as a worker has learned of them.
     """
 
     cluster: Cluster
     workers: int
     runs: dict[str, list[tuple[datetime, datetime]]] = field(factory=lambda: defaultdict(list))
-    errors: Counter[str] = field(factory=Counter)
-    ended: int = 0
     over: bool = False
 
     def run(self) -> None:
@@ -71,13 +64,8 @@ class Crowd:
         for number in count():
             name = f"{random.getrandbits(64):x}"
             claim = {"worker": name, "wait": f"{WAIT_SECONDS}s", "lease": f"{LEASE_SECONDS}s"}
-            if random.random() < END_CHANCE:
-                with trio.move_on_after(random.uniform(0, WAIT_SECONDS / 2)):
-                    claimed = await self._ask(random, "queue_claim", f"{name} {number}", **claim)
-                    await self._do(random, claimed["task"])
-                    continue
-                self.ended += 1
-            else:
+            exits = random.random() < END_CHANCE
+            with trio.move_on_after(random.uniform(0, WAIT_SECONDS / 2) if exits else math.inf):
                 claimed = await self._ask(random, "queue_claim", f"{name} {number}", **claim)
                 await self._do(random, claimed["task"])
 
@@ -103,7 +91,6 @@ class Crowd:
                 result: dict[str, Any] = answer["result"]
                 return result
             code = answer["error"]["code"] if answer else "silence"
-            self.errors[f"{action}: {code}"] += 1
             # Another worker may have the task by now.
             if code in ("lease_lost", "conflict") or self.over:
                 return {"task": None}
@@ -133,13 +120,7 @@ def go_through(cluster: Cluster, tasks: int, failovers: int) -> None:
     for number in range(batches):
         until(lambda: _push(cluster, f"batch {number}"), "a batch is pushed")  # noqa: B023
         if number % max(1, batches // (failovers + 1)) == 0 and number and failovers:
-            leader = cluster.wait_leader()
-            if failovers % 2:
-                leader.kill()
-                leader.start()
-                leader.wait_ready()
-            else:
-                leader.ask("transfer_leader", timeout=15.0)
+            move_leader(cluster, failovers)
             failovers -= 1
 
 
@@ -155,21 +136,6 @@ def _push(cluster: Cluster, request_id: str) -> dict[str, Any] | None:
     return None
 
 
-def hold(cluster: Cluster, workers: int, tasks: int, failovers: int) -> Crowd:
-    """Run the whole trial. Raises AssertionError if a promise is broken."""
-    crowd = Crowd(cluster, workers)
-    thread = threading.Thread(target=crowd.run)
-    thread.start()
-    try:
-        go_through(cluster, tasks, failovers)
-        until(lambda: _is_over(cluster), "no task is left", DONE_WITHIN_SECONDS)
-    finally:
-        crowd.over = True
-        thread.join()
-    judge(crowd, all_tasks(cluster.wait_healthy()))
-    return crowd
-
-
 def _is_over(cluster: Cluster) -> bool:
     leader = cluster.leader()
     stats = leader.ask("queue_stats") if leader else None
@@ -177,7 +143,20 @@ def _is_over(cluster: Cluster) -> bool:
     return not queue["pending"] and not queue["leased"]
 
 
-def judge(crowd: Crowd, tasks: list[dict[str, Any]]) -> None:
+def test_a_crowd_of_workers_does_each_task_once_within_its_lease(workdir, timeouts, sized):
+    pushed = sized(200, 2000)
+    with new_cluster(workdir, raft=timeouts) as cluster:
+        crowd = Crowd(cluster.form(), workers=sized(20, 200))
+        thread = threading.Thread(target=crowd.run)
+        thread.start()
+        try:
+            go_through(cluster, pushed, failovers=sized(1, 5))
+            until(lambda: _is_over(cluster), "no task is left", DONE_WITHIN_SECONDS)
+        finally:
+            crowd.over = True
+            thread.join()
+        tasks = all_tasks(cluster.wait_healthy())
+    assert len(tasks) == pushed
     for task in tasks:
         runs = crowd.runs[task["id"]]
         assert task["state"] == "done", f"run {len(runs)} times, and yet: {task}"
@@ -186,26 +165,7 @@ def judge(crowd: Crowd, tasks: list[dict[str, Any]]) -> None:
         )
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--workers", type=int, default=200)
-    parser.add_argument("--tasks", type=int, default=2000)
-    parser.add_argument("--failovers", type=int, default=5)
-    options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory(prefix="nefia-", dir="/tmp") as directory,
-        new_cluster(Path(directory)) as cluster,
-    ):
-        began = time.monotonic()
-        crowd = hold(cluster.form(), options.workers, options.tasks, options.failovers)
-        tasks = all_tasks(cluster.wait_leader())
-        unseen = sum(task["attempt"] - len(crowd.runs[task["id"]]) for task in tasks)
-        print(f"tasks                {len(tasks)}, all done, in {time.monotonic() - began:.1f} s")
-        print(f"run more than once   {sum(len(runs) > 1 for runs in crowd.runs.values())}")
-        print(f"workers that ended   {crowd.ended}, while they waited")
-        print(f"leased to nobody     {unseen}")
-        print(f"errors               {dict(crowd.errors)}")
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.skipif(which("jq") is None, reason="the tasks' command needs jq")
+def test_the_workers_of_the_manual_begin_each_task_once(workdir, timeouts):
+    with new_cluster(workdir, raft=timeouts) as cluster:
+        work_through_crashes(cluster.form(), workdir, failovers=5, copies=3)

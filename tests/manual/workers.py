@@ -1,9 +1,4 @@
-"""Runs the workers of docs/guides/queue.md on real daemons whose leaders are killed.
-
-    python -m tests.trials.workers
-
-Both workers run on every node, with results of every kind, through five failovers.
-"""
+"""Runs the workers of docs/guides/queue.md on real daemons, with results of every kind."""
 
 from __future__ import annotations
 
@@ -11,14 +6,14 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.cluster import Cluster, all_tasks
+from tests.lab.crashes import crash_leader
 from tests.lab.daemon import Daemon
 from tests.manual.pages import program
 from tests.waiting import until
@@ -105,15 +100,7 @@ def finished(daemon: Daemon) -> list[dict[str, Any]]:
     return [task for task in all_tasks(daemon) if task["finished_at"]]
 
 
-def fail_over(cluster: Cluster) -> None:
-    leader = cluster.wait_leader()
-    leader.kill()
-    leader.start()
-    leader.wait_ready()
-    cluster.wait_healthy()
-
-
-def workers(cluster: Cluster, workdir: Path, failovers: int = 5, copies: int = 3) -> str:
+def work_through_crashes(cluster: Cluster, workdir: Path, *, failovers: int, copies: int) -> None:
     """Raises AssertionError unless each task was begun once, and finished with its result."""
     kinds = [(queue, work) for queue, works in WORK.items() for work in works] * copies
     with at_work(cluster.daemons, workdir) as begun:
@@ -128,21 +115,16 @@ def workers(cluster: Cluster, workdir: Path, failovers: int = 5, copies: int = 3
             ]
             cluster.wait_leader().call("queue_push", tasks=tasks)
             await_begun(first + len(kinds) // 3)
-            fail_over(cluster)
+            crash_leader(cluster)
+            cluster.wait_healthy()
             await_begun(first + len(kinds))
         leader = cluster.wait_leader()
         until(lambda: not all_tasks(leader, state="leased"), "all are answered")
     done = all_tasks(leader)
-    assert set(Counter(begun.read_text().split()).values()) == {1}
+    assert set(Counter(begun.read_text().split()).values()) == {1}, "a task was begun twice"
     for task in done:
         wanted, got = WORK[task["queue"]][task["payload"]["work"]], task["result"]
         if task["queue"] == "shell":
             got = got["output"]
         assert task["state"] == "done", task
         assert (got[: len(wanted)] if isinstance(wanted, str) else got) == wanted, task["payload"]
-    return f"{len(done)} tasks through {failovers} failovers: each begun once, and done"
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as name, new_cluster(Path(name)) as three:
-        print(workers(three.form(), Path(name)))

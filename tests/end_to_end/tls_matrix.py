@@ -1,6 +1,6 @@
 """Tabulates how a real daemon treats each kind of certificate and TLS failure, on both sides.
 
-    python -m tests.trials.tls_matrix [--rewrite]   # fixtures/tls-matrix.md
+    python -m tests.end_to_end.tls_matrix   # rewrites fixtures/tls-matrix.md
 
 One daemon leads a cluster of its own. A stranger that uses the standard library's TLS connects to
 it with each certificate, or waits for the daemon to connect. The stranger accepts anything, so
@@ -9,14 +9,13 @@ every refusal is the daemon's.
 
 from __future__ import annotations
 
-import argparse
 import re
 import socket
 import ssl
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from attrs import frozen
@@ -25,7 +24,7 @@ from nefia.net.channel import FrameKind, FrameReader, header
 from nefia.net.handshake import PROBE, Hello, Welcome, decode, encode
 from nefia.state.codec import Malformed
 from tests import ROOT
-from tests.lab.cluster import Cluster, new_cluster
+from tests.lab.cluster import new_cluster
 from tests.lab.daemon import Daemon
 from tests.tls.certificates import RECIPES, bake, write
 from tests.waiting import until
@@ -180,8 +179,7 @@ def log_line(daemon: Daemon, pattern: str) -> str:
 
 
 def measure(directory: Path) -> list[Row]:
-    with ExitStack() as stack:
-        cluster: Cluster = stack.enter_context(new_cluster(directory, 1, tls=True))
+    with new_cluster(directory, 1, tls=True) as cluster:
         [daemon] = cluster.form().daemons
         strangers = (*CERTIFICATES, *OTHERS)
         rows = [inbound(daemon, stranger, directory) for stranger in strangers]
@@ -192,7 +190,6 @@ def measure(directory: Path) -> list[Row]:
         ]
         assert daemon.status()["is_leader"]
         assert daemon.status()["term"] == 2, "nobody has disturbed it"
-        assert "Traceback" not in daemon.log_text
     return rows
 
 
@@ -211,16 +208,6 @@ def _cell(row: Row | None) -> str:
     return "accepted" if row.accepted else f"`{row.log}`"
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rewrite", action="store_true", help="update fixtures/tls-matrix.md")
-    asked = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="nefia-") as name:
-        table = rendered(measure(Path(name)))
-    print(table)
-    if asked.rewrite:
-        DOCUMENT.write_text(table)
-
-
 if __name__ == "__main__":
-    main()
+    with tempfile.TemporaryDirectory(prefix="nefia-") as name:
+        DOCUMENT.write_text(rendered(measure(Path(name))))

@@ -1,8 +1,6 @@
-"""The guard's tests with the guard on a 32-bit Python: python -m tests.trials.i386 [PYTEST ARGS]
+"""The guard's tests pass with the guard on Debian's Python for i386.
 
-As root, with mmdebstrap, on a kernel that runs i386 programs. pytest itself stays on this Python;
-every process that the tests start with `sys.executable` is Debian's Python for i386. It finds
-the pure-Python packages of this environment.
+The kernel has to run i386 programs. That Python finds the pure-Python packages of this environment.
 """
 
 from __future__ import annotations
@@ -17,8 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from tests import ROOT, fork_server
+from tests import ROOT
+from tests.lab.hosts import needs
+from tests.trials.foreign_python import assert_tests_pass
 from tools.debian_system import system
+
+pytestmark = needs("mmdebstrap")
 
 TESTS = ("kill_timer", "frozen_guard", "cgroups", "loop", "address", "kernel_lease")
 PACKAGES = "python3,python3-attr,libpython3-dev,libc6-dev,gcc"
@@ -47,21 +49,19 @@ def build_msgspec(root: Path) -> None:
     subprocess.run(["chroot", root, *gcc, f"{core}.c"], check=True)
 
 
-def main() -> int:
+@pytest.fixture(scope="module")
+def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = system("bookworm", "--architectures=i386", "--variant=extract", f"--include={PACKAGES}")
     if not (root / BUILT / "msgspec/_core.so").exists():
         build_msgspec(root)
-    with tempfile.TemporaryDirectory() as directory:
-        python = Path(directory, "python")
-        packages = sysconfig.get_path("purelib")
-        python.write_text(PYTHON.format(root=root, checkout=ROOT, built=BUILT, packages=packages))
-        python.chmod(0o755)
-        subprocess.run([python, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
-        sys.executable = str(python)
-        fork_server.PROGRAMS.clear()
-        files = [str(ROOT / f"tests/guard/test_{name}.py") for name in TESTS]
-        return pytest.main([*files, *sys.argv[1:]])
+    script = tmp_path_factory.mktemp("i386") / "python"
+    packages = sysconfig.get_path("purelib")
+    script.write_text(PYTHON.format(root=root, checkout=ROOT, built=BUILT, packages=packages))
+    script.chmod(0o755)
+    subprocess.run([script, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
+    return script
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("name", TESTS)
+def test_the_guard_works_on_32_bits(python: Path, name: str) -> None:
+    assert_tests_pass(ROOT / f"tests/guard/test_{name}.py", python)

@@ -1,20 +1,10 @@
-"""Real daemons whose clients fill the state. Checks the promises of docs/operate/memory.md.
-
-python -m tests.trials.memory resident [--limit 64MiB] [WORKLOAD ...]
-python -m tests.trials.memory small [--seconds 120]
-
-`resident` measures each daemon's peak memory through snapshots, an install and restarts. `small`
-needs root: it samples the virtual IP of daemons with 512 MB each, under an endless producer.
-"""
+"""Real daemons whose clients fill the state keep the promises of docs/operate/memory.md."""
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import re
-import sys
-import tempfile
 import threading
 import time
 from collections import Counter
@@ -23,28 +13,32 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import count, islice
 from pathlib import Path
 
+import pytest
+
 from nefia.admin.client import connect
 from nefia.base.errors import NefiaError
-from nefia.base.text import parse_size
-from tests.lab.cluster import Cluster, all_tasks, new_cluster
-from tests.lab.daemon import Daemon
-from tests.lab.hosts import Hosts
+from tests.lab import faults
+from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.crashes import killed
+from tests.lab.hosts import needs_hosts
+from tests.lab.machines.namespace import namespaces
+from tests.lab.network import VIRTUAL_IP
+from tests.lab.services import virtual_ip
+from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import holders
 from tests.waiting import until
 
+pytestmark = pytest.mark.executes
+
 MIB = 2**20
+LIMIT_MIB = 64
 RAFT = {"heartbeat_timeout": "6s", "election_timeout": "6s", "leader_lease": "4s"}
 """These timeouts suit a busy machine, since the trials do not measure time."""
 IN_FLIGHT = 64
 MAX_REQUESTS = 2_000_000
-VIP = "10.231.7.100"
 SMALL_BYTES = 512_000_000
 
 _numbers = count()
-
-
-def configure(daemon, **keys):
-    daemon.config.write_text(json.dumps(json.loads(daemon.config.read_text()) | keys))
 
 
 def answers(daemon, requests):
@@ -105,6 +99,18 @@ def remove_all(daemon):
         daemon.call("queue_remove", ids=ids[start : start + 25])
 
 
+def huge(daemon):
+    until_full(daemon, pushes(250_000, request_id=request_id))
+
+
+def tiny(daemon):
+    until_full(daemon, pushes(2, request_id=request_id))
+
+
+def queues(daemon):
+    until_full(daemon, pushes(2, queue=str, host=str, key=str, priority=int))
+
+
 def results(daemon):
     until_full(daemon, pushes(2))
     until_full(daemon, worked(daemon, "queue_ack", result=text(100_000)))
@@ -147,72 +153,45 @@ def crowd(daemon):
         list(threads.map(lambda _: until_full(daemon, islice(pushes(100_000), 32)), range(16)))
 
 
-WORKLOADS = {
-    "huge": lambda daemon: until_full(daemon, pushes(250_000, request_id=request_id)),
-    "tiny": lambda daemon: until_full(daemon, pushes(2, request_id=request_id)),
-    "queues": lambda daemon: until_full(
-        daemon, pushes(2, queue=str, host=str, key=str, priority=int)
-    ),
-    **{
-        each.__name__: each
-        for each in (results, errors, reserve, sessions, request_ids, churn, crowd)
-    },
-}
-
-
 def memory_of(daemon, field):
     status = Path(f"/proc/{daemon.pid}/status").read_text()
     return int(re.search(rf"{field}:\s+(\d+) kB", status)[1]) * 1024
 
 
-def resident(directory, workload, limit):
-    """Return the peak memory above an empty daemon's by phase, and the state's size."""
-    with new_cluster(directory, raft=RAFT | {"trailing_logs": 1}) as cluster:
+@pytest.mark.parametrize(
+    "fill", [huge, tiny, queues, results, errors, reserve, sessions, request_ids, churn, crowd]
+)
+def test_a_daemon_grows_by_less_than_twice_the_state_limit(workdir, fill):
+    with new_cluster(workdir, raft=RAFT | {"trailing_logs": 1}) as cluster:
         for daemon in cluster.daemons:
-            configure(daemon, state_limit=limit)
+            daemon.configure(state_limit=f"{LIMIT_MIB}MiB")
         leader = cluster.form().wait_healthy()
         empty = min(memory_of(daemon, "VmRSS") for daemon in cluster.daemons)
-        peaks = {}
 
-        def measure(phase, daemons):
+        def check_peak(phase, daemons):
             cluster.wait_equal()
-            peaks[phase] = max(memory_of(daemon, "VmHWM") for daemon in daemons) - empty
-            print(f"{workload}, {phase}: {peaks[phase] / MIB:.0f} MiB", file=sys.stderr)
+            grown_mib = (max(memory_of(daemon, "VmHWM") for daemon in daemons) - empty) / MIB
+            print(f"{fill.__name__}, {phase}: {grown_mib:.0f} MiB")
+            assert grown_mib < 2 * LIMIT_MIB, f"too much memory for the {phase}"
 
-        WORKLOADS[workload](leader)
+        fill(leader)
         cluster.wait_equal()
         for daemon in cluster.daemons:
             daemon.call("snapshot", timeout=120)
-        measure("fill, snapshot", cluster.daemons)
+        check_peak("filling and a snapshot", cluster.daemons)
 
         late = next(daemon for daemon in cluster.daemons if daemon is not leader)
-        late.kill()
-        for _ in range(5):
-            leader.call("queue_remove", ids=["99999999"])
-        leader.call("snapshot", timeout=120)
-        late.start()
+        with faults.kill(late):
+            for _ in range(5):
+                leader.call("queue_remove", ids=["99999999"])
+            leader.call("snapshot", timeout=120)
         until(lambda: "snapshot_installed" in late.log_text, "the snapshot is installed", 300)
-        measure("install", [late])
+        check_peak("installation of a snapshot", [late])
 
-        for daemon in cluster.daemons:
-            daemon.kill()
-        for daemon in cluster.daemons:
-            daemon.start()
-        leader = cluster.wait_healthy()
-        measure("restart", cluster.daemons)
-        return peaks, leader.status()["state_size"]["used_bytes"]
-
-
-def all_resident(options):
-    print("| workload | counted | fill, snapshot | install | restart |", "|---" * 5 + "|", sep="\n")
-    worst = 0
-    for workload in options.workloads:
-        with tempfile.TemporaryDirectory() as directory:
-            peaks, used_bytes = resident(Path(directory), workload, options.limit)
-        figures = " | ".join(f"{each / MIB:.0f}" for each in (used_bytes, *peaks.values()))
-        print(f"| {workload} | {figures} |", flush=True)
-        worst = max(worst, *peaks.values())
-    return worst < 2 * parse_size(options.limit)
+        with killed(cluster.daemons):
+            pass
+        cluster.wait_healthy()
+        check_peak("restart", cluster.daemons)
 
 
 @contextmanager
@@ -249,72 +228,38 @@ def produce(cluster, ended, heard):
                     break
 
 
-def small(options):
+def assert_stays_up(site: Site, phase: str, seconds: int) -> None:
+    until(lambda: holders(site.machines, VIRTUAL_IP), f"the virtual IP is up {phase}")
+    for _ in range(seconds):
+        time.sleep(1)
+        assert len(holders(site.machines, VIRTUAL_IP)) == 1, f"the virtual IP is lost {phase}"
+    assert site.cluster.running == site.machines, f"a daemon has died {phase}"
+
+
+@needs_hosts
+def test_small_machines_keep_the_virtual_ip_under_an_endless_producer(workdir, sized):
+    seconds = sized(20, 60, 120)
     with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         groups = [stack.enter_context(memory_cgroup(f"nefia-{os.getpid()}-{n}")) for n in range(3)]
-        hosts = stack.enter_context(Hosts(3))
-        daemons = [
-            Daemon(directory, f"node-{n}", f"{address}:9700", raft=RAFT, prefix=group + host.prefix)
-            for n, (group, host, address) in enumerate(
-                zip(groups, hosts.all, hosts.addresses, strict=True), 1
-            )
-        ]
-        service = {"name": "vip", "kind": "address", "address": f"{VIP}/24", "interface": "eth0"}
-        for daemon in daemons:
-            configure(daemon, services=[service])
-        cluster = stack.enter_context(Cluster(daemons)).form()
-        by_name = {daemon.node_id: host for daemon, host in zip(daemons, hosts.all, strict=True)}
-        ended, heard = threading.Event(), Counter()
-        producer = threading.Thread(target=produce, args=(cluster, ended, heard))
+        site = stack.enter_context(Site(workdir, namespaces(raft=RAFT)))
+        for machine, group in zip(site.machines, groups, strict=True):
+            machine.prefix = group + machine.prefix
+        site.form(virtual_ip())
+        site.add_client(VIRTUAL_IP)
+        ended = threading.Event()
+        heard = Counter()
+        producer = threading.Thread(target=produce, args=(site.cluster, ended, heard))
         producer.start()
         stack.callback(producer.join)
         stack.callback(ended.set)
 
-        def stays_up(phase, seconds):
-            until(lambda: holders(by_name, VIP), "the virtual IP is up")
-            up = 0
-            for _ in range(seconds):
-                time.sleep(1)
-                up += len(holders(by_name, VIP)) == 1
-            died = len(daemons) - len(cluster.running)
-            peak = max(memory_of(daemon, "VmHWM") for daemon in cluster.running) / MIB
-            print(f"{phase}: up in {up} of {seconds} samples, {died} died, peak {peak:.0f} MiB")
-            return up == seconds and not died
+        assert_stays_up(site, "while the state fills", seconds // 2)
+        for victims in ([site.leader()], site.machines):
+            with killed(victims):
+                until(lambda: not holders(site.machines, VIRTUAL_IP), "the virtual IP is gone")
+            assert_stays_up(site, f"after the kill of {victims}", seconds // 4)
 
-        held = [stays_up("filling", options.seconds // 2)]
-        for phase, victims in (("leader killed", [cluster.wait_leader()]), ("all killed", daemons)):
-            for daemon in victims:
-                daemon.kill()
-            until(lambda: not holders(by_name, VIP), "the virtual IP is gone")
-            for daemon in victims:
-                daemon.start()
-            held.append(stays_up(phase, options.seconds // 4))
-        leader = cluster.wait_healthy()
-        pending = leader.call("queue_stats")["queues"]["default"]["pending"]
-        warning = leader.status().get("warning", "")
-        print(f"answers: {dict(heard)}; tasks: {pending}\nwarning: {warning}")
-        return (
-            all(held)
-            and heard["overloaded"]
-            and pending >= heard["ok"]
-            and "state_limit" in warning
-        )
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    trials = parser.add_subparsers(required=True)
-    trial = trials.add_parser("resident")
-    trial.add_argument("workloads", metavar="WORKLOAD", nargs="*", default=list(WORKLOADS))
-    trial.add_argument("--limit", default="64MiB")
-    trial.set_defaults(run=all_resident)
-    trial = trials.add_parser("small")
-    trial.add_argument("--seconds", type=int, default=120)
-    trial.set_defaults(run=small)
-    options = parser.parse_args()
-    return 0 if options.run(options) else 1
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())
+        leader = site.cluster.wait_healthy()
+        assert heard["overloaded"], "the producer has not filled the state"
+        assert leader.call("queue_stats")["queues"]["default"]["pending"] >= heard["ok"]
+        assert "state_limit" in leader.status()["warning"]

@@ -1,18 +1,13 @@
-"""What can be checked for arm64 on another machine: python -m tests.trials.arm64 [PYTEST ARGS]
+"""What can be checked for arm64 on another machine.
 
-As root, with mmdebstrap, qemu-user-static, gcc-aarch64-linux-gnu and libc6-dev-arm64-cross.
-
-1. The lock has an arm64 wheel of each dependency, for the Pythons of Debian 12 and 13.
-2. nefia's numbers and structures for system calls are those of arm64's headers.
-3. Some tests pass with Debian's Python for arm64 in each process that they start. qemu translates
-   its system calls for this machine's kernel, and has no nftables, so no fence in the kernel runs.
+qemu translates the system calls of Debian's Python for this machine's kernel. It has no nftables,
+so no fence in the kernel runs.
 """
 
 from __future__ import annotations
 
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -21,12 +16,13 @@ from nefia.base import linux, privileges, protection, streams
 from nefia.config.files import view
 from nefia.guard.linux import netlink, syscalls, wireguard
 from nefia.services.virtual_ip import claims
-from tests import ROOT, fork_server
+from tests import ROOT
+from tests.lab.hosts import needs
+from tests.trials.foreign_python import assert_tests_pass
 from tools.debian_system import system
 
 GLIBC_OF_PYTHON = {"3.11": 36, "3.13": 41}
 """The minor version of glibc in the Debian that has each Python."""
-TESTS = ("tests/guard/test_kill_timer.py",)
 HEADERS = """
 stddef.h signal.h sched.h time.h sys/ioctl.h sys/mman.h sys/mount.h sys/prctl.h sys/socket.h
 sys/syscall.h sys/timerfd.h net/if.h linux/capability.h linux/filter.h linux/genetlink.h
@@ -85,37 +81,32 @@ def install_wheels(python: str, target: Path) -> None:
     argv += ["--only-binary=:all:", "--no-compile", f"--python-version={python}"]
     argv += [f"--target={target}", *(f"--platform={each}" for each in platforms)]
     subprocess.run([*argv, "-r", ROOT / "packaging/requirements.txt"], check=True)
-    print(f"Python {python}: {len([*target.glob('*.dist-info')])} wheels", flush=True)
 
 
-def check_headers() -> None:
+@pytest.mark.parametrize("python", GLIBC_OF_PYTHON)
+def test_the_lock_has_a_wheel_of_each_dependency(python: str, tmp_path: Path) -> None:
+    install_wheels(python, tmp_path)
+    assert [*tmp_path.rglob("*aarch64*.so")], "pip has taken the wheels of another architecture"
+
+
+@needs("aarch64-linux-gnu-gcc")
+def test_the_numbers_and_structures_of_system_calls_are_those_of_the_headers() -> None:
     values = dict(EXPRESSIONS)
     for module, names in CONSTANTS.items():
         values |= {name: getattr(module, f"_{name}") for name in names.split()}
     lines = ["#define _GNU_SOURCE", *(f"#include <{each}>" for each in HEADERS.split())]
     lines += [f'_Static_assert(({name}) == {value}, "{name}");' for name, value in values.items()]
     argv = ("aarch64-linux-gnu-gcc", "-fsyntax-only", "-x", "c", "-")
-    subprocess.run(argv, input="\n".join(lines), text=True, check=True)
-    print(f"{len(values)} numbers and sizes are those of the headers", flush=True)
+    compiled = subprocess.run(argv, input="\n".join(lines), text=True, capture_output=True)
+    assert compiled.returncode == 0, compiled.stderr
 
 
-def main() -> int:
-    check_headers()
+@needs("mmdebstrap", "qemu-aarch64-static")
+def test_the_daemons_modules_load_and_the_guards_timers_fire(tmp_path: Path) -> None:
     root = system("bookworm", "--architectures=arm64", "--variant=extract", "--include=python3")
-    with tempfile.TemporaryDirectory() as name:
-        directory = Path(name)
-        for version in GLIBC_OF_PYTHON:
-            install_wheels(version, directory / version)
-        python = directory / "python"
-        packages = directory / "3.11"
-        python.write_text(PYTHON.format(root=root, checkout=ROOT, packages=packages))
-        python.chmod(0o755)
-        subprocess.run([python, "-c", PROGRAM], check=True)
-        print("The daemon's modules load, and the guard's timers fire", flush=True)
-        sys.executable = str(python)
-        fork_server.PROGRAMS.clear()
-        return pytest.main([*(str(ROOT / each) for each in TESTS), *sys.argv[1:]])
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    install_wheels("3.11", packages := tmp_path / "packages")
+    python = tmp_path / "python"
+    python.write_text(PYTHON.format(root=root, checkout=ROOT, packages=packages))
+    python.chmod(0o755)
+    subprocess.run([python, "-c", PROGRAM], check=True)
+    assert_tests_pass(ROOT / "tests/guard/test_kill_timer.py", python)

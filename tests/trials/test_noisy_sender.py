@@ -1,7 +1,5 @@
 """While senders flood the Reactor of a small state, pushes, quiet hosts and failover alerts work.
 
-    python -m tests.trials.noisy_sender --seconds 600 --failovers 5
-
 One host sends events of 50 KB, whose alerts succeed. Another sends events that become tasks for
 ever new hosts, which no worker takes. Both go on when they are refused. The leader is killed at
 even intervals. In the end, the command that the warning gives must let the first host send again.
@@ -9,9 +7,7 @@ even intervals. In the end, the command that the warning gives must let the firs
 
 from __future__ import annotations
 
-import argparse
 import json
-import tempfile
 import threading
 import time
 from collections import Counter
@@ -25,28 +21,30 @@ from trio_websocket import ConnectionClosed, ConnectionRejected
 
 import nefia
 from nefia.base.clock import TrioNodeClock
-from nefia.services.reactor.sender import Sender, open_beacon
+from nefia.services.reactor.sender import open_beacon
+from tests.lab import faults
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
+from tests.lab.crashes import recorded_leader
 from tests.lab.daemon import PATIENT
-from tests.trials.reactor_load import with_reactors
-from tests.trials.webhooks import Receiver, kill_leader, spread
-from tests.waiting import LIMIT_SECONDS, until
+from tests.lab.reactors import send_event, with_reactors
+from tests.lab.webhook import Receiver
+from tests.waiting import until
 
 PADDING = "x" * 50_000
 PROBE_SECONDS = 2.0
 """The pause between two pushes, and between two events of the quiet host."""
 RECONNECT_SECONDS = 0.1
+EVENTS_PER_SECOND = 100
 
 
 class Flood:
-    """One host that sends `rate` events a second. `answers` counts the acks and error codes."""
+    """One host that sends all that its rate allows. `answers` counts the acks and error codes."""
 
-    def __init__(self, urls: Sequence[str], host: str, kind: str, rate: float) -> None:
+    def __init__(self, urls: Sequence[str], host: str, kind: str) -> None:
         self.host = host
         self.answers = Counter[str]()
         self._urls = urls
         self._kind = kind
-        self._rate = rate
         self._numbers = count()
         self._stopping = threading.Event()
 
@@ -71,7 +69,7 @@ class Flood:
     async def _send_to(self, url: str) -> None:
         async with open_beacon(url, TrioNodeClock()) as socket:
             while not self._stopping.is_set():
-                due = trio.current_time() + 1 / self._rate
+                due = trio.current_time() + 1 / EVENTS_PER_SECOND
                 name = f"{self.host}-{next(self._numbers)}"
                 data = {"padding": PADDING} if self._kind == "alert" else {}
                 event = {"id": name, "type": self._kind, "host": self.host, "data": data}
@@ -88,58 +86,47 @@ def configure(cluster: Cluster, hook: Receiver, workdir: Path, limit: str) -> li
         {"name": "alerts", "match": {"type": "[!w]*"}, "do": [hook.alert(workdir)]},
         {"name": "work", "match": {"type": "work"}, "do": [enqueue]},
     ]
-    urls = with_reactors(cluster, rules=rules, events_per_second=100)
     for daemon in cluster.daemons:
-        config = json.loads(daemon.config.read_text())
-        daemon.config.write_text(json.dumps(config | {"state_limit": limit}))
-    return urls
+        daemon.configure(state_limit=limit)
+    return with_reactors(cluster, rules=rules, events_per_second=EVENTS_PER_SECOND)
 
 
-def send(urls: Sequence[str], host: str, name: str) -> None:
-    event = json.dumps({"id": name, "type": "alert", "host": host}).encode()
-    trio.run(Sender(urls, TrioNodeClock()).send, event, LIMIT_SECONDS)
-
-
-def fail_over(cluster: Cluster, hook: Receiver) -> float:
-    """Kill the leader, and return the seconds until the webhook has heard of it."""
+def fail_over(cluster: Cluster, hook: Receiver) -> None:
     before = len(hook.of_type("failover"))
-    killed = kill_leader(cluster)
-    killed_at = time.time()
-    until(lambda: len(hook.of_type("failover")) > before, "the alert about the failover")
-    killed.start()
+    with faults.kill(recorded_leader(cluster)):
+        until(lambda: len(hook.of_type("failover")) > before, "the alert about the failover")
     cluster.wait_healthy()
-    return hook.of_type("failover")[before][1] - killed_at
 
 
 def check_the_advice(cluster: Cluster, urls: Sequence[str], host: str) -> None:
     leader = cluster.wait_healthy()
     until(lambda: not all_tasks(leader, queue="_reactor", state="pending"), "an empty outbox")
-    removed = leader.cli("queue", "remove", "--queue", "_reactor", "--state", "done")
-    assert removed.returncode == 0, removed.stderr
-    send(urls, host, "after-the-flood")
+    leader.ok("queue", "remove", "--queue", "_reactor", "--state", "done")
+    send_event(urls, id="after-the-flood", type="alert", host=host)
 
 
-def trial(workdir: Path, seconds: float, failovers: int, rate: float, limit: str) -> str:
+def test_a_flood_holds_up_only_its_sender(workdir, sized):
+    seconds = sized(20, 600)
+    failovers = sized(1, 5)
     hook = Receiver()
     with hook.listening(), new_cluster(workdir, raft=PATIENT) as cluster:
-        urls = configure(cluster, hook, workdir, limit)
+        urls = configure(cluster, hook, workdir, limit=sized("2MiB", "16MiB"))
         cluster.form()
-        large = Flood(urls, "large", "alert", rate)
-        unworked = Flood(urls, "unworked", "work", rate)
+        large = Flood(urls, "large", "alert")
+        unworked = Flood(urls, "unworked", "work")
         clients = cycle(nefia.Client(daemon.socket) for daemon in cluster.daemons)
         pushed: list[str] = []
-        alerts: list[float] = []
-        fullest = 0.0
+        killed = 0
         began = time.monotonic()
         with large.running(), unworked.running():
-            while (elapsed := time.monotonic() - began) < seconds or len(alerts) < failovers:
-                is_due = elapsed > seconds * (len(alerts) + 1) / (failovers + 1)
-                if is_due and len(alerts) < failovers:
-                    alerts.append(fail_over(cluster, hook))
+            while (elapsed := time.monotonic() - began) < seconds or killed < failovers:
+                is_due = elapsed > seconds * (killed + 1) / (failovers + 1)
+                if is_due and killed < failovers:
+                    fail_over(cluster, hook)
+                    killed += 1
                 pushed.append(next(clients).push("probe", queue="probes").id)
-                send(urls, "quiet", f"quiet-{len(pushed)}")
+                send_event(urls, id=f"quiet-{len(pushed)}", type="alert", host="quiet")
                 until(lambda: f"quiet-{len(pushed)}" in hook.heard, "the quiet host's alert")
-                fullest = max(fullest, cluster.wait_leader().status()["state_size"]["ratio"])
                 time.sleep(PROBE_SECONDS)
             for flood in (large, unworked):
                 assert flood.answers["overloaded"], f"{flood.host} has not used up its share"
@@ -148,26 +135,3 @@ def trial(workdir: Path, seconds: float, failovers: int, rate: float, limit: str
         check_the_advice(cluster, urls, large.host)
         cluster.wait_equal()
         assert [task["id"] for task in all_tasks(cluster.wait_leader(), queue="probes")] == pushed
-    return (
-        f"answers to the large events: {dict(large.answers)}\n"
-        f"answers to the unworked ones: {dict(unworked.answers)}\n"
-        f"pushes, and alerts of the quiet host, none refused: {len(pushed)} of each\n"
-        f"failover alerts, from the kill: {spread(alerts)}\n"
-        f"the state at its fullest: {fullest:.0%} of {limit}"
-    )
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=600)
-    parser.add_argument("--failovers", type=int, default=5)
-    parser.add_argument("--rate", type=float, default=100, help="events a second of each sender")
-    parser.add_argument("--state-limit", default="16MiB")
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="nefia-") as directory:
-        workdir = Path(directory)
-        print(trial(workdir, options.seconds, options.failovers, options.rate, options.state_limit))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,45 +1,43 @@
-"""The oldest and the newest supported Python agree on every entry.
-
-    python -m tests.trials.mixed_pythons 3.11 3.14
-
-| trial    | what it shows                                                                       |
-|----------|-------------------------------------------------------------------------------------|
-| entries  | Both apply the same random commands, with equal refusals, outcomes and digests.      |
-| daemons  | A cluster of both gives the same answers whoever leads, and ends with equal digests. |
-| recovery | A node of 0.5.0 that an emoji has stopped follows again once nefia is upgraded.      |
-"""
+"""The oldest and the newest supported Python agree on every entry."""
 
 from __future__ import annotations
 
-import argparse
 import subprocess
 import sys
-import tempfile
-from collections import Counter
-from pathlib import Path
+
+import pytest
 
 from nefia.base.errors import InvalidArgument, TooLarge
 from tests import ROOT
+from tests.lab import faults
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
-from tests.release_check.not_tested import not_tested
 from tests.release_check.other_python import LOCKED, UV, find
+from tests.releases.installed import export
 from tests.state.any_python import NEW_CHARACTERS, UnicodeChoices, stories
 from tests.waiting import until
 
+VERSIONS = ("3.11", "3.14")
 STOPPED_BY_AN_EMOJI = "7d08af8"
 PUSHES = 300
 
 
-def environment(python, source, directory):
+def environment(version, source, directory):
     """Install `source` for this Python, and return the environment's own Python."""
+    if not (python := find(version)):
+        pytest.skip(f"needs python{version}, on the PATH or in pyenv")
     subprocess.run([*UV, "venv", "--python", python, directory], check=True)
     install = (*UV, "pip", "install", "--python", directory, *LOCKED)
     subprocess.run([*install, source], check=True)
     return f"{directory}/bin/python"
 
 
-class Node(Daemon):
+@pytest.fixture(scope="module")
+def pythons(tmp_path_factory):
+    return [environment(each, ROOT, tmp_path_factory.mktemp(each)) for each in VERSIONS]
+
+
+class OnAnyPython(Daemon):
     python = sys.executable
 
     def argv(self, *arguments):
@@ -47,8 +45,9 @@ class Node(Daemon):
         return [*without_the_checkout, self.python, *super().argv(*arguments)[1:]]
 
 
-def entries(pythons, seeds):
-    encoded = stories(seeds)
+def test_random_commands_have_equal_refusals_outcomes_and_digests(pythons, sized, pytestconfig):
+    first = pytestconfig.option.seed
+    encoded = stories(range(first, first + sized(20, 300, 3000)))
     program = ("-m", "tests.state.any_python")
     old, new = (
         subprocess.check_output([python, *program], input=encoded, cwd=ROOT).decode().splitlines()
@@ -56,7 +55,6 @@ def entries(pythons, seeds):
     )
     differences = [pair for pair in zip(old, new, strict=True) if pair[0] != pair[1]]
     assert not differences, f"{len(differences)} entries differ, first {differences[0]}"
-    print(f"entries: equal on both: {dict(Counter(line.split()[0] for line in old))}")
 
 
 def answers(leader, seed):
@@ -73,8 +71,8 @@ def answers(leader, seed):
     return said
 
 
-def daemons(pythons, seed, directory):
-    with new_cluster(directory, raft=PATIENT, of=Node) as cluster:
+def test_a_mixed_cluster_gives_the_same_answers_whoever_leads(pythons, workdir, pytestconfig):
+    with new_cluster(workdir, raft=PATIENT, of=OnAnyPython) as cluster:
         old, new, third = cluster.daemons
         old.python, new.python = pythons
         third.python = old.python
@@ -83,20 +81,20 @@ def daemons(pythons, seed, directory):
         for leader in (old, new):
             cluster.lead_with(leader)
             cluster.wait_healthy()
-            said.append(answers(leader, seed))
+            said.append(answers(leader, pytestconfig.option.seed))
         assert said[0] == said[1]
         cluster.wait_equal()
         third.call("snapshot")
-        third.kill()
-        third.python = new.python
-        third.start()
+        with faults.kill(third):
+            third.python = new.python
         cluster.wait_equal()
-    print(f"daemons: both leaders accepted the same {said[0].count('')} of {PUSHES} pushes")
 
 
-def recovery(released, upgraded, directory):
+def test_a_node_of_0_5_0_that_an_emoji_has_stopped_follows_after_its_upgrade(pythons, workdir):
     """The old Python's node is stopped by an entry, and then by a snapshot with that entry."""
-    with new_cluster(directory, raft=PATIENT | {"trailing_logs": 5}, of=Node) as cluster:
+    source = export(STOPPED_BY_AN_EMOJI, workdir / "source")
+    released = [environment(each, source, workdir / each) for each in VERSIONS]
+    with new_cluster(workdir, raft=PATIENT | {"trailing_logs": 5}, of=OnAnyPython) as cluster:
         leader, second, stopped = cluster.daemons
         stopped.python, leader.python = released
         second.python = leader.python
@@ -108,38 +106,7 @@ def recovery(released, upgraded, directory):
         leader.call("snapshot")
         assert all_tasks(stopped) == []
         stopped.stop()
-        stopped.python = upgraded
+        stopped.python = pythons[0]
         stopped.start()
         cluster.wait_equal()
         assert all_tasks(stopped)[0]["key"] == NEW_CHARACTERS[0]
-    print("recovery: the stopped node follows again after the upgrade alone")
-
-
-def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.trials.mixed_pythons")
-    parser.add_argument("versions", nargs=2)
-    parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--stories", type=int, default=300)
-    options = parser.parse_args()
-    found = {version: find(version) for version in options.versions}
-    if not all(found.values()):
-        return not_tested(f"needs Python {' and '.join(found)}, on the PATH or in pyenv")
-    with tempfile.TemporaryDirectory(prefix="nefia-") as name:
-        directory = Path(name)
-        source = directory / "source"
-        source.mkdir()
-        archive = subprocess.check_output(["git", "archive", STOPPED_BY_AN_EMOJI], cwd=ROOT)
-        subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
-        today = [environment(python, ROOT, directory / each) for each, python in found.items()]
-        released = [
-            environment(python, source, directory / f"released-{each}")
-            for each, python in found.items()
-        ]
-        entries(today, range(options.seed, options.seed + options.stories))
-        daemons(today, options.seed, directory / "daemons")
-        recovery(released, today[0], directory / "recovery")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
