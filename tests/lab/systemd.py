@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import os
-from contextlib import ExitStack
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
-from tests.opened import Opened
+from tests.lab.machines.nspawn import end_group, own_group
+from tests.processes import lives
 from tests.waiting import until
 
 TARGETS = ("default", "sysinit", "basic", "shutdown", "sockets")
@@ -24,43 +26,29 @@ exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -c '
 """Boots systemd as PID 1, with only the units of one directory."""
 
 
-class Systemd(Opened):
-    """A host with its own systemd, which loads only `units`."""
+@contextmanager
+def systemd_on(host: Host, units: Path) -> Iterator[tuple[str, ...]]:
+    """Boot a systemd that loads only `units`. Yield the prefix for a command that is to see it."""
+    for name in TARGETS:
+        (units / f"{name}.target").write_text("[Unit]\nDefaultDependencies=no\n")
+    for name in BUS:
+        (units / name).symlink_to(SYSTEM_UNITS / name)
+    log = units / "log"
+    group = Path(tempfile.mkdtemp(prefix="nefia-", dir=own_group()))
+    try:
+        booting = host.keep("sh", "-c", BOOT, "sh", str(group), str(units), output=log)
+        namespaces = ("--net", "--mount", "--pid", "--cgroup")
+        prefix = ("nsenter", f"--target={only_child(booting)}", *namespaces)
 
-    def __init__(self, units: Path) -> None:
-        self._units = units
-        for name in TARGETS:
-            (units / f"{name}.target").write_text("[Unit]\nDefaultDependencies=no\n")
-        for name in BUS:
-            (units / name).symlink_to(SYSTEM_UNITS / name)
+        def has_booted() -> bool:
+            assert lives(booting), log.read_text()
+            start = (*prefix, "systemctl", "start", *BUS)
+            return subprocess.run(start, capture_output=True, check=False).returncode == 0
 
-    def open(self, stack: ExitStack) -> None:
-        mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
-        group = next(Path(where) for _, where, kind, *_ in mounts if kind == "cgroup2")
-        self._group = group / f"nefia-{os.getpid()}"
-        self._group.mkdir()
-        stack.callback(until, self._is_removed, "its control groups are empty")
-        self._host = stack.enter_context(Host())
-        booting = self._host.keep("sh", "-c", BOOT, "sh", str(self._group), str(self._units))
-        self.prefix = (
-            "nsenter",
-            f"--target={only_child(booting)}",
-            *("--net", "--mount", "--pid", "--cgroup"),
-        )
-        until(lambda: self.systemctl("is-active", "default.target") == "active", "it has booted")
-        self.systemctl("start", *BUS)
-
-    def _is_removed(self) -> bool:
-        """Remove the cgroups from the innermost outward. Return False while one has processes."""
-        try:
-            for path, _, _ in os.walk(self._group, topdown=False):
-                os.rmdir(path)
-        except OSError:
-            return False
-        return True
-
-    def systemctl(self, *arguments: str) -> str:
-        return Daemon.execute([*self.prefix, "systemctl", *arguments]).stdout.strip()
+        until(has_booted, "systemd has booted")
+        yield prefix
+    finally:
+        end_group(group)
 
 
 def only_child(pid: int) -> int:

@@ -1,59 +1,90 @@
-"""The example of docs/guides/systemd-units.md, on a real daemon and a real systemd."""
+"""The examples of docs/guides/systemd-units.md and files.md, on a real daemon and a real systemd.
 
-import json
+The daemon is started by hand here. The trials have the shipped units, nginx and HAProxy.
+"""
+
 import os
 import signal
-import subprocess
-from pathlib import Path
 
 import pytest
 from ruamel.yaml import YAML
 
 from nefia.services.systemd_units import DROP_INS
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import PATIENT, Daemon
+from tests.lab import faults
 from tests.lab.hosts import TOOLS, needs
-from tests.lab.systemd import Systemd, only_child
+from tests.lab.site import Site
+from tests.lab.systemd import only_child, systemd_on
 from tests.manual.pages import blocks
-from tests.services.real_guard import guard_of
 from tests.waiting import until
 
-pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
+pytestmark = [
+    pytest.mark.end_to_end,
+    pytest.mark.netns,
+    needs(*TOOLS, "systemctl", "systemd-run", "dbus-daemon", "flock"),
+]
+UNIT = "[Service]\nExecStart=/bin/sleep 1000\n"
 
 
-@needs(*TOOLS, "systemctl", "systemd-run", "dbus-daemon", "flock")
-def test_a_systemd_unit(tmp_path: Path) -> None:
-    """The daemon is started by hand here. tests/trials/units.py uses the shipped units."""
-    [example] = blocks("docs/guides/systemd-units.md")
-    units = tmp_path / "units"
+@pytest.fixture
+def site(workdir):
+    with Site(workdir, count=1) as one:
+        yield one
+
+
+def form(site, example, name, unit):
+    """Run the example's services on a machine whose systemd has this unit."""
+    [machine] = site.machines
+    units = site.directory / "units"
     units.mkdir()
-    (units / "nginx.service").write_text("[Service]\nExecStart=/bin/sleep 1000\n")
-    with Systemd(units) as machine:
-        subprocess.run([*machine.prefix, "mount", "--bind", units, DROP_INS], check=True)
-        daemon = Daemon(tmp_path, "node-1", "127.0.0.1:9700", prefix=machine.prefix, raft=PATIENT)
-        values = json.loads(daemon.config.read_text())
-        values |= YAML(typ="safe").load(example.text)
-        daemon.config.write_text(json.dumps(values))
+    (units / f"{name}.service").write_text(unit)
+    machine.prefix = site.add(systemd_on(machine.host, units))
+    machine.run("mount", "--bind", str(units), str(DROP_INS))
+    site.configure(**YAML(typ="safe").load(example))
+    return site.form()
 
-        def invocation() -> str:
-            """Return the unit's invocation id, or "" if it is not active."""
-            shown = machine.systemctl("show", "nginx", "-PActiveState", "-PInvocationID")
-            state, _, number = shown.partition("\n")
-            return number if state == "active" else ""
 
-        with Cluster([daemon]) as cluster:
-            cluster.form()
-            first = until(invocation, "the unit runs")
-            machine.systemctl("kill", "--signal=KILL", "nginx")
-            second = until(
-                lambda: invocation() not in ("", first) and invocation(), "it runs again"
-            )
-            assert daemon.cli("service", "restart", "web").returncode == 0
-            until(lambda: invocation() not in {"", first, second}, "it was stopped and started")
-            pid = only_child(daemon.pid)
-            os.kill(pid, signal.SIGSTOP)
-            os.kill(guard_of(daemon.state_dir), signal.SIGKILL)
-            until(lambda: not invocation(), "it ends with the guard")
-            os.kill(pid, signal.SIGKILL)
-        machine.systemctl("start", "nginx")
-        assert not invocation(), "it cannot be started by hand"
+def invocation(machine, unit):
+    """Return the unit's invocation id, or "" if it is not active."""
+    shown = machine.run("systemctl", "show", unit, "-PActiveState", "-PInvocationID").stdout
+    state, _, number = shown.partition("\n")
+    return number if state == "active" else ""
+
+
+def next_invocation(machine, unit, *earlier):
+    [new] = until(lambda: {invocation(machine, unit)} - {"", *earlier}, f"{unit} has started")
+    return new
+
+
+def test_a_systemd_unit(site):
+    [example] = blocks("docs/guides/systemd-units.md")
+    machine = form(site, example.text, "nginx", UNIT)
+    first = next_invocation(machine, "nginx")
+    machine.type("systemctl kill --signal=KILL nginx")
+    second = next_invocation(machine, "nginx", first)
+    machine.ok("service", "restart", "web")
+    next_invocation(machine, "nginx", first, second)
+
+    daemon = only_child(machine.pid)
+    os.kill(daemon, signal.SIGSTOP)
+    with faults.kill_guard(machine):
+        until(lambda: not invocation(machine, "nginx"), "it ends with the guard")
+    os.kill(daemon, signal.SIGKILL)
+    machine.type("systemctl start nginx")
+    assert not invocation(machine, "nginx"), "it was started by hand"
+
+
+def test_an_edited_file_reloads_its_unit(site):
+    [example] = blocks("docs/guides/files.md")
+    etc = site.directory / "haproxy"
+    served = site.directory / "served"
+    (etc / "errors").mkdir(parents=True)
+    (etc / "haproxy.cfg").write_text("old")
+    unit = f"{UNIT}ExecReload=/bin/cp {etc}/haproxy.cfg {served}\n"
+    machine = form(site, example.text.replace("/etc/haproxy", str(etc)), "haproxy", unit)
+    before = next_invocation(machine, "haproxy")
+
+    (etc / "haproxy.cfg").write_text("new")
+    os.kill(only_child(machine.pid), signal.SIGHUP)
+
+    until(lambda: served.exists() and served.read_text() == "new", "the unit has reloaded")
+    assert invocation(machine, "haproxy") == before
