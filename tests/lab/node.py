@@ -121,7 +121,7 @@ class Node(ABC):
     def problems(self) -> list[str]:
         """Return the faults and warnings of its status."""
         status = self.ask("status")
-        return degradations(GetStatus.result_of(status)) if status else ["it does not answer"]
+        return problems_in(status) if status else ["it does not answer"]
 
     # Processes.
 
@@ -152,6 +152,10 @@ class Node(ABC):
 
     def resume(self) -> None:
         os.kill(self.pid, signal.SIGCONT)
+
+
+def problems_in(status: dict[str, Any]) -> list[str]:
+    return degradations(GetStatus.result_of(status))
 
 
 def _has_open(pid: str, file: Path) -> bool:

@@ -14,7 +14,7 @@ from enum import Enum
 from typing import Any, ClassVar
 
 from tests.lab.clients import Client, Span
-from tests.lab.node import Node
+from tests.lab.node import Node, problems_in
 from tests.lab.owners import Owners
 from tests.opened import Opened
 from tests.waiting import SLOWDOWN, repeating
@@ -145,7 +145,16 @@ def _is_green(node: Node) -> bool:
     status = node.ask("status")
     if not (status and status["is_leader"] and status["services"]):
         return False
-    return all(each["wanted"] for each in status["services"]) and not node.problems()
+    if not all(each["wanted"] for each in status["services"]):
+        return False
+    if _has_jobs(node):  # A worker that is finishing its job explains no outage.
+        status["services"] = [each for each in status["services"] if each["state"] != "stopping"]
+    return not problems_in(status)
+
+
+def _has_jobs(node: Node) -> bool:
+    page = node.ask("queue_list", state="leased", consistency="local", limit=1)
+    return bool(page and page["tasks"])
 
 
 def _recorded_downtimes(events: list[dict[str, Any]]) -> Iterator[Span]:
