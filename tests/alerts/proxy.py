@@ -1,9 +1,8 @@
-"""tinyproxy on a hub's remote host, at the address that the manual's examples have."""
+"""tinyproxy on a company's server, at the address that the manual's examples have."""
 
 from __future__ import annotations
 
-from tests.trials.company import SERVER
-from tests.trials.hub import Hub
+from tests.lab.company import SERVER, Company
 from tests.waiting import until
 
 PAGE = "docs/operate/alerts.md"
@@ -11,15 +10,15 @@ PORT = 3128
 PROXY = f"http://{SERVER}:{PORT}"
 
 
-def start_proxy(hub: Hub, port: int) -> None:
-    """From now on, only the proxy reaches this port of the remote host."""
-    settings = hub.directory / "tinyproxy.conf"
+def start_proxy(company: Company, port: int) -> None:
+    """From now on, only the proxy reaches this port of the server."""
+    settings = company.site.directory / "tinyproxy.conf"
     settings.write_text(f"Listen {SERVER}\nPort {PORT}\nConnectPort {port}\nLogLevel Critical\n")
-    hub.remote.keep("tinyproxy", "-d", "-c", str(settings))
-    until(lambda: hub.remote.run("ss", "-Hltn", f"sport = :{PORT}"), "the proxy listens")
-    block(hub, "direct", f"iifname != lo tcp dport {port}")
+    company.server.keep("tinyproxy", "-d", "-c", str(settings))
+    until(lambda: company.server.run("ss", "-Hltn", f"sport = :{PORT}"), "the proxy listens")
+    block(company, "direct", f"iifname != lo tcp dport {port}")
 
 
-def block(hub: Hub, table: str, packets: str) -> None:
+def block(company: Company, table: str, packets: str) -> None:
     chain = f"type filter hook input priority 0; {packets} drop;"
-    hub.remote.run("nft", f"table ip {table} {{ chain inbound {{ {chain} }}\n}}")
+    company.server.run("nft", f"table ip {table} {{ chain inbound {{ {chain} }}\n}}")

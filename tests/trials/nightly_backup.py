@@ -8,11 +8,10 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.lab.machines.nspawn import Machine
+from tests.lab.company import SERVER, Company
+from tests.lab.machines.base import Machine
 from tests.lab.ssh import SSHD, SSHD_PROGRAM
 from tests.manual.pages import blocks, commands, program
-from tests.trials.company import SERVER
-from tests.trials.hub import Hub
 from tests.waiting import until
 
 PAGE = "docs/operate/nightly-backup.md"
@@ -24,20 +23,19 @@ MAKE_EXECUTABLE, START_TIMER, SET_AGE, RUN_ONCE = (
 
 
 class Store:
-    """The other machine, on the hub's remote host. One key serves SSH and the backups."""
+    """The other machine, on the company's server. One key serves SSH and the backups."""
 
-    def __init__(self, hub: Hub) -> None:
-        self._hub = hub
-        self.key = hub.directory / "store-key"
-        self.directory = hub.directory / "store"
+    def __init__(self, company: Company) -> None:
+        self.key = company.site.directory / "store-key"
+        self.directory = company.site.directory / "store"
         self.directory.mkdir()
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key], check=True)
-        settings = hub.directory / "sshd_config"
+        settings = company.site.directory / "sshd_config"
         at_home = f'ForceCommand cd {self.directory} && eval "$SSH_ORIGINAL_COMMAND"\n'
         settings.write_text(SSHD.format(server=SERVER, key=self.key) + at_home)
-        hub.remote.run("mkdir", "/run/sshd")
-        hub.remote.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
-        until(lambda: hub.remote.run("ss", "-Hltn", "sport = :22"), "sshd listens")
+        company.server.run("mkdir", "/run/sshd")
+        company.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
+        until(lambda: company.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
 
     def equip(self, machine: Machine, *, has_container: bool = False) -> None:
         """Write the keys and the page's files."""
@@ -52,7 +50,7 @@ class Store:
         (machine.root / SCRIPT.lstrip("/")).write_text(script)
         for unit in ("nefia-backup.service", "nefia-backup.timer"):
             (machine.root / "etc/systemd/system" / unit).write_text(program(PAGE, unit))
-        self._hub.type(machine, MAKE_EXECUTABLE)
+        machine.type(MAKE_EXECUTABLE)
 
     def files(self) -> list[Path]:
         return sorted(self.directory.glob("*.age"))
