@@ -30,6 +30,7 @@ class Site(Opened):
     """Entering it boots `count` machines of one `kind`, which have no cluster yet.
 
     The clients are on `network`. So is Raft, unless the machines have a `backbone` of their own.
+    Machines that route have a link to an `inner` network too, which comes before the backbone.
     """
 
     def __init__(
@@ -39,6 +40,7 @@ class Site(Opened):
         *,
         count: int = 3,
         network: Network = OFFICE,
+        inner: Network | None = None,
         backbone: Network | None = None,
     ) -> None:
         self.directory = directory
@@ -49,7 +51,7 @@ class Site(Opened):
         self.observer = self.cluster.observer
         self._kind = kind
         self._count = count
-        self._networks = [network, backbone] if backbone else [network]
+        self._networks = [each for each in (network, inner, backbone) if each]
         self._at_boot: list[Callable[[Machine], object]] = []
 
     def open(self, stack: ExitStack) -> None:
