@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.lab.hosts import Host
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.procedures import VIRTUAL_IP, YAML, first_config, form_cluster
 from tests.lab.site import Site
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, reaches, write_tunnel
 from tests.lab.virtual_ip_watch import on_one_host
 from tests.manual.pages import blocks
 
@@ -18,10 +17,6 @@ from tests.manual.pages import blocks
     if "hub-address" in block.text
 ]
 TUNNEL = "etc/wireguard/wg0.conf"
-
-
-def reaches(host: Host, address: str = HUB_IN_TUNNEL) -> bool:
-    return "1 received" in host.run("ping", "-c1", "-W1", address, check=False)
 
 
 class ManualHub:
@@ -72,4 +67,4 @@ class ManualHub:
         self.client = self.site.add_client(HUB_IN_TUNNEL, on=self.remote)
 
     def answers(self, address: str = HUB_IN_TUNNEL) -> bool:
-        return reaches(self.remote, address)
+        return reaches(self.remote, address, seconds=1)

@@ -23,6 +23,11 @@ def first_config(raft: dict[str, str], cluster: str = _CLUSTER) -> str:
     return f"{cluster}  raft: {json.dumps(raft)}\n" if raft else cluster
 
 
+def own_config(machine: Machine, raft: dict[str, str]) -> str:
+    """Return the same for any machine."""
+    return first_config(raft).replace("node-1", machine.node_id).replace("10.99.0.1", machine.ip)
+
+
 def edit(machine: Machine, old: str, new: str, path: str = YAML) -> None:
     text = (machine.root / path).read_text()
     assert old in text, f"/{path} of {machine} lacks {old!r}"
@@ -48,6 +53,13 @@ def form_cluster(first: Machine, *others: Machine) -> None:
     first.type("systemctl enable --now nefia")
     for machine in others:
         join(first, machine)
+
+
+def add_peers(site: Site) -> None:
+    """Add the running daemons to the first machine's new cluster, without invitations."""
+    for machine in site.machines[1:]:
+        peer = ("--id", machine.node_id, "--addr", f"{machine.ip}:9700")
+        site.leader().ok("cluster", "add-peer", "--forward", *peer)
 
 
 def lead_with(site: Site, machine: Machine) -> None:

@@ -1,4 +1,4 @@
-"""`kind: systemd` as far as it needs no systemd. tests/trials/units.py tries it with one."""
+"""`kind: systemd` as far as it needs no systemd. tests/trials/units/ tries it with one."""
 
 from __future__ import annotations
 

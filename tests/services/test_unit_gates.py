@@ -1,4 +1,4 @@
-"""Whenever a daemon dies, the next one brings systemd into line. tests/trials/units.py has a real
+"""Whenever a daemon dies, the next one brings systemd into line. tests/trials/units/ has a real
 systemd."""
 
 from __future__ import annotations

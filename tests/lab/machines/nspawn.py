@@ -161,10 +161,10 @@ class NspawnMachine(Machine):
         return [*self.prefix, "nefia", *arguments]
 
     def start(self) -> None:
-        self.type("systemctl start nefia")
+        self.run("systemctl", "start", "nefia")
 
     def stop(self) -> int:
-        self.type("systemctl stop nefia")
+        self.run("systemctl", "stop", "nefia")
         return int(self.show("nefia", "ExecMainStatus"))
 
     # Units and processes.

@@ -1,0 +1,1 @@
+"""Every kind of fenced service under the shipped units, on three Debian machines."""
