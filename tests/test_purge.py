@@ -1,4 +1,4 @@
-"""What the Debian package's purge deletes. `tests.trials.scenarios.secrets` tries a real one."""
+"""What the Debian package's purge deletes. The trial of secrets tries a real one."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """`nefia session exec`, with an `ssh` that runs its line in a local login shell, as sshd would.
 
-tests/trials/fleet.py uses a real sshd.
+tests/trials/test_fleet.py uses a real sshd.
 """
 
 import os

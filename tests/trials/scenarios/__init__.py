@@ -1,5 +1,1 @@
-"""Scenarios for `python -m tests.trials.machines`.
-
-Each module lists its functions in `SCENARIOS`. Each function gets a `hub.Hub` of its own, without
-machines. The machines that it adds have this checkout installed.
-"""
+"""An operator's procedures, each on Debian machines of its own that run this checkout."""

@@ -17,11 +17,10 @@ STEPS = (*STEPS_OF_EVERY_NODE, "confirmed")
 
 def install(machine) -> None:
     """Make the machine's unit run this program."""
-    (machine.root / "usr/local/lib/killing_daemon.py").write_text(Path(__file__).read_text())
-    drop_in = machine.root / "etc/systemd/system/nefia.service.d/killing.conf"
-    drop_in.parent.mkdir(exist_ok=True)
+    machine.write("usr/local/lib/killing_daemon.py", Path(__file__).read_text())
     start = "/usr/lib/nefia/bin/python -I /usr/local/lib/killing_daemon.py daemon"
-    drop_in.write_text(f"[Service]\nExecStart=\nExecStart={start}\n")
+    drop_in = f"[Service]\nExecStart=\nExecStart={start}\n"
+    machine.write("etc/systemd/system/nefia.service.d/killing.conf", drop_in)
 
 
 def reach(step: str) -> None:

@@ -6,44 +6,53 @@ Containers share the host's clock, so libfaketime changes the date of each daemo
 import shutil
 import time
 
+import pytest
+
 from nefia.provisioning.certificates import STEADY_TICKS, TICK_SECONDS
 from nefia.tls.keystore import CERT
 from tests import faked_time
-from tests.trials.hub import PATIENT_CONFIG, form, status_of
+from tests.lab.daemon import PATIENT
+from tests.lab.manual_hub import ManualHub
+from tests.lab.observer import Check
+from tests.lab.procedures import (
+    status_of,
+)
+from tests.lab.site import Site
 from tests.waiting import at_leisure
 
-LIBRARY, OFFSET = "usr/lib/libfaketime.so", "etc/faketime-offset"
+pytestmark = pytest.mark.skipif(not faked_time.LIBRARY, reason="needs libfaketime")
+
+LIBRARY = "usr/lib/libfaketime.so"
+OFFSET = "etc/faketime-offset"
 ACTED_SECONDS = 2 * STEADY_TICKS * TICK_SECONDS
 """By then a daemon has acted on a wrong date, if it ever does."""
 
 
 def form_with_own_clocks(hub):
-    assert faked_time.LIBRARY, "apt-get install libfaketime"
     variables = faked_time.environment(f"/{LIBRARY}", f"/{OFFSET}")
     settings = "".join(f"Environment={name}={value}\n" for name, value in variables.items())
-    for number in (1, 2, 3):
-        machine = hub.add(f"node-{number}")
+    for _ in range(3):
+        machine = hub.site.add_machine()
         shutil.copy(faked_time.LIBRARY, machine.root / LIBRARY)
         faked_time.set_offset(machine.root / OFFSET, 0)
-        drop_ins = machine.root / "etc/systemd/system/nefia.service.d"
-        drop_ins.mkdir(exist_ok=True)
-        (drop_ins / "faketime.conf").write_text(f"[Service]\n{settings}")
+        machine.write("etc/systemd/system/nefia.service.d/faketime.conf", f"[Service]\n{settings}")
         machine.run("systemctl", "daemon-reload")
-    return form(hub, config=PATIENT_CONFIG)
+    hub.site.observer.waive(Check.WRONG_DOWNTIME, because="the history has the wrong dates")
+    return hub.form(PATIENT)
 
 
-def set_clocks(hub, machines, days):
-    hub.say(f"the clocks of {', '.join(each.name for each in machines)} are off by {days} days")
+def set_clocks(machines, days):
+    print(f"the clocks of {machines} are off by {days} days")
     for machine in machines:
         faked_time.set_offset(machine.root / OFFSET, days)
 
 
-def restart(hub, machines, *, days):
+def restart(machines, *, days):
     for machine in machines:
-        hub.type(machine, "systemctl stop nefia")
-    set_clocks(hub, machines, days)
+        machine.type("systemctl stop nefia")
+    set_clocks(machines, days)
     for machine in machines:
-        hub.type(machine, "systemctl start nefia")
+        machine.type("systemctl start nefia")
 
 
 def certificates(machines):
@@ -53,58 +62,55 @@ def certificates(machines):
 def serves(hub, machines):
     """Wait for a healthy cluster, although status may warn about the date."""
     at_leisure(lambda: all(status_of(m).get("healthy") for m in machines), "all are connected")
-    at_leisure(hub.answers, "the hub answers through the tunnel")
+    hub.client.await_service()
 
 
-def leaps(hub):
+def test_the_hub_comes_back_from_wrong_clocks(site: Site, hub: ManualHub):
     """Clocks leap in both directions: for two seconds or for long, on all nodes or on one."""
     machines = form_with_own_clocks(hub)
     before = certificates(machines)
     for days in (200, -200):
-        set_clocks(hub, machines, days)
+        set_clocks(machines, days)
         time.sleep(2)
-        set_clocks(hub, machines, 0)
+        set_clocks(machines, 0)
     time.sleep(ACTED_SECONDS)
     assert certificates(machines) == before
 
-    set_clocks(hub, machines, 200)
+    set_clocks(machines, 200)
     at_leisure(lambda: not {*certificates(machines)} & {*before}, "all renew into the future")
-    restart(hub, machines, days=0)
-    hub.settled()
+    restart(machines, days=0)
+    site.healthy()
     assert certificates(machines) == before
 
-    restart(hub, machines, days=-200)
+    restart(machines, days=-200)
     serves(hub, machines)
-    restart(hub, machines, days=0)
+    restart(machines, days=0)
     for machine, days in zip(machines, (400, -400), strict=False):
-        restart(hub, [machine], days=days)
+        restart([machine], days=days)
         serves(hub, machines)
         at_leisure(
-            lambda m=machine: "clock is 400 days" in hub.type(m, "nefia cluster why"),
+            lambda m=machine: "clock is 400 days" in m.type("nefia cluster why"),
             "it has compared its date with the others'",
         )
-        set_clocks(hub, [machine], 0)
-        hub.settled()
+        set_clocks([machine], 0)
+        site.healthy()
     assert certificates(machines) == before
 
 
-def off_for_400_days(hub):
+def test_the_hub_comes_back_after_400_days_off(site: Site, hub: ManualHub):
     """All certificates expire while the hub is off. The node that was revoked before stays out."""
     *members, revoked = machines = form_with_own_clocks(hub)
-    hub.type(revoked, "systemctl stop nefia")
-    at_leisure(lambda: any(status_of(each).get("is_leader") for each in members), "a member leads")
-    hub.type(hub.leader(), f"nefia cluster remove-peer --id {revoked.name} --revoke")
+    revoked.type("systemctl stop nefia")
+    site.leader().type(f"nefia cluster remove-peer --id {revoked} --revoke")
     before = certificates([revoked])
-    restart(hub, machines, days=400)
-    assert "recover" not in hub.type(members[1], "nefia cluster why")
+    restart(machines, days=400)
+    assert "recover" not in members[1].type("nefia cluster why")
     serves(hub, members)
     at_leisure(
-        lambda: not any("certif" in status_of(m).get("warning", "") for m in members), "well"
+        lambda: not any("certif" in status_of(m).get("warning", "") for m in members),
+        "the members have renewed their certificates",
     )
     at_leisure(lambda: "was revoked" in status_of(revoked).get("warning", ""), "it is refused")
-    assert "invite it again" in hub.type(revoked, "nefia cluster why")
+    assert "invite it again" in revoked.type("nefia cluster why")
     assert not status_of(revoked)["leader_id"]
     assert certificates([revoked]) == before
-
-
-SCENARIOS = [leaps, off_for_400_days]

@@ -1,0 +1,93 @@
+"""Services that could count as running while they do not work, under the shipped units."""
+
+from tests.lab.daemon import PATIENT
+from tests.lab.machines.nspawn import NspawnMachine
+from tests.lab.manual_hub import ManualHub
+from tests.lab.procedures import (
+    PUSH,
+    append,
+    edit,
+    lead_with,
+)
+from tests.lab.site import Site
+from tests.manual.pages import blocks
+from tests.waiting import at_leisure
+
+CHECK = "nefia cluster status --check"
+PROMOTE = "#!/bin/sh\nmount /srv/data\ndate >> /var/log/promoted\n"
+HOOK = "  - {name: data, kind: hook, on_promote: [/usr/local/bin/promote], on_demote: [sync]}\n"
+
+
+def where(site: Site, *argv: str) -> list[NspawnMachine]:
+    """Return the machines on which a command succeeds."""
+    return [each for each in site.powered if not each.run(*argv, check=False).returncode]
+
+
+def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
+    """Debian's postgresql.service only pulls in the server's unit."""
+    for _ in range(2):
+        install = "apt-get install --yes --no-install-recommends postgresql"
+        site.add_machine().type(f"DEBIAN_FRONTEND=noninteractive {install}")
+    first, second = hub.form(PATIENT, count=2)
+    server = f"postgresql@{first.run('ls', '/etc/postgresql').stdout.strip()}-main"
+    lead_with(site, first)
+    append(first, "  - {name: db, kind: systemd, unit: postgresql.service}\n")
+    assert f"{server}.service" in first.type("nefia config check")
+    first.type(PUSH)
+    second.type("systemctl start postgresql")
+    at_leisure(lambda: where(site, "pg_isready") == [first, second], "both run the server")
+    for machine in site.powered:
+        assert f"{server}.service" in machine.type(CHECK, fails=True)
+
+    main = f"  - {{name: main, kind: systemd, unit: {server}}}\n"
+    edit(first, "  - {name: db,", main + "  - {name: db,")
+    assert server not in first.type("nefia config check")
+    first.type(PUSH)
+    lead_with(site, first)
+    at_leisure(lambda: where(site, "pg_isready") == [first], "only the leader runs the server")
+    second.type("systemctl restart postgresql")
+    second.type(f"systemctl start {server}")
+    assert where(site, "pg_isready") == [first]
+
+    killed = first.show(server, "MainPID")
+    first.type(f"systemctl kill --signal=KILL {server}")
+    at_leisure(lambda: where(site, "pg_isready") == [first], "nefia has restarted the server")
+    site.healthy()
+    assert first.show(server, "MainPID") not in (killed, "0")
+    lead_with(site, second)
+    assert where(site, "pg_isready") == [second]
+
+
+def test_only_the_leader_mounts_a_volume(site: Site, hub: ManualHub):
+    """A hook that mounts gets a warning, and the recipe of docs/guides/volumes.md works."""
+    unit, service = (block.text for block in blocks("docs/guides/volumes.md"))
+    first, second = hub.form(PATIENT, count=2)
+    lead_with(site, first)
+    for machine in site.powered:
+        machine.write("etc/systemd/system/data-volume.service", unit)
+        machine.type("mkdir /srv/data && echo data /srv/data tmpfs noauto >> /etc/fstab")
+        machine.type("systemctl daemon-reload")
+        machine.write("usr/local/bin/promote", PROMOTE)
+
+    def mounted() -> list[NspawnMachine]:
+        return where(site, "mountpoint", "-q", "/srv/data")
+
+    append(first, HOOK)
+    assert "docs/guides/volumes.md" in first.type("nefia config check")
+    first.type(PUSH)
+    at_leisure((first.root / "var/log/promoted").exists, "the hook has run")
+    assert not mounted()
+
+    edit(first, HOOK, service.removeprefix("services:\n"))
+    assert "sandbox" not in first.type("nefia config check")
+    first.type(PUSH)
+    second.type("systemctl start data-volume")
+    assert mounted() == [first]
+    second.type("mount /srv/data && touch /srv/data/stale")
+    lead_with(site, second)
+    assert mounted() == [second]
+    second.type("test ! -e /srv/data/stale && umount /srv/data")
+    at_leisure(lambda: mounted() == [second], "the check has noticed, and the volume is back")
+    site.healthy()
+    first.switch_off()
+    at_leisure(lambda: not mounted(), "a leader without a majority unmounts it")
