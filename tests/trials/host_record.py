@@ -1,7 +1,6 @@
 """Records a host's state and who can reach what, and compares that with an earlier record.
 
-Whatever differs has to be listed in docs/reference/host-changes.md. A machine is anything with a
-`name`, a `root` directory and `run`, so the same check serves the units and Docker.
+Whatever differs has to be listed in docs/reference/host-changes.md.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from enum import IntEnum
 
 from attrs import frozen
 
+from tests.lab.machines.base import Machine
 from tests.manual.pages import prose
 
 PAGE = "docs/reference/host-changes.md"
@@ -66,7 +66,7 @@ LISTED = (
 )
 
 
-def facts_of(machine) -> Facts:
+def facts_of(machine: Machine) -> Facts:
     """Return the machine's state. The name of each fact begins with its kind."""
 
     def lines(command: str) -> list[str]:
@@ -114,7 +114,7 @@ def _nftables(ruleset: list[str]) -> Iterator[tuple[str, str]]:
             yield f"nftables {found[1]}", " ".join(found[2].split())
 
 
-def _files(machine) -> Iterator[tuple[str, str]]:
+def _files(machine: Machine) -> Iterator[tuple[str, str]]:
     for path in (machine.root / "etc").rglob("*"):
         name = str(path.relative_to(machine.root))
         if path.is_symlink():
@@ -130,7 +130,7 @@ class HostRecord:
     connection gets through, and must go on returning what it returns now.
     """
 
-    def __init__(self, machine, ways: Mapping[str, Callable[[], bool]]) -> None:
+    def __init__(self, machine: Machine, ways: Mapping[str, Callable[[], bool]]) -> None:
         assert not [each.words for each in LISTED if each.words not in prose(PAGE)]
         self._machine = machine
         self._ways = ways
@@ -154,7 +154,7 @@ class HostRecord:
                 found.append(f"the way from {name} has opened")
             elif name in self.open_ways and not any(probe() for _ in range(PROBE_TRIES)):
                 found.append(f"the way from {name} has closed")
-        return [f"{self._machine.name}: {each}" for each in found]
+        return [f"{self._machine}: {each}" for each in found]
 
 
 def _change(before: str | None, now: str | None) -> str:
