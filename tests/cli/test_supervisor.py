@@ -1,4 +1,4 @@
-"""The container's supervisor, with a stand-in for the daemon. tests/trials/containers.py has the
+"""The container's supervisor, with a stand-in for the daemon. tests/trials/test_podman.py has the
 real one."""
 
 import fcntl

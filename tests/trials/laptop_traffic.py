@@ -8,8 +8,15 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
-from tests.lab.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
-from tests.trials.company import SERVER, Company
+from tests.lab.company import SERVER, Company
+from tests.lab.conversations import (
+    BULK_BYTES,
+    Conversation,
+    lost_among,
+    socket_on,
+    tcp_pair,
+    udp_pair,
+)
 
 STREAM = "UDP stream"
 COPIED_SECONDS = 4.0
@@ -18,16 +25,17 @@ COPIED_SECONDS = 4.0
 
 @contextmanager
 def open_connections(company: Company) -> Iterator[dict[str, Conversation]]:
+    """Raises AssertionError unless all of them survive the block."""
     [address] = re.findall(r"inet (\S+)/", company.laptop.run("ip", "address", "show", "laptop"))
     with ExitStack() as stack:
-        listener = stack.enter_context(socket_on(company.remote, SERVER))
+        listener = stack.enter_context(socket_on(company.server, SERVER))
         listener.listen()
 
         def opened() -> tuple[socket.socket, socket.socket]:
             return tcp_pair(socket_on(company.laptop, address), listener)
 
         viewer = socket_on(company.laptop, address, socket.SOCK_DGRAM)
-        streamer = socket_on(company.remote, SERVER, socket.SOCK_DGRAM)
+        streamer = socket_on(company.server, SERVER, socket.SOCK_DGRAM)
         traffic = {
             "typing": Conversation(*opened(), echo=True),
             "idle, server first": Conversation(*opened()[::-1], echo=True, idle=True),
@@ -38,3 +46,5 @@ def open_connections(company: Company) -> Iterator[dict[str, Conversation]]:
             stack.enter_context(closing(each))
         time.sleep(COPIED_SECONDS)
         yield traffic
+        lost = lost_among(traffic)
+        assert not lost, f"connections are lost: {lost}"
