@@ -17,7 +17,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -26,7 +25,6 @@ from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from pathlib import Path
 
 from benchmarks.measure import machine, positive, require_known, table
 from benchmarks.virtual_ip import (
@@ -39,12 +37,13 @@ from benchmarks.virtual_ip import (
     summary,
 )
 from tests import ROOT
-from tests.lab.daemon import Daemon
-from tests.lab.hosts import Host
+from tests.lab.machines.base import Kind
 from tests.lab.machines.images import image_of_checkout
-from tests.lab.machines.nspawn import Machine, base_image
+from tests.lab.machines.nspawn import nspawn
+from tests.lab.procedures import YAML, add_peers, own_config
 from tests.processes import state_of
 from tests.releases import RELEASES
+from tests.releases.installed import export
 from tests.waiting import until
 
 FAULTS = {"switchover": "switchover", "kill": "`kill -9`", "vanish": "power loss"}
@@ -54,48 +53,24 @@ LOAD = "ulimit -t 600; for n in $(seq {}); do while :; do :; done & done; kill -
 """It stops its own process group. The limit ends it even if this command is killed."""
 
 
-class UnitDaemon(Daemon):
-    """The daemon of a machine. The benchmark restarts it, in place of systemd."""
-
-    def __init__(self, directory: Path, on: Machine, services: object) -> None:
-        super().__init__(directory, on.name, f"{on.address}:9700", prefix=on.prefix)
-        self._machine, self.state_dir = on, on.root / "var/lib/nefia"
-        values = json.loads(self.config.read_text()) | {"services": services}
-        (on.root / "etc/nefia/nefia.yaml").write_text(json.dumps(values))
-        (drop_ins := on.root / "etc/systemd/system/nefia.service.d").mkdir()
-        (drop_ins / "benchmark.conf").write_text("[Service]\nRestart=no\n")
-        on.run("systemctl", "daemon-reload")
-
-    @property
-    def pid(self) -> int:
-        return self._machine.main_pid("nefia")
-
-    def argv(self, *arguments: str) -> list[str]:
-        return [*self.prefix, "nefia", *arguments]
-
-    def program(self) -> list[str]:
-        return ["systemctl", "start", "--wait", "nefia"]
-
-
 class UnderUnits(Nefia):
-    def open(self, stack: ExitStack) -> None:
-        source = ROOT
-        if self._release:
-            source, archive = self._directory / "source", self._directory / "source.tar"
-            subprocess.run(["git", "archive", "-o", archive, self._release], cwd=ROOT, check=True)
-            shutil.unpack_archive(archive, source)
-        self._image = image_of_checkout(DEBIAN, self._directory, source)
-        self.machines: list[Machine] = []
-        super().open(stack)
+    """The benchmark restarts a killed daemon, in place of systemd."""
 
-    def _gateway(self, stack: ExitStack, number: int) -> Host:
-        name, address = f"node-{number}", f"192.0.2.{number}"
-        new = Machine(self._image, self._directory, name, self._switch, address)
-        self.machines.append(stack.enter_context(new))
-        return new.host
+    def kind(self) -> Kind:
+        source = export(self._release, self._directory / "source") if self._release else ROOT
+        return nspawn(image_of_checkout(DEBIAN, self._directory, source))
 
-    def _daemon(self, number: int) -> Daemon:
-        return UnitDaemon(self._directory, self.machines[number], self._services())
+    def start(self) -> None:
+        for each in self.site.machines:
+            each.write(YAML, own_config(each, {}) + f"services: {json.dumps(self.services())}")
+            each.write("etc/systemd/system/nefia.service.d/once.conf", "[Service]\nRestart=no\n")
+            each.run("systemctl", "daemon-reload")
+            each.is_supervised = False
+        self.site.machines[0].ok("cluster", "init")
+        for each in self.site.machines:
+            each.start()
+        add_peers(self.site)
+        self.site.healthy()
 
 
 BARE = {name: SYSTEMS[name] for name in ("nefia", "release", "keepalived")}
@@ -112,8 +87,8 @@ def stopped_load(processes: int, beside: Gateways) -> Iterator[int]:
     argv = ("sh", "-c", LOAD.format(processes))
     with ExitStack() as stack:
         if isinstance(beside, UnderUnits):
-            beside.machines[0].run("systemd-run", "--unit=load", "--service-type=exec", *argv)
-            group = beside.machines[0].main_pid("load")
+            beside.site.machines[0].run("systemd-run", "--unit=load", "--service-type=exec", *argv)
+            group = beside.site.machines[0].main_pid("load")
         else:
             group = stack.enter_context(subprocess.Popen(argv, process_group=0)).pid
         stack.callback(os.killpg, group, signal.SIGKILL)
@@ -130,7 +105,7 @@ def trial(sites: Mapping[str, Gateways], fault: str, load: int) -> dict[str, flo
         stack.callback(os.killpg, load, signal.SIGSTOP)
         time.sleep(LEAD_SECONDS)
         silences = list(pool.map(lambda site: site.move(fault).silence, sites.values()))
-    repair_all(sites.values(), fault)
+    repair_all(sites.values())
     return dict(zip(sites, silences, strict=True))
 
 
@@ -146,8 +121,6 @@ def main() -> None:
     require_known(parser, options.faults, FAULTS)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
-    if options.units:
-        base_image(DEBIAN)  # Both sites would build it at once.
     rows = []
     with (
         side_by_side(UNITS if options.units else BARE) as sites,
