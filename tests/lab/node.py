@@ -130,6 +130,7 @@ class Node(ABC):
         """The daemon's process, as seen from the test. Raises OSError if there is none."""
         # The kernel names the listener even if that is frozen.
         with socket.socket(socket.AF_UNIX) as client:
+            client.setblocking(False)  # A full backlog must not hang the test.
             client.connect(os.fspath(self.socket))
             credentials = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
         pid, _, _ = struct.unpack("3i", credentials)
