@@ -217,7 +217,7 @@ def test_a_unit_sees_an_environment_below_root_or_home(name: str) -> None:
 def test_a_unit_closes_the_state_directory_but_not_to_admin_group(
     name: str, before: int | None, after: int, tmp_path: Path
 ) -> None:
-    """`tests/trials/shipped.py` tries this with systemd."""
+    """`tests/trials/test_shipped.py` tries this with systemd."""
     unit, directory = settings(UNIT.with_name(name)), tmp_path / "state"
     assert "StateDirectory" not in unit
     if before is not None:
@@ -229,7 +229,7 @@ def test_a_unit_closes_the_state_directory_but_not_to_admin_group(
 
 
 def test_the_guard_may_raise_its_priority() -> None:
-    """`tests/trials/shipped.py` checks that it does."""
+    """`tests/trials/test_shipped.py` checks that it does."""
     unit = settings(UNIT.with_name("nefia-guard.service"))
     assert unit["RestrictRealtime"] == "no"
     assert "CAP_SYS_NICE" in unit["CapabilityBoundingSet"]

@@ -1,4 +1,4 @@
-"""`nefia setup` up to the start of the units. tests/trials/first_hub.py goes on from there."""
+"""`nefia setup` up to the start of the units. tests/trials/test_first_hub.py goes on from there."""
 
 from __future__ import annotations
 

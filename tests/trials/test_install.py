@@ -11,13 +11,14 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 import httpx2
+import pytest
 
 from nefia import __version__
 from tests import ROOT
+from tests.lab.hosts import needs
 from tests.manual.pages import blocks, commands
 
 DEMO_SECONDS = 180
@@ -41,6 +42,7 @@ ls -L doc/nefia/docs/start/install.md man/man1/nefia.1 bash-completion/completio
 
 def run_demo(source: str, directory: Path) -> None:
     """Install `source` without extras, and see the demo's service move when its leader dies."""
+    directory.chmod(0o755)  # The portal runs as another user.
     subprocess.run([sys.executable, "-m", "venv", directory], check=True)
     subprocess.run([directory / "bin/pip", "install", "--quiet", source], cwd="/", check=True)
     argv = ["timeout", str(DEMO_SECONDS), directory / "bin/nefia", "dev", "--portal", "-o", "json"]
@@ -51,41 +53,35 @@ def run_demo(source: str, directory: Path) -> None:
             assert "<form" in httpx2.get(started["sign_in_url"], trust_env=False, timeout=30).text
             [leader] = [each for each in started["nodes"] if each["is_leader"]]
             os.kill(leader["pid"], signal.SIGKILL)
-            assert any(each["event"] == "web_service" for each in events)
+            assert any(each["event"] == "web_service" for each in events), "nothing took over"
         finally:
             demo.terminate()
             demo.communicate()
-    print(f"passed: the demo from {source}", flush=True)
 
 
-def run_demos() -> None:
-    with tempfile.TemporaryDirectory(prefix="nefia-install-") as name:
-        (directory := Path(name)).chmod(0o755)
-        build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", name]
-        subprocess.run(build, cwd=ROOT, check=True)
-        [wheel] = directory.glob("*.whl")
-        run_demo(str(wheel), directory / "wheel")
-        run_demo(f"git+{ROOT.as_uri()}", directory / "git")
+def test_the_demo_runs_from_a_wheel(workdir: Path):
+    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", workdir]
+    subprocess.run(build, cwd=ROOT, check=True)
+    [wheel] = workdir.glob("*.whl")
+    run_demo(str(wheel), workdir)
 
 
-def main() -> None:
-    run_demos()
+def test_the_demo_runs_from_a_git_url(workdir: Path):
+    run_demo(f"git+{ROOT.as_uri()}", workdir)
+
+
+@needs("unshare", "systemd-analyze")
+@pytest.mark.parametrize("tool", ["pipx", "uv"])
+def test_the_manuals_commands_install_the_program_its_units_and_its_docs(tool, workdir: Path):
     [block] = [block for block in blocks("docs/start/install.md") if "pipx install" in block.text]
     pipx, uv, *afterwards = (command for command, _ in commands(block))
-    for install in (pipx, uv):
-        with tempfile.TemporaryDirectory(prefix="nefia-install-") as directory:
-            environment = os.environ | {
-                "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-                "TMPDIR": directory,
-                "PIPX_HOME": f"{directory}/pipx",
-                "PIPX_MAN_DIR": f"{directory}/man",
-                "UV_TOOL_DIR": f"{directory}/uv",
-            }
-            script = "\n".join([OVERLAYS, install, *afterwards, CHECKS])
-            argv = ["unshare", "--mount", "bash", "-e", "-o", "pipefail", "-c", script]
-            subprocess.run(argv, cwd=ROOT, env=environment, check=True)
-        print(f"passed: {install}", flush=True)
-
-
-if __name__ == "__main__":
-    main()
+    environment = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "TMPDIR": str(workdir),
+        "PIPX_HOME": f"{workdir}/pipx",
+        "PIPX_MAN_DIR": f"{workdir}/man",
+        "UV_TOOL_DIR": f"{workdir}/uv",
+    }
+    script = "\n".join([OVERLAYS, pipx if tool == "pipx" else uv, *afterwards, CHECKS])
+    argv = ["unshare", "--mount", "bash", "-ex", "-o", "pipefail", "-c", script]
+    subprocess.run(argv, cwd=ROOT, env=environment, check=True)
