@@ -15,7 +15,6 @@ from tests.lab.hosts import Host
 from tests.lab.site import Site
 from tests.lab.tunnels import Ping, longest_gap
 
-QUEUE = "machines"
 SETTLE_SECONDS = 2.0
 
 
@@ -60,8 +59,9 @@ def elections(site: Site) -> dict[int, str]:
 @contextmanager
 def changes_go_on(site: Site) -> Iterator[None]:
     """Make changes during the block. Every node must then have each acknowledged change once."""
+    queue = f"changes-{time.monotonic_ns()}"  # The requests' ids derive from it, and must be new.
     with _admin_clients(site) as clients:
-        pusher = Pusher(clients, QUEUE)
+        pusher = Pusher(clients, queue)
         pusher.start()
         try:
             yield
@@ -72,13 +72,13 @@ def changes_go_on(site: Site) -> Iterator[None]:
         for machine in site.powered:
             machine.wait_ready()
         site.cluster.wait_equal()
-        _require_once_everywhere(site, acknowledged)
+        _require_once_everywhere(site, queue, acknowledged)
         assert not pusher.clean_up(), "the changes could not be removed"
 
 
-def _require_once_everywhere(site: Site, changes: set[int]) -> None:
+def _require_once_everywhere(site: Site, queue: str, changes: set[int]) -> None:
     with _admin_clients(site) as clients:
         for client in clients:
-            held = Counter(read_node_state(client, QUEUE).changes)
+            held = Counter(read_node_state(client, queue).changes)
             assert changes <= held.keys(), f"{client.node_id} has lost {changes - held.keys()}"
             assert set(held.values()) == {1}, f"{client.node_id} has made a change twice"

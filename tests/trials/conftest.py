@@ -9,10 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.company import Company
 from tests.lab.machines.images import image_of_checkout, scratch
 from tests.lab.machines.nspawn import nspawn
-from tests.lab.procedures import MANUAL
+from tests.lab.procedures import MANUAL, VIRTUAL_IP
 from tests.lab.site import Site
+from tests.lab.virtual_ip_watch import on_one_host
+from tools.debian_package import ROOT, build
 
 
 @pytest.fixture(scope="session")
@@ -42,3 +45,18 @@ def debian_site(disks: Path, image: Path) -> Iterator[Site]:
     """A site on the manual's network, with no machine yet. `add_machine` boots the `image`."""
     with Site(disks, nspawn(image), count=0, network=MANUAL) as site:
         yield site
+
+
+@pytest.fixture(scope="session")
+def package(debian: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The Debian package of this checkout."""
+    return build(ROOT, debian, tmp_path_factory.mktemp("package"))
+
+
+@pytest.fixture
+def company(debian_site: Site) -> Company:
+    """No two of its machines may ever have the virtual IP at once, not even silently."""
+    if not all(map(shutil.which, ("pebble", "curl"))):
+        pytest.skip("needs pebble and curl")
+    debian_site.add(on_one_host(debian_site.machines, VIRTUAL_IP))
+    return Company(debian_site)
