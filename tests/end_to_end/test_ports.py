@@ -1,10 +1,6 @@
 """A tunnel's and the portal's port, when another program or nefia itself has it."""
 
-import json
-import os
-import signal
 import socket
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
@@ -13,11 +9,10 @@ from nefia.base.streams import TcpNetwork, datagram_path
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub import ports
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import Daemon
-from tests.lab.hosts import Host, needs_hosts
+from tests.lab.hosts import Host, needs_hosts, socket_on
+from tests.lab.machines.namespace import namespaces
+from tests.lab.site import Site
 from tests.lab.tunnels import PORT, needs_wireguard, new_pair, write_tunnel
-from tests.trials.paths.office import Node
 from tests.waiting import until
 
 OTHER_PORT = 51821
@@ -54,9 +49,9 @@ def test_what_a_node_sends_to_a_member_takes_no_port_of_a_service(kind):
                 assert not ports.is_taken(kind, PORT)
                 path.close()
 
-    with Host() as host, ThreadPoolExecutor(1, initializer=host.move_thread_here) as thread:
+    with Host() as host:
         host.run("sysctl", "-qw", f"net.ipv4.ip_local_port_range={PORT} {PORT}")
-        thread.submit(trio.run, send).result()
+        host.call(trio.run, send)
 
 
 @pytest.mark.parametrize(
@@ -87,22 +82,20 @@ def test_a_hub_runs_only_on_the_port_that_was_asked_for(tmp_path, hook, port):
         "kind": "wireguard",
         "config": str(write_tunnel(tmp_path, own | hook)),
     }
-    with Node() as node:
-        daemon = node.daemon = Daemon(tmp_path, "node-1", "127.0.0.1:9700", prefix=node.prefix)
-        values = json.loads(daemon.config.read_text())
-        daemon.config.write_text(json.dumps(values | {"services": [service]}))
-        other = node.occupy(port)
+    with Site(tmp_path, namespaces(raft={}), count=1) as site:
+        [node] = site.machines
+        node.configure(services=[service])
 
         def runs():
-            is_running = daemon.status()["services"][0]["state"] == "running"
-            found = node.run("wg", "show", "wg0", "listen-port", check=False)
-            return is_running and found == f"{port}\n"
+            found = node.host.run("wg", "show", "wg0", "listen-port", check=False)
+            return node.runs_services() and found == f"{port}\n"
 
-        with Cluster([daemon]).form():
-            until(lambda: f"UDP port {port}" in daemon.log_text, "the start fails")
-            assert daemon.status()["services"][0]["state"] != "running"
-            os.kill(other, signal.SIGKILL)
-            until(runs, "the hub runs")
-            node.sh("wg set wg0 listen-port 9")
-            until(lambda: "but has port 9" in daemon.log_text, "the hub fails")
-            until(runs, "the hub runs again")
+        with socket_on(node.host, kind=socket.SOCK_DGRAM) as other:
+            other.bind(("", port))
+            site.cluster.form()
+            until(lambda: f"UDP port {port}" in node.log_text, "the start fails")
+            assert node.status()["services"][0]["state"] != "running"
+        until(runs, "the hub runs")
+        node.host.shell("wg set wg0 listen-port 9")
+        until(lambda: "but has port 9" in node.log_text, "the hub fails")
+        until(runs, "the hub runs again")

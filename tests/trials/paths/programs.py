@@ -5,7 +5,7 @@ programs.py names ADDRESS         a name server, for which every name is 198.51.
 programs.py ask TARGET ...        asks each target once a second, and prints a line each time
 programs.py scan NETWORK PORT ... sends one SYN to each port of each address
 
-A target is `tcp:ADDRESS:PORT` or `dns:ADDRESS`. Each program ends by itself after an hour.
+A target is `tcp:ADDRESS:PORT` or `dns:ADDRESS`. Each program ends by itself after two hours.
 """
 
 import ipaddress
@@ -17,7 +17,7 @@ import threading
 import time
 from contextlib import suppress
 
-LIFE_SECONDS = 3600
+LIFE_SECONDS = 7200
 ANSWER_SECONDS = 1.5
 QUESTION = b"\x01\0\0\x01\0\0\0\0\0\0\x04wiki\x07example\0\0\x01\0\x01"
 RECORD = b"\xc0\x0c\0\x01\0\x01\0\0\0\x3c\0\x04" + socket.inet_aton("198.51.100.50")
