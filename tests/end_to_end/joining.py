@@ -7,8 +7,8 @@ from pathlib import Path
 from tests.lab.daemon import Daemon
 
 
-class Machine(Daemon):
-    """A daemon whose nefia.yaml and certificates are in a directory of its own."""
+class BareDaemon(Daemon):
+    """It has no nefia.yaml yet. That file and its certificates go into its state directory."""
 
     def __init__(self, directory: Path, node_id: str, address: str) -> None:
         super().__init__(directory, node_id, address)
@@ -16,5 +16,5 @@ class Machine(Daemon):
         self.config = self.state_dir / "nefia.yaml"
 
 
-def votes(machine: Machine) -> bool:
+def votes(machine: BareDaemon) -> bool:
     return (machine.ask("status") or {}).get("state") in ("Follower", "Leader")

@@ -26,14 +26,13 @@ from tests.waiting import at_leisure, until
 _HOLD = 'mount --bind "$1" "$2" && echo ready && exec cat'
 
 
-class Machine(Daemon):
+class DaemonWithDisk(Daemon):
     """`disk` has its files, and its own processes see them at `seen`."""
-
-    release: str | None = None
 
     def __init__(self, directory: Path, node_id: str) -> None:
         [port] = free_ports(1)
-        self.disk, self.seen = directory / node_id, directory / "disk"
+        self.disk = directory / node_id
+        self.seen = directory / "disk"
         super().__init__(self.disk, node_id, f"127.0.0.1:{port}")
         self.config.unlink()
         self.config = self.disk / "nefia/nefia.yaml"
@@ -56,16 +55,6 @@ class Machine(Daemon):
             *places,
             *arguments,
         ]
-
-    def ok(self, *arguments: str) -> str:
-        done = self.cli(*arguments)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout + done.stderr
-
-    def refused(self, *arguments: str) -> str:
-        done = self.cli(*arguments)
-        assert done.returncode != 0, done.stdout + done.stderr
-        return done.stdout + done.stderr
 
     def write(self, name: str, text: str, mode: int = 0o644) -> None:
         (path := self.disk / name).parent.mkdir(parents=True, exist_ok=True)
@@ -96,7 +85,7 @@ class Machine(Daemon):
         self.start()
         until(lambda: (self.ask("status") or {}).get("is_leader"), f"{self.node_id} leads")
 
-    def join(self, inviter: Machine, *options: str) -> str:
+    def join(self, inviter: DaemonWithDisk, *options: str) -> str:
         """Join and start, and return what the command has printed."""
         invited = inviter.cli("cluster", "invite", self.node_id, *options)
         assert invited.returncode == 0, invited.stderr
@@ -107,10 +96,10 @@ class Machine(Daemon):
 
 
 @contextmanager
-def machines(directory: Path, count: int) -> Iterator[tuple[Cluster, list[Machine]]]:
+def machines(directory: Path, count: int) -> Iterator[tuple[Cluster, list[DaemonWithDisk]]]:
     with ExitStack() as stack:
         made = []
         for number in range(1, count + 1):
-            made.append(Machine(directory, f"node-{number}"))
+            made.append(DaemonWithDisk(directory, f"node-{number}"))
             stack.enter_context(made[-1].namespace)
         yield stack.enter_context(Cluster(list[Daemon](made))), made

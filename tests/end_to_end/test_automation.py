@@ -15,24 +15,20 @@ from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.cli.command_tree import leaves
 from tests.lab.hosts import TOOLS, needs
+from tests.lab.site import Site
 from tests.lab.tcp import connects
-from tests.manual.machines import Machine, Site
+from tests.manual.machines import CLUSTER, ManualMachine, manual_site
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg", "wireguard-go")]
 
-FIRST = """cluster:
-  enabled: true
-  node_id: "node-1"
-  bind_addr: "10.99.0.1:9700"
-  advertise_addr: "10.99.0.1:9700"
-services:
+SERVICES = """services:
   - {name: reactor, kind: reactor, listen: "0.0.0.0:9500"}
 """
 TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve", "write-files"}
 """These take long, do not end, or are only for systemd."""
 TESTED_ELSEWHERE.add("portal revoke-passkey")  # Only a browser makes one.
-TESTED_ELSEWHERE.add("setup")  # It needs systemd, as in tests/trials/first_hub.py.
+TESTED_ELSEWHERE.add("setup")  # It needs systemd, as in tests/trials/test_first_hub.py.
 TESTED_ELSEWHERE |= {"queue work", "session exec"}  # They print what their commands print.
 TESTED_ELSEWHERE |= {"person move", "portal confirm-losses"}  # They need a provider.
 
@@ -41,13 +37,13 @@ class Script:
     def __init__(self) -> None:
         self.untried = leaves().keys() - TESTED_ELSEWHERE
 
-    def run(self, machine: Machine, command: str):
+    def run(self, machine: ManualMachine, command: str):
         done = machine.cli(*shlex.split(command), "-o", "json")
         assert done.returncode == 0, f"{command}: {done.stderr}"
         self.untried -= {name for name in self.untried if f"{command} ".startswith(f"{name} ")}
         return json.loads(done.stdout)
 
-    def race(self, machines: list[Machine], command: str):
+    def race(self, machines: list[ManualMachine], command: str):
         """Run the command at once on each, and return the result of the one that made a change."""
         run = partial(self.run, command=f"{command} --if-needed")
         with ThreadPoolExecutor() as threads:
@@ -55,21 +51,21 @@ class Script:
         return made
 
 
-def conflict(machine: Machine, command: str) -> str:
+def conflict(machine: ManualMachine, command: str) -> str:
     done = machine.cli(*shlex.split(command), "--if-needed", "-o", "json")
     assert (done.stdout, "error: conflict: " in done.stderr) == ("", True), done.stderr
     return done.stderr
 
 
-def files_in(machine: Machine, directory: str):
+def files_in(machine: ManualMachine, directory: str):
     return {
         p.name: (p.stat().st_mtime_ns, p.read_bytes()) for p in machine.path(directory).iterdir()
     }
 
 
 def set_up(script: Script, site: Site) -> None:
-    first, second, _ = site.nodes
-    site.configure(first, FIRST)
+    first, second = site.machines
+    first.adopt(CLUSTER + SERVICES)
     script.run(first, "tunnel init --virtual-ip 192.0.2.10/24")
     cluster_id = script.run(first, "cluster init --tls --if-needed")["cluster_id"]
     first.type("systemctl start nefia")
@@ -95,7 +91,7 @@ def set_up(script: Script, site: Site) -> None:
     assert script.run(second, f"{join} --if-needed")["changed"] is False
 
 
-def add_clients(script: Script, first: Machine, second: Machine) -> None:
+def add_clients(script: Script, first: ManualMachine, second: ManualMachine) -> None:
     add = "tunnel add anna --preshared-key --dns 10.77.0.1 --output anna.conf"
     peer = script.race([first, second, second], add)["peer"]
     [holder] = [each for each in (first, second) if files_in(each, "/run/home")]
@@ -153,7 +149,7 @@ def operate(run) -> None:
         run(command)
 
 
-def set_up_alerts(run, machine: Machine) -> None:
+def set_up_alerts(run, machine: ManualMachine) -> None:
     machine.host.keep(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "8000")
     until(lambda: connects(machine.host, "127.0.0.1", 8000), "the web server listens")
     run("alerts add --heartbeat http://127.0.0.1:8000/ --name pulse")
@@ -161,7 +157,7 @@ def set_up_alerts(run, machine: Machine) -> None:
         run(f"alerts {command}")
 
 
-def give_access(run, machine: Machine) -> None:
+def give_access(run, machine: ManualMachine) -> None:
     for command in ("allow staff any --default any", "default none", "show", "revoke staff any"):
         run(f"tunnel access {command}")
     run("tunnel access off --yes")
@@ -191,14 +187,14 @@ def give_access(run, machine: Machine) -> None:
     assert run("tunnel replace-key --resume --yes")["public_key"] == new_key
 
 
-def back_up(run, machine: Machine) -> None:
+def back_up(run, machine: ManualMachine) -> None:
     identity = Identity.generate()
     machine.install("/run/home/identity", str(identity), 0o600)
     digest = run(f"backup b --recipient {identity.to_public()}")["sha256"]
     assert run("restore b --identity identity --dry-run")["sha256"] == digest
 
 
-def change_members(script: Script, first: Machine, second: Machine) -> None:
+def change_members(script: Script, first: ManualMachine, second: ManualMachine) -> None:
     add = "cluster add-peer node-2 --addr"
     assert script.run(second, f"{add} {second.address} --if-needed")["changed"] is False
     assert second.address in conflict(second, f"{add} 10.99.0.7:9700")
@@ -211,10 +207,11 @@ def change_members(script: Script, first: Machine, second: Machine) -> None:
 
 def test_every_command_prints_only_json(tmp_path) -> None:
     script = Script()
-    with Site(tmp_path) as site:
-        first, second, _ = site.nodes
+    with manual_site(tmp_path, count=2) as site:
+        first, second = site.machines
         set_up(script, site)
-        site.lead_with(first)
+        site.cluster.lead_with(first)
+        site.serving()
         add_clients(script, first, second)
         use_the_state(partial(script.run, first))
         operate(partial(script.run, first))

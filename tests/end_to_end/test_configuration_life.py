@@ -10,7 +10,7 @@ import pytest
 
 from nefia.tls.keystore import STATEMENTS
 from tests.config.pushed_files import as_root, with_namespaces
-from tests.end_to_end.own_disks import Machine, machines
+from tests.end_to_end.own_disks import DaemonWithDisk, machines
 from tests.lab.cluster import Cluster
 from tests.processes import free_ports
 from tests.waiting import at_leisure
@@ -18,7 +18,7 @@ from tests.waiting import at_leisure
 pytestmark = [as_root, with_namespaces, pytest.mark.realtime]
 
 
-def found_with_site(machine: Machine) -> None:
+def found_with_site(machine: DaemonWithDisk) -> None:
     """The service `web` copies its page to `served`. A page that says `broken` is invalid."""
     [port], page = free_ports(1), f"{machine.seen}/site/page"
     machine.write("site/page", "first")
@@ -37,7 +37,7 @@ def found_with_site(machine: Machine) -> None:
     machine.ok("config", "push", "--dry-run")
 
 
-def push(machine: Machine, **files: str) -> str:
+def push(machine: DaemonWithDisk, **files: str) -> str:
     for name, text in files.items():
         machine.write(f"site/{name}", text)
     return machine.ok("config", "push", "--yes")

@@ -14,7 +14,7 @@ import pytest
 
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import ClusterClaim, encode, tls_required
-from tests.end_to_end.joining import Machine, votes
+from tests.end_to_end.joining import BareDaemon, votes
 from tests.lab.cluster import Cluster
 from tests.lab.daemon import Daemon
 from tests.lab.node import CALL_SECONDS
@@ -25,11 +25,11 @@ pytestmark = pytest.mark.realtime
 
 
 @pytest.fixture
-def machines(workdir: Path) -> Iterator[list[Machine]]:
+def machines(workdir: Path) -> Iterator[list[BareDaemon]]:
     """Two machines that list each other as peers, each with a command service."""
     addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
     peers = [{"id": f"node-{n}", "address": each} for n, each in enumerate(addresses, 1)]
-    machines = [Machine(workdir, each["id"], each["address"]) for each in peers]
+    machines = [BareDaemon(workdir, each["id"], each["address"]) for each in peers]
     for machine in machines:
         cluster = {
             "enabled": True,
@@ -76,26 +76,26 @@ def impostor(address: str) -> Iterator[Callable[[], None]]:
             thread.join()
 
 
-def bootstrap(machine: Machine) -> None:
+def bootstrap(machine: BareDaemon) -> None:
     initialized = machine.cli("cluster", "init", "--tls")
     assert initialized.returncode == 0, initialized.stderr
     machine.start()
 
 
-def serves(machine: Machine) -> bool:
+def serves(machine: BareDaemon) -> bool:
     services = (machine.ask("status") or {}).get("services", [])
     return [each["state"] for each in services] == ["running"]
 
 
-def warning(machine: Machine) -> str:
+def warning(machine: BareDaemon) -> str:
     return str((machine.ask("status") or {}).get("warning", ""))
 
 
-def gives_way(machine: Machine) -> bool:
+def gives_way(machine: BareDaemon) -> bool:
     return "yields to it" in warning(machine) and not serves(machine)
 
 
-def test_of_two_clusters_with_separate_cas_one_gives_way(machines: list[Machine]) -> None:
+def test_of_two_clusters_with_separate_cas_one_gives_way(machines: list[BareDaemon]) -> None:
     first, second = machines
     bootstrap(first)
     until(lambda: serves(first), "the first serves")
@@ -112,7 +112,7 @@ def test_of_two_clusters_with_separate_cas_one_gives_way(machines: list[Machine]
     assert not gives_way(lost)
 
 
-def test_no_cluster_is_bootstrapped_beside_one_with_another_ca(machines: list[Machine]) -> None:
+def test_no_cluster_is_bootstrapped_beside_one_with_another_ca(machines: list[BareDaemon]) -> None:
     first, second = machines
     bootstrap(first)
     first.wait_ready()
@@ -122,7 +122,7 @@ def test_no_cluster_is_bootstrapped_beside_one_with_another_ca(machines: list[Ma
     assert "run nefia cluster invite node-2 there" in refused.stderr
 
 
-def test_an_impostor_stops_only_a_new_cluster_and_only_once(machines: list[Machine]) -> None:
+def test_an_impostor_stops_only_a_new_cluster_and_only_once(machines: list[BareDaemon]) -> None:
     first, second = machines
     bootstrap(first)
     until(lambda: serves(first), "it serves")
@@ -135,7 +135,7 @@ def test_an_impostor_stops_only_a_new_cluster_and_only_once(machines: list[Machi
 
 
 def test_an_impostor_does_not_stop_a_cluster_that_has_had_a_second_member(
-    machines: list[Machine],
+    machines: list[BareDaemon],
 ) -> None:
     first, second = machines
     bootstrap(first)

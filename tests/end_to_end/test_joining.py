@@ -13,7 +13,7 @@ import pytest
 
 from nefia.base.errors import AlreadyMember, TLSFailed
 from nefia.tls.keystore import CA_KEY, KEY
-from tests.end_to_end.joining import Machine, votes
+from tests.end_to_end.joining import BareDaemon, votes
 from tests.lab.cluster import Cluster
 from tests.lab.daemon import Daemon
 from tests.processes import free_ports
@@ -27,7 +27,7 @@ SECRET_MODE = 0o600
 def test_three_machines_become_a_cluster_with_tls(workdir: Path) -> None:
     *ports, listen = free_ports(4)
     addresses = [f"127.0.0.1:{port}" for port in ports]
-    machines = [Machine(workdir, f"node-{n}", each) for n, each in enumerate(addresses, 1)]
+    machines = [BareDaemon(workdir, f"node-{n}", each) for n, each in enumerate(addresses, 1)]
     first, *others = machines
     token_file = workdir / "token"
     token_file.write_text("t" * 40)

@@ -15,7 +15,7 @@ import pytest
 
 from nefia.cli.cluster.join import PENDING_KEY
 from nefia.tls.keystore import CA, CERT, KEY
-from tests.end_to_end.joining import Machine, votes
+from tests.end_to_end.joining import BareDaemon, votes
 from tests.lab.cluster import Cluster
 from tests.processes import free_ports
 from tests.tls.certificates import bake
@@ -28,11 +28,11 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to anothe
 
 
 @pytest.fixture
-def machines(workdir: Path) -> Iterator[tuple[Machine, Machine]]:
+def machines(workdir: Path) -> Iterator[tuple[BareDaemon, BareDaemon]]:
     """A serving machine with TLS, whose service has a file and a script, and an empty machine."""
     *ports, listen = free_ports(3)
     first, second = (
-        Machine(workdir, f"node-{n}", f"127.0.0.1:{p}") for n, p in enumerate(ports, 1)
+        BareDaemon(workdir, f"node-{n}", f"127.0.0.1:{p}") for n, p in enumerate(ports, 1)
     )
     (workdir / "shared").mkdir(mode=0o755)
     token = workdir / "shared" / "token"
@@ -55,7 +55,7 @@ def machines(workdir: Path) -> Iterator[tuple[Machine, Machine]]:
         yield first, second
 
 
-def invited(member: Machine, new: Machine) -> list[str]:
+def invited(member: BareDaemon, new: BareDaemon) -> list[str]:
     """Return the arguments of the printed join command."""
     answer = member.cli("cluster", "invite", new.node_id)
     assert answer.returncode == 0, answer.stderr
@@ -63,7 +63,7 @@ def invited(member: Machine, new: Machine) -> list[str]:
 
 
 def test_all_conflicting_files_are_named_at_once(
-    machines: tuple[Machine, Machine], workdir: Path
+    machines: tuple[BareDaemon, BareDaemon], workdir: Path
 ) -> None:
     first, second = machines
     line = invited(first, second)
@@ -77,7 +77,7 @@ def test_all_conflicting_files_are_named_at_once(
         path.unlink()
     assert not (workdir / "nowhere").exists(), "nothing is written through a link"
 
-    other = Machine(workdir, "other", "127.0.0.1:1")
+    other = BareDaemon(workdir, "other", "127.0.0.1:1")
     other.config.write_text(json.dumps({"cluster": {"enabled": True, "node_id": "other"}}))
     lone = {"enabled": True, "node_id": "node-2", "bind_addr": "127.0.0.1:1"}
     other.config.write_text(json.dumps({"cluster": lone | {"advertise_addr": "127.0.0.1:1"}}))
@@ -97,7 +97,7 @@ def test_all_conflicting_files_are_named_at_once(
 
 
 def test_missing_requirements_of_the_services_are_reported_at_the_end(
-    machines: tuple[Machine, Machine], workdir: Path
+    machines: tuple[BareDaemon, BareDaemon], workdir: Path
 ) -> None:
     first, second = machines
     says = f"programs that this machine does not have: {workdir}/missing.sh"
@@ -122,7 +122,7 @@ def given(path: Path, key: bytes) -> None:
 
 @needs_root
 def test_a_key_that_others_may_know_is_not_taken_for_the_machines_own(
-    machines: tuple[Machine, Machine],
+    machines: tuple[BareDaemon, BareDaemon],
 ) -> None:
     first, second = machines
     known = bake("both", "x").key
@@ -140,7 +140,7 @@ def test_a_key_that_others_may_know_is_not_taken_for_the_machines_own(
 
 @needs_root
 def test_nothing_is_written_where_others_could_change_it(
-    machines: tuple[Machine, Machine], workdir: Path
+    machines: tuple[BareDaemon, BareDaemon], workdir: Path
 ) -> None:
     first, second = machines
     line = invited(first, second)
@@ -192,7 +192,7 @@ def relay(target: str, passes: int) -> tuple[str, threading.Thread]:
 
 
 def test_a_relay_that_passes_on_only_some_messages_costs_no_invitation(
-    machines: tuple[Machine, Machine],
+    machines: tuple[BareDaemon, BareDaemon],
 ) -> None:
     """Wherever the relay stops, the machine keeps its key, and the invitation stays valid until it
     has joined."""
@@ -216,7 +216,7 @@ def test_a_relay_that_passes_on_only_some_messages_costs_no_invitation(
 
 @needs_root
 def test_others_neither_read_a_secret_configuration_nor_add_a_ca(
-    machines: tuple[Machine, Machine],
+    machines: tuple[BareDaemon, BareDaemon],
 ) -> None:
     first, second = machines
     first.config.chmod(0o600)  # The URL of a webhook is a secret.

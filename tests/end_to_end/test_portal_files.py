@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.hosts import TOOLS, needs
-from tests.manual.machines import CLUSTER, Site
+from tests.manual.machines import manual_site
 from tests.services.reactor.certificates import certified
 from tests.waiting import until
 
@@ -16,15 +16,12 @@ CERTIFICATE = "/etc/nefia/portal-cert.pem"
 
 def test_a_bad_renewal_on_the_pushing_node(tmp_path):
     good, other = (certified(tmp_path / name) for name in "ab")
-    with Site(tmp_path) as site:
-        node = site.nodes[0]
-        site.configure(node, CLUSTER)
-        node.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
+    with manual_site(tmp_path, count=1) as site:
+        [node] = site.machines
+        node.init_hub()
         files = f"--cert {good.cert} --key {good.key}"
         node.type(f"nefia portal init https://127.0.0.1 {files} --user nobody")
-        node.type("nefia cluster init --tls")
-        node.type("systemctl start nefia")
-        site.serving()
+        node.found()
 
         def warns() -> bool:
             return "service_cannot_start" in [it["code"] for it in node.status()["remarks"]]

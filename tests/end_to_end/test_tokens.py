@@ -13,7 +13,7 @@ from attrs import frozen
 
 from nefia.provisioning.invitations import FILE_NAME
 from nefia.tls.invitation import SECRET_BYTES, Token
-from tests.end_to_end.joining import Machine, votes
+from tests.end_to_end.joining import BareDaemon, votes
 from tests.lab.cluster import Cluster
 from tests.processes import free_ports
 from tests.waiting import until
@@ -45,25 +45,25 @@ EXPECTED = (
 )
 
 
-def line_of(member: Machine, node_id: str) -> tuple[str, Token]:
+def line_of(member: BareDaemon, node_id: str) -> tuple[str, Token]:
     answer = member.cli("cluster", "invite", node_id)
     assert answer.returncode == 0, answer.stderr
     *_, address, _, token = shlex.split(answer.stdout)
     return address, Token.parse(token)
 
 
-def come(machine: Machine, address: str, token: Token) -> str:
+def come(machine: BareDaemon, address: str, token: Token) -> str:
     line = ("cluster", "join", address, "--token", str(token), "--addr", machine.address)
     answer = machine.cli(*line)
     assert "Traceback" not in answer.stderr
     return answer.stdout + answer.stderr
 
 
-def hint_of(machine: Machine) -> str:
+def hint_of(machine: BareDaemon) -> str:
     return str((machine.ask("status") or {}).get("hint", ""))
 
 
-def attempts(first: Machine, right: Machine, thief: Machine) -> Iterator[str]:
+def attempts(first: BareDaemon, right: BareDaemon, thief: BareDaemon) -> Iterator[str]:
     address, token = line_of(first, "node-3")
     first.stop()
     kept = first.state_dir / FILE_NAME
@@ -87,14 +87,14 @@ def attempts(first: Machine, right: Machine, thief: Machine) -> Iterator[str]:
     yield str(until(lambda: "certificates of" in hint_of(thief) and hint_of(thief), "it is told"))
     until(lambda: "event=invitations_closed" in first.log_text, "nobody is invited any more")
     thief.config.unlink()
-    yield come(Machine(thief.state_dir, "node-2", "127.0.0.1:1"), address, again)
+    yield come(BareDaemon(thief.state_dir, "node-2", "127.0.0.1:1"), address, again)
     yield first.cli("cluster", "invite", "node-2").stderr
 
 
 def test_each_token_gets_its_expected_result(workdir: Path) -> None:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     first, right, thief = (
-        Machine(workdir / whose, node_id, address)
+        BareDaemon(workdir / whose, node_id, address)
         for whose, node_id, address in zip(
             ("first", "right", "thief"), ("node-1", "node-2", "node-2"), addresses, strict=True
         )

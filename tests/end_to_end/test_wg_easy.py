@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import socket
 import time
-from contextlib import ExitStack
 
 import pytest
 
 from nefia.tls.tunnel_keys import public_key_of
 from tests.hub.wg_easy.data import HOST, HUB_KEY, OFFICE, PORT, WRITERS, Client, company
-from tests.lab.hosts import TOOLS, needs
-from tests.manual.machines import CLUSTER, ROUTER, Site, connected, on
+from tests.lab.hosts import TOOLS, needs, socket_on
+from tests.manual.machines import ROUTER, connected, manual_site
 from tests.manual.pages import blocks
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg-quick", "wireguard-go")]
@@ -22,7 +21,7 @@ PORTS = 443, 22
 def assert_reach(laptop, client, version, ports):
     with connected(laptop, client.file(version)):
         for port in PORTS:
-            with on(laptop.host, socket.socket) as probe:
+            with socket_on(laptop.host) as probe:
                 probe.settimeout(20 if port in ports else 0.5)
                 assert (probe.connect_ex((OFFICE, port)) == 0) == (port in ports), (client, port)
 
@@ -32,17 +31,15 @@ def assert_reach(laptop, client, version, ports):
 def test_clients_keep_their_files_and_their_restrictions(tmp_path, version):
     clients = company(now := int(time.time()))
     data = f"{WRITERS[version](tmp_path, clients)} --env {tmp_path / 'env'}"
-    with Site(tmp_path) as site, ExitStack() as servers:
-        node, laptop = site.nodes[0], site.spare
-        site.router.run("ip", "address", "add", OFFICE, "dev", "lo")
+    with manual_site(tmp_path, count=2) as site:
+        node, laptop = site.machines
+        router = site.add_host(1)
+        router.run("ip", "address", "add", OFFICE, "dev", "lo")
         node.host.run("ip", "route", "add", OFFICE, "via", ROUTER)
         for port in PORTS:
-            servers.enter_context(on(site.router, socket.create_server, (OFFICE, port))).listen(500)
-        site.configure(node, CLUSTER)
-        node.type(f"nefia tunnel init --virtual-ip 192.0.2.10/24 --from {data}")
-        node.type("nefia cluster init --tls")
-        node.type("systemctl start nefia")
-        site.serving()
+            site.add(router.call(socket.create_server, (OFFICE, port))).listen(500)
+        node.init_hub(f"--from {data}")
+        node.found()
 
         unconfirmed = node.cli("tunnel", "import", *data.split())
         assert "Laptop-2: 10.8.0.2/32" in unconfirmed.stdout
@@ -81,12 +78,10 @@ def test_clients_keep_their_files_and_their_restrictions(tmp_path, version):
 @pytest.mark.parametrize("hub", ["wg0", "wg1"])
 def test_the_manual_adds_it_to_a_cluster_that_exists(tmp_path, hub):
     WRITERS[15](tmp_path, [client := Client(2)])
-    with Site(tmp_path) as site:
-        site.configure(node := site.nodes[0], CLUSTER)
-        node.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
-        node.type("nefia cluster init --tls")
-        node.type("systemctl start nefia")
-        site.serving()
+    with manual_site(tmp_path, count=1) as site:
+        [node] = site.machines
+        node.init_hub()
+        node.found()
         node.type(f"ln -s {tmp_path} wg-easy")
         init, push, take_over = blocks("docs/start/from-wg-easy.md")[-1].text.splitlines()
         node.type("nefia tunnel add first")

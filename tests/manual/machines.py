@@ -1,10 +1,10 @@
 """Machines on which the manual's commands run as they are written. It needs root.
 
-Each machine has its own network, and its own view of /etc, /var and /usr/local/bin. No systemd
-runs, so `Machine.type` performs the `systemctl` commands itself.
+Each machine has its own view of /etc, /var and /usr/local/bin, until it loses power. No systemd
+runs, so `type` performs the `systemctl` commands itself.
 
-    eth1  10.99.0.1 to .3, the nodes      10.99.0.4, a spare machine
-    eth0  192.0.2.11 to .13               192.0.2.14                    192.0.2.1, the router
+    eth0  192.0.2.11 and so on, for the clients. A test may add a router at 192.0.2.1
+    eth1  10.99.0.1 and so on, for Raft
 """
 
 from __future__ import annotations
@@ -15,19 +15,26 @@ import re
 import shlex
 import signal
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from ruamel.yaml import YAML
 
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import PATIENT, Daemon
-from tests.lab.hosts import Host, Switch
-from tests.opened import Opened
-from tests.waiting import until
+from tests.lab.daemon import PATIENT
+from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.network import VIRTUAL_IP, Network
+from tests.lab.site import Site
+from tests.releases.installed import program_of
+from tests.waiting import at_leisure, until
 
 ROUTER = "192.0.2.1"
+CLUSTER = """cluster:
+  enabled: true
+  node_id: "node-1"
+  bind_addr: "10.99.0.1:9700"
+  advertise_addr: "10.99.0.1:9700"
+"""
 PRIVATE_FILES = """
 for directory in /etc /var /usr/local/bin; do
     layer=/run/layers$directory
@@ -48,13 +55,18 @@ def parse(text: str) -> dict:
     return YAML(typ="safe").load(text)
 
 
-class Machine(Daemon):
-    def __init__(self, directory: Path, number: int, host: Host) -> None:
-        super().__init__(directory, f"node-{number}", f"10.99.0.{number}:9700")
-        self.host, self.outer_address = host, f"192.0.2.{10 + number}"
-        host.run("sh", "-ec", PRIVATE_FILES, "sh", str(self.state_dir))
+def manual_site(directory: Path, count: int = 3) -> Site:
+    """Return a site with the manual's addresses. No machine has a nefia.yaml yet."""
+    office = Network("192.0.2.", first_machine=11)
+    return Site(directory, ManualMachine, count=count, network=office, backbone=Network("10.99.0."))
+
+
+class ManualMachine(NamespaceMachine):
+    def start_system(self, power: ExitStack) -> None:
+        super().start_system(power)
+        self.host.run("sh", "-ec", PRIVATE_FILES, "sh", str(self.state_dir))
         environment = (f"PATH=/usr/local/bin:{os.environ['PATH']}", "HOME=/run/home", "NO_COLOR=1")
-        self.prefix = (*host.prefix, "env", "-i", "-C", "/run/home", *environment)
+        self.prefix += ("env", "-i", "-C", "/run/home", *environment)
         self.prefix += (f"NEFIA_STATE_DIR={self.state_dir}",)
         self.config = self.path("/etc/nefia/nefia.yaml")
         self.install("/usr/local/bin/nefia", f'#!/bin/sh\nexec {sys.executable} -m nefia "$@"\n')
@@ -62,7 +74,7 @@ class Machine(Daemon):
 
     def path(self, path: str) -> Path:
         """Return where one of this machine's files can be reached from outside."""
-        return Path(f"/proc/{self.host.pid}/root{path}")
+        return self.root / path.lstrip("/")
 
     def install(self, path: str, text: str, mode: int = 0o755) -> None:
         file = self.path(path)
@@ -71,14 +83,41 @@ class Machine(Daemon):
         file.write_text(text)
         file.chmod(mode)
 
-    def argv(self, *arguments: str) -> list[str]:
-        return [*self.prefix, *NEFIA, *arguments]
+    def argv_of(self, release: str | None, *arguments: str) -> list[str]:
+        nefia = program_of(release, "nefia") if release else NEFIA
+        return [*nefia, *arguments]
 
-    def program(self) -> list[str]:
-        return [*NEFIA, "daemon"]
+    def adopt(self, text: str) -> None:
+        """Write the nefia.yaml of node-1 for this machine, with timeouts for a busy host."""
+        own = f'node_id: "{self.node_id}"\n  raft: {json.dumps(PATIENT)}'
+        text = text.replace('node_id: "node-1"', own)
+        self.config.write_text(text.replace('_addr: "10.99.0.1:9700', f'_addr: "{self.address}'))
+
+    def init_hub(self, options: str = "") -> None:
+        self.adopt(CLUSTER)
+        self.type(f"nefia tunnel init --virtual-ip {VIRTUAL_IP}/24 {options}")
+
+    def found(self) -> None:
+        """Make this machine the first node of a cluster with TLS, and wait for its services."""
+        self.type("nefia cluster init --tls")
+        self.start()
+        at_leisure(self.runs_services, f"{self} runs all services")
+
+    def join(self, inviter: ManualMachine) -> str:
+        """Join and start, and return what the command has printed."""
+        invitation = inviter.type(f"nefia cluster invite {self.node_id}")
+        said = self.ok(*shlex.split(invitation)[1:])
+        self.start()
+
+        def votes() -> bool:
+            members = inviter.call("members")["members"]
+            return any(each["id"] == self.node_id and each["voter"] for each in members)
+
+        at_leisure(votes, f"{self} votes")
+        return said
 
     def type(self, command: str) -> str:
-        """Run a command line that must succeed, and return its output."""
+        """Run a command line that must succeed, and return its standard output."""
         match shlex.split(command, comments=True):
             case ["systemctl", *words, "nefia"]:
                 self._systemctl(" ".join(words))
@@ -105,7 +144,7 @@ class Machine(Daemon):
         return re.findall(r"event=(configuration_(?:not_)?reloaded.*)", self.log_text)
 
 
-def reload_all(machines: list[Machine]) -> None:
+def reload_all(machines: list[ManualMachine]) -> None:
     before = {machine: len(machine.reloads) for machine in machines}
     for machine in machines:
         os.kill(machine.pid, signal.SIGHUP)
@@ -114,81 +153,8 @@ def reload_all(machines: list[Machine]) -> None:
         assert machine.reloads[-1].startswith("configuration_reloaded"), machine.reloads[-1]
 
 
-class Site(Opened):
-    """Three nodes, a spare machine and a router. None has a configuration yet."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.typed: set[str] = set()
-        """The commands of the manual that have been run here."""
-
-    def open(self, stack: ExitStack) -> None:
-        outer, inner = (stack.enter_context(Switch()) for _ in range(2))
-        self.router = stack.enter_context(Host())
-        outer.plug_in(self.router, f"{ROUTER}/24")
-        machines = []
-        for number in range(1, 5):
-            machine = Machine(self.directory, number, stack.enter_context(Host()))
-            outer.plug_in(machine.host, f"{machine.outer_address}/24", "eth0")
-            inner.plug_in(machine.host, f"10.99.0.{number}/24", "eth1")
-            machines.append(machine)
-        *self.nodes, self.spare = machines
-        stack.enter_context(Cluster([self.spare]))
-        self.cluster = stack.enter_context(Cluster(self.nodes))
-
-    def configure(self, machine: Machine, text: str) -> None:
-        """Write the nefia.yaml of node-1 for this machine, with timeouts for a busy host."""
-        own = f'node_id: "{machine.node_id}"\n  raft: {json.dumps(PATIENT)}'
-        text = text.replace('node_id: "node-1"', own)
-        machine.config.write_text(
-            text.replace('_addr: "10.99.0.1:9700', f'_addr: "{machine.address}')
-        )
-
-    def serving(self) -> Machine:
-        """Wait until the leader runs all of its services, and return it."""
-
-        def leader() -> Machine | None:
-            found = self.cluster.leader()
-            listed = found and found.ask("service_list")
-            return listed and all(s["state"] == "running" for s in listed["services"]) and found
-
-        return until(leader, "the leader runs all services", pause=0.05)
-
-    def serve(self, values: dict) -> Machine:
-        """Give all nodes these top-level keys, and switch over so that they take effect."""
-        for node in self.nodes:
-            kept = {"cluster": parse(node.config.read_text())["cluster"]}
-            node.config.write_text(json.dumps(kept | values))
-        reload_all(self.nodes)
-        old = self.cluster.wait_healthy()
-        until(
-            lambda: old.ask("transfer_leader") or self.cluster.leader() is not old, "a switchover"
-        )
-        leader = self.serving()
-        running = [each["name"] for each in leader.call("service_list")["services"]]
-        assert running == [each["name"] for each in values["services"]]
-        return leader
-
-    def lead_with(self, node: Machine) -> None:
-        self.cluster.lead_with(node)
-        self.serving()
-
-
-CLUSTER = """cluster:
-  enabled: true
-  node_id: "node-1"
-  bind_addr: "10.99.0.1:9700"
-  advertise_addr: "10.99.0.1:9700"
-"""
-
-
-def on(host, function, *arguments):
-    with ThreadPoolExecutor(1, initializer=host.move_thread_here) as thread:
-        return thread.submit(function, *arguments).result()
-
-
 @contextmanager
-def connected(laptop, file: str):
+def connected(laptop: ManualMachine, file: str) -> Iterator[None]:
     laptop.install("/run/old.conf", file, 0o600)
     laptop.host.run("wg-quick", "up", "/run/old.conf")
     yield

@@ -16,17 +16,19 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from attrs import Factory, define, evolve
 from pyrage.x25519 import Identity
 
-from nefia.admin.why import degradations
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.admin.statuses import received
-from tests.lab.hosts import TOOLS, needs
+from tests.lab import faults
+from tests.lab.hosts import TOOLS, Host, needs
+from tests.lab.network import VIRTUAL_IP
+from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import has_address
 from tests.manual import fake_cloud
 from tests.manual.contents import PAGES
 from tests.manual.exemptions import is_run_here, runnable
-from tests.manual.machines import ROUTER, Machine, Site, parse
+from tests.manual.machines import ROUTER, ManualMachine, manual_site, parse, reload_all
 from tests.manual.pages import STEP_BY_STEP, Block, blocks, commands, misuse
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure, until
@@ -37,7 +39,6 @@ pytestmark = [
     needs(*TOOLS, "wg", "wireguard-go", "jq", "logger"),
 ]
 
-VIP = "192.0.2.10"
 MOCK = "203.0.113.254"
 """This documentation address stands in for the cloud's API, its metadata service and webhooks."""
 RUN_ONCE = ("nefia drill", "nefia cluster status", "nefia cluster members")
@@ -64,13 +65,28 @@ protocol bgp {{
 """
 
 
+@define
 class Reader:
-    """Follows one page. `unread` holds the blocks that have not been run yet, in order."""
+    """Follows one page, at a site with three nodes, a spare machine and a router."""
 
-    def __init__(self, site: Site, page: str) -> None:
-        self.site = site
-        self.unread = [block for block in blocks(page) if is_run_here(block)]
-        self.replacements: dict[str, str] = {}
+    site: Site
+    nodes: list[ManualMachine]
+    spare: ManualMachine
+    router: Host
+    typed: set[str] = Factory(set)
+    """The commands that have been run at the site, of any page."""
+    unread: list[Block] = Factory(list)
+    """The page's blocks that have not been run yet, in order."""
+    replacements: dict[str, str] = Factory(dict)
+
+    @classmethod
+    def at(cls, site: Site) -> Reader:
+        nodes = list(site.machines)
+        return cls(site, nodes, spare=site.add_machine(), router=site.add_host(1))
+
+    def of_page(self, page: str) -> Reader:
+        unread = [block for block in blocks(page) if is_run_here(block)]
+        return evolve(self, unread=unread, replacements={})
 
     def take(self) -> Block:
         return self.unread.pop(0)
@@ -80,7 +96,7 @@ class Reader:
             text = text.replace(written, actual)
         return text
 
-    def follow(self, count: int = 1, on: Machine | None = None) -> None:
+    def follow(self, count: int = 1, on: ManualMachine | None = None) -> None:
         """Run the next blocks. Commands run on the leader, unless `on` names a machine."""
         for _ in range(count):
             block = self.take()
@@ -95,14 +111,14 @@ class Reader:
     def finish(self) -> None:
         self.follow(len(self.unread))
 
-    def type(self, block: Block, on: Machine | None = None) -> str:
+    def type(self, block: Block, on: ManualMachine | None = None) -> str:
         """Run a block's commands, and return the output of the last."""
         printed = ""
         for command, output in runnable(block):
             words = shlex.join(shlex.split(command, comments=True))
-            if words in self.site.typed and words.startswith(RUN_ONCE) and not output:
+            if words in self.typed and words.startswith(RUN_ONCE) and not output:
                 continue
-            self.site.typed.add(words)
+            self.typed.add(words)
             machine = on or self.site.cluster.wait_leader()
             if "--check" in command or "drill" in command:
                 at_leisure(self._is_healthy, f"{block}: no node is degraded")
@@ -111,22 +127,21 @@ class Reader:
         return printed
 
     def _is_healthy(self) -> bool:
-        statuses = [node.ask("status") for node in self.site.nodes]
-        return all(status and not degradations(received(status)) for status in statuses)
+        return not any(node.problems() for node in self.nodes)
 
     def install(self, block: Block) -> None:
         """Put a file on every node: where its first line says, or else on the PATH."""
         named = re.search(r" in (/\S+/)$", block.text.partition("\n")[0])
         path = f"{named[1] if named else '/usr/local/bin/'}{block.program}"
-        for node in self.site.nodes:
+        for node in self.nodes:
             node.install(path, self.adapt(block.text), 0o600 if named else 0o755)
 
     def configure(self, values: dict) -> None:
         """Run services on the cluster. Other keys may need a restart, so they go to the spare."""
         if "services" in values:
-            self.site.serve(values)
+            self.serve(values)
             return
-        spare = self.site.spare
+        spare = self.spare
         own = {"node_id": "node-1", "bind_addr": spare.address, "advertise_addr": spare.address}
         cluster = {"enabled": True, **own, **values.get("cluster", {})}
         spare.config.write_text(json.dumps(values | {"cluster": cluster}))
@@ -134,6 +149,20 @@ class Reader:
         if "http" in values:
             assert f"{values['http']['listen']} " in spare.type("ss -Hltn")
         spare.type("systemctl stop nefia")
+
+    def serve(self, values: dict) -> ManualMachine:
+        """Give all nodes these top-level keys, and switch over so that they take effect."""
+        for node in self.nodes:
+            kept = {"cluster": parse(node.config.read_text())["cluster"]}
+            node.config.write_text(json.dumps(kept | values))
+        reload_all(self.nodes)
+        cluster = self.site.cluster
+        old = cluster.wait_healthy()
+        until(lambda: old.ask("transfer_leader") or cluster.leader() is not old, "a switchover")
+        leader = self.site.serving()
+        running = [each["name"] for each in leader.call("service_list")["services"]]
+        assert running == [each["name"] for each in values["services"]]
+        return leader
 
 
 SCENARIOS: dict[str, Callable[[Reader, Site], None]] = {}
@@ -147,8 +176,8 @@ def scenario(function):
 
 @scenario
 def step_by_step(reader: Reader, site: Site) -> None:
-    first, *others = site.nodes
-    site.configure(first, reader.take().text)
+    first, *others = reader.nodes
+    first.adopt(reader.take().text)
     invitation = reader.type(reader.take(), first)
     (join, _), (start, _) = commands(reader.take())
     for node in others:
@@ -167,19 +196,19 @@ def step_by_step(reader: Reader, site: Site) -> None:
 @scenario
 def install(reader: Reader, site: Site) -> None:
     example = reader.take().text
-    for node in site.nodes:
-        site.configure(node, example)
-    reader.follow(on=site.nodes[0])
+    for node in reader.nodes:
+        node.adopt(example)
+    reader.follow(on=reader.nodes[0])
     assert reader.take().text == "nefia daemon\n"
-    for node in site.nodes:
+    for node in reader.nodes:
         node.start()
-    for node in site.nodes:
+    for node in reader.nodes:
         node.wait_ready()
 
 
 @scenario
 def services(reader: Reader, site: Site) -> None:
-    for node in site.nodes:
+    for node in reader.nodes:
         node.install("/usr/local/bin/app", APP)
 
 
@@ -189,80 +218,82 @@ def health_checks(reader: Reader, site: Site) -> None:
     services(reader, site)
     reader.follow()
     leader = site.serving()
-    rule = f"ip saddr {leader.outer_address} icmp type echo-request drop"
+    rule = f"ip saddr {leader.ip} icmp type echo-request drop"
     chain = f"chain input {{ type filter hook input priority 0; {rule}; }}"
-    site.router.run("nft", f"table ip deaf {{ {chain}\n}}")
-    others = [node for node in site.nodes if node is not leader]
-    until(lambda: any(has_address(node.host, VIP) for node in others), "the address has moved")
-    assert not has_address(leader.host, VIP)
-    site.router.run("nft", "delete table ip deaf")
+    reader.router.run("nft", f"table ip deaf {{ {chain}\n}}")
+    others = [node for node in reader.nodes if node is not leader]
+    until(
+        lambda: any(has_address(node.host, VIRTUAL_IP) for node in others), "the address has moved"
+    )
+    assert not has_address(leader.host, VIRTUAL_IP)
+    reader.router.run("nft", "delete table ip deaf")
 
 
 @scenario
 def from_keepalived(reader: Reader, site: Site) -> None:
     with ExitStack() as stack:
-        for node in site.nodes:
+        for node in reader.nodes:
             proxy = stack.enter_context(node.host.start(sys.executable, "-IS", "-c", APP))
             stack.callback(proxy.kill)
         reader.follow()
-        assert has_address(site.serving().host, VIP)
-        site.serve(IDLE)
+        assert has_address(site.serving().host, VIRTUAL_IP)
+        reader.serve(IDLE)
 
 
-def start_mock(site: Site) -> None:
-    if not site.router.run("ss", "-Hltn", "sport = :80"):
-        site.router.run("ip", "address", "add", MOCK, "dev", "eth0")
-        for node in site.nodes:
+def start_mock(reader: Reader, site: Site) -> None:
+    if not reader.router.run("ss", "-Hltn", "sport = :80"):
+        reader.router.run("ip", "address", "add", MOCK, "dev", "eth0")
+        for node in reader.nodes:
             node.host.run("ip", "route", "add", MOCK, "dev", "eth0")
-        site.router.keep(sys.executable, "-I", fake_cloud.__file__, str(site.directory))
-        until(lambda: site.router.run("ss", "-Hltn", "sport = :80"), "the mock listens")
+        reader.router.keep(sys.executable, "-I", fake_cloud.__file__, str(site.directory))
+        until(lambda: reader.router.run("ss", "-Hltn", "sport = :80"), "the mock listens")
 
 
-def crash_leader(site: Site) -> Machine:
+def crash_leader(site: Site) -> ManualMachine:
     """Kill the leader and start it again once its successor serves. Return the successor."""
     old = site.serving()
-    old.kill()
-    new = site.serving()
-    old.type("systemctl start nefia")
+    with faults.kill(old):
+        new = site.serving()
+    old.wait_ready()
     return new
 
 
 @scenario
 def cloud_and_bgp(reader: Reader, site: Site) -> None:
-    start_mock(site)
+    start_mock(reader, site)
     script = re.sub(r"https?://[^/]+", f"http://{MOCK}", reader.take().text)
     holder = site.directory / "holder"
     holder.write_text("0")
-    for node in site.nodes:
+    for node in reader.nodes:
         node.install("/etc/nefia/floating_ip.py", script.replace("sleep(5)", "sleep(0.2)"))
         node.install("/etc/nefia/hcloud-token", fake_cloud.TOKEN)
 
-    def holds(node: Machine) -> bool:
-        return holder.read_text() == node.outer_address.rpartition(".")[2]
+    def holds(node: ManualMachine) -> bool:
+        return holder.read_text() == node.ip.rpartition(".")[2]
 
     hub_conf = reader.unread.pop(1).text
-    for node in site.nodes:
-        own = hub_conf.replace("192.0.2.11", node.outer_address)
+    for node in reader.nodes:
+        own = hub_conf.replace("192.0.2.11", node.ip)
         node.install("/etc/exabgp/hub.conf", own, 0o644)
     (site.directory / "bird.conf").write_text(BIRD)
-    site.router.keep("bird", "-f", "-c", str(site.directory / "bird.conf"), "-s", "/run/bird.ctl")
+    reader.router.keep("bird", "-f", "-c", str(site.directory / "bird.conf"), "-s", "/run/bird.ctl")
 
-    def is_routed_to(node: Machine) -> bool:
-        route = site.router.run("ip", "route", "get", "198.51.100.10", check=False)
-        ping = site.router.run("ping", "-nc1", "-W0.5", "198.51.100.10", check=False)
-        return f"via {node.outer_address} " in route and ", 0% packet loss" in ping
+    def is_routed_to(node: ManualMachine) -> bool:
+        route = reader.router.run("ip", "route", "get", "198.51.100.10", check=False)
+        ping = reader.router.run("ping", "-nc1", "-W0.5", "198.51.100.10", check=False)
+        return f"via {node.ip} " in route and ", 0% packet loss" in ping
 
     # Both recipes run together, so that one failover tests both.
     cloud, bgp = (parse(reader.take().text)["services"] for _ in range(2))
-    leader = site.serve({"services": cloud + bgp})
+    leader = reader.serve({"services": cloud + bgp})
     until(lambda: holds(leader) and is_routed_to(leader), "both addresses lead to the leader")
     holder.write_text("99")
     until(lambda: holds(leader), "the floating IP is corrected")
     successor = crash_leader(site)
     until(lambda: holds(successor) and is_routed_to(successor), "both lead to its successor")
-    site.serve(parse(reader.take().text))
+    reader.serve(parse(reader.take().text))
     until(lambda: holds(site.serving()), "the floating IP leads to the hub")
-    site.serve(IDLE)
+    reader.serve(IDLE)
 
 
 @scenario
@@ -270,8 +301,8 @@ def connection_tracking(reader: Reader, site: Site) -> None:
     """tests/end_to_end/test_flows.py shows that connections survive."""
     reader.follow()
     assert site.serving().status()["flows"]["interface"] == "eth1"
-    site.spare.host.run("nft", reader.take().text)
-    site.serve(IDLE)
+    reader.spare.host.run("nft", reader.take().text)
+    reader.serve(IDLE)
 
 
 def new_keys() -> dict[str, str]:
@@ -281,8 +312,8 @@ def new_keys() -> dict[str, str]:
     }
 
 
-def set_up_hub(site: Site) -> None:
-    hub = Reader(site, "docs/guides/wireguard.md")
+def set_up_hub(reader: Reader) -> None:
+    hub = reader.of_page("docs/guides/wireguard.md")
     hub.take()
     hub.replacements = new_keys()
     hub.finish()
@@ -290,39 +321,39 @@ def set_up_hub(site: Site) -> None:
 
 @scenario
 def wireguard(reader: Reader, site: Site) -> None:
-    site.spare.config.write_text("")
-    reader.follow(on=site.spare)
-    assert "kind: wireguard" in site.spare.config.read_text()
+    reader.spare.config.write_text("")
+    reader.follow(on=reader.spare)
+    assert "kind: wireguard" in reader.spare.config.read_text()
     reader.replacements = new_keys()
 
 
 @scenario
 def tunnel_peers(reader: Reader, site: Site) -> None:
-    set_up_hub(site)
+    set_up_hub(reader)
     # The README has added a laptop already.
     reader.replacements = {" KEY ": f" {public_key_of(new_private_key())} ", "laptop": "notebook"}
 
 
 @scenario
 def connection_log(reader: Reader, site: Site) -> None:
-    set_up_hub(site)
+    set_up_hub(reader)
 
 
 @scenario
 def firewalls(reader: Reader, site: Site) -> None:
-    set_up_hub(site)
+    set_up_hub(reader)
     reader.follow()
     assert site.serving().call("tunnel_list")["hub"]["gateway"]
 
 
 @scenario
 def access_rules(reader: Reader, site: Site) -> None:
-    set_up_hub(site)
+    set_up_hub(reader)
 
 
 @scenario
 def access_policy(reader: Reader, site: Site) -> None:
-    set_up_hub(site)
+    set_up_hub(reader)
     leader = site.serving()
     leader.install("/etc/nefia/access.yaml", reader.take().text)
     reader.replacements = {"access.yaml": "/etc/nefia/access.yaml"}
@@ -339,12 +370,13 @@ def scripts(reader: Reader, site: Site) -> None:
     assert parse(playbook)
     for command in re.findall(r"nefia \w.*", re.sub(r"\{\{.*?\}\}", "X", playbook)):
         assert misuse(command) == "", command
-    set_up_hub(site)
+    set_up_hub(reader)
 
 
 @scenario
 def switchover(reader: Reader, site: Site) -> None:
-    site.lead_with(site.nodes[0])
+    site.cluster.lead_with(reader.nodes[0])
+    site.serving()
     reader.follow()
     assert site.serving().node_id == "node-2"
     reader.follow()
@@ -353,19 +385,20 @@ def switchover(reader: Reader, site: Site) -> None:
 
 @scenario
 def members(reader: Reader, site: Site) -> None:
-    site.lead_with(site.nodes[0])
+    site.cluster.lead_with(reader.nodes[0])
+    site.serving()
     reader.follow(2)
-    reader.follow(on=site.nodes[2])
+    reader.follow(on=reader.nodes[2])
     reader.follow()
     assert [member["voter"] for member in site.serving().call("members")["members"]] == [True] * 3
 
 
 @scenario
 def config_push(reader: Reader, site: Site) -> None:
-    pusher = site.nodes[1]
+    pusher = reader.nodes[1]
     pusher.config.write_text(json.dumps(parse(pusher.config.read_text()) | IDLE))
     reader.follow(on=pusher)
-    assert [parse(node.config.read_text())["services"] for node in site.nodes] == [
+    assert [parse(node.config.read_text())["services"] for node in reader.nodes] == [
         IDLE["services"]
     ] * 3
     assert [each["name"] for each in site.serving().call("service_list")["services"]] == ["idle"]
@@ -373,12 +406,12 @@ def config_push(reader: Reader, site: Site) -> None:
 
 @scenario
 def witness(reader: Reader, site: Site) -> None:
-    spare, clear = site.spare, "rm -rf /etc/nefia/* /var/lib/nefia/{cluster,members.json}"
-    holder = next(n for n in site.nodes if n.path("/etc/nefia/cluster-ca-key.pem").exists())
+    spare, clear = reader.spare, "rm -rf /etc/nefia/* /var/lib/nefia/{cluster,members.json}"
+    holder = next(n for n in reader.nodes if n.path("/etc/nefia/cluster-ca-key.pem").exists())
     spare.type(clear)
     spare.type(re.search("nefia cluster join .*", reader.type(reader.take(), holder))[0])
     spare.type("systemctl start nefia")
-    at_leisure(lambda: not degradations(received(spare.status())), "the witness is healthy")
+    at_leisure(lambda: not spare.problems(), "the witness is healthy")
     site.serving().type("nefia cluster remove-peer --id node-4")
     spare.type("systemctl stop nefia")
     spare.type(clear)
@@ -396,9 +429,9 @@ def backup(reader: Reader, site: Site) -> None:
 
 @scenario
 def certificates(reader: Reader, site: Site) -> None:
-    reader.follow(on=site.spare)
-    site.spare.type("cp -p node-1/* /etc/nefia/")
-    reader.follow(2, on=site.spare)
+    reader.follow(on=reader.spare)
+    reader.spare.type("cp -p node-1/* /etc/nefia/")
+    reader.follow(2, on=reader.spare)
 
 
 @scenario
@@ -406,16 +439,16 @@ def replace_ca(reader: Reader, site: Site) -> None:
     """`script` plays the terminal at which the operator confirms the keys."""
     command = "nefia cert rotate-ca"
     reader.replacements = {command: f"echo y | script -qec '{command}' /dev/null"}
-    authorities = [node.path("/etc/nefia/cluster-ca.pem") for node in site.nodes]
+    authorities = [node.path("/etc/nefia/cluster-ca.pem") for node in reader.nodes]
     old = authorities[0].read_text()
-    reader.follow(on=site.nodes[0])
+    reader.follow(on=reader.nodes[0])
     [new] = {path.read_text() for path in authorities}
     assert old not in new
 
 
 @scenario
 def operator_key(reader: Reader, site: Site) -> None:
-    first, *others = site.nodes
+    first, *others = reader.nodes
     while reader.unread:
         printed = reader.type(reader.take(), first)
         for node in others:
@@ -429,7 +462,7 @@ def operator_key(reader: Reader, site: Site) -> None:
 @scenario
 def sessions(reader: Reader, site: Site) -> None:
     """The managed host is played by an `ssh` that runs the command in a local shell."""
-    for node in site.nodes:
+    for node in reader.nodes:
         node.install("/usr/local/bin/ssh", '#!/bin/sh\nfor line; do :; done; exec sh -c "$line"\n')
     session_id = reader.type(reader.take()).strip()
     reader.replacements = {" ID ": f" {session_id} "}
@@ -439,10 +472,10 @@ def sessions(reader: Reader, site: Site) -> None:
 
 @scenario
 def reactor(reader: Reader, site: Site) -> None:
-    start_mock(site)
+    start_mock(reader, site)
     reader.replacements = {"https://chat.example.org": f"http://{MOCK}"}
     reader.install(reader.unread.pop())  # the token file
-    for node in site.nodes:
+    for node in reader.nodes:
         files = certified(site.directory / f"reactor-{node.node_id}", node.address.split(":")[0])
         node.install("/etc/nefia/reactor-cert.pem", files.cert.read_text(), 0o644)
         node.install("/etc/nefia/reactor-key.pem", files.key.read_text(), 0o600)
@@ -457,7 +490,9 @@ def reactor(reader: Reader, site: Site) -> None:
     until(lambda: "nefia.leader_changed" in alerts.read_text(), "the webhook hears of it")
     event, _, _ = map(json.loads, reader.take().text.splitlines())
     options = [f"--{key}={v if key != 'data' else json.dumps(v)}" for key, v in event.items()]
-    leader = site.serve({"services": [{"name": "r", "kind": "reactor", "listen": "0.0.0.0:9500"}]})
+    leader = reader.serve(
+        {"services": [{"name": "r", "kind": "reactor", "listen": "0.0.0.0:9500"}]}
+    )
     assert leader.type(shlex.join(["nefia", "event", "send", *options])).strip() == event["id"]
 
 
@@ -481,7 +516,7 @@ def admin_api(reader: Reader, site: Site) -> None:
 
 @scenario
 def lost_quorum(reader: Reader, site: Site) -> None:
-    survivor, *lost = site.nodes
+    survivor, *lost = reader.nodes
     site.cluster.wait_equal()
     for node in lost:
         node.kill()
@@ -496,9 +531,9 @@ ALSO_NEEDS = {
 ON_BARE_MACHINES, DESTRUCTIVE = "docs/start/install.md", "docs/operate/lost-quorum.md"
 
 
-def follow_page(site: Site, page: str) -> None:
-    reader = Reader(site, page)
-    SCENARIOS.get(Path(page).stem, lambda *_: None)(reader, site)
+def follow_page(reader: Reader, page: str) -> None:
+    reader = reader.of_page(page)
+    SCENARIOS.get(Path(page).stem, lambda *_: None)(reader, reader.site)
     reader.finish()
 
 
@@ -508,15 +543,16 @@ class SharedSite:
     def __init__(self, directories: pytest.TempPathFactory) -> None:
         self._directories = directories
         self._stack = ExitStack()
-        self._site: Site | None = None
+        self._reader: Reader | None = None
 
     def follow(self, page: str) -> None:
         try:
-            if self._site is None:
-                self._site = self._stack.enter_context(Site(self._directories.mktemp("site")))
-                follow_page(self._site, STEP_BY_STEP)
+            if self._reader is None:
+                site = self._stack.enter_context(manual_site(self._directories.mktemp("site")))
+                self._reader = Reader.at(site)
+                follow_page(self._reader, STEP_BY_STEP)
             if page != STEP_BY_STEP:
-                follow_page(self._site, page)
+                follow_page(self._reader, page)
         except BaseException:
             self.close()
             raise
@@ -524,7 +560,7 @@ class SharedSite:
             self.close()
 
     def close(self) -> None:
-        self._site = None
+        self._reader = None
         self._stack.__exit__(*sys.exc_info())  # prints the daemons' logs after a failure
 
 
@@ -548,5 +584,5 @@ def test_page(shared: SharedSite, page: str) -> None:
 
 
 def test_a_cluster_without_invitations(tmp_path_factory: pytest.TempPathFactory) -> None:
-    with Site(tmp_path_factory.mktemp("site")) as site:
-        follow_page(site, ON_BARE_MACHINES)
+    with manual_site(tmp_path_factory.mktemp("site")) as site:
+        follow_page(Reader.at(site), ON_BARE_MACHINES)

@@ -6,17 +6,10 @@ import json
 import shutil
 import sys
 import tarfile
-from contextlib import contextmanager
 
 import pyrage
 
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import PATIENT
-from tests.lab.hosts import Host, Switch
-from tests.manual.machines import Machine
-from tests.releases import FIXTURES
-from tests.releases.installed import program_of
-from tests.waiting import at_leisure
+from tests.manual.machines import CLUSTER, ManualMachine, manual_site
 
 DIRECTORIES = ("etc/nefia", "etc/wireguard", "etc/site", "var/lib/nefia")
 PAGE = "/etc/site/page"
@@ -63,51 +56,15 @@ make_server("127.0.0.1", 8081, accept).serve_forever()
 """
 
 
-class Hub(Machine):
-    """Its daemon and commands are those of `release`, or today's while that is None."""
-
-    release: str | None = None
-
-    def argv(self, *arguments):
-        if self.release is None:
-            return super().argv(*arguments)
-        return [*self.prefix, *program_of(self.release, "nefia"), *arguments]
-
-    def program(self):
-        return self.argv("daemon")[len(self.prefix) :]
-
-    def serve(self):
-        def states():
-            return {each["state"] for each in (self.ask("status") or {}).get("services", ())}
-
-        self.start()
-        at_leisure(lambda: states() == {"running"}, "the hub runs its services")
-
-    def listing(self, command):
-        return json.loads(self.type(f"nefia {command} -o json"))
-
-    def kernel_keys(self):
-        """Return the tunnel's public key, and the addresses and preshared keys of its peers."""
-        fields = ("public-key", "allowed-ips", "preshared-keys")
-        return [sorted(self.host.run("wg", "show", "wg0", it).splitlines()) for it in fields]
-
-    def unpack(self, release):
-        archive = str(FIXTURES / release / "hub.tar.xz")
-        self.host.run("tar", "--extract", "--keep-directory-symlink", "-C", "/", "-f", archive)
-
-
-@contextmanager
-def bare_hub(directory):
-    with Switch() as switch, Host() as host:
-        hub = Hub(directory, 1, host)
-        switch.plug_in(host, f"{hub.outer_address}/24", "eth0")
-        switch.plug_in(host, "10.99.0.1/24", "eth1")
-        with Cluster([hub]):
-            yield hub
+def kernel_keys(hub: ManualMachine):
+    """Return the tunnel's public key, and the addresses and preshared keys of its peers."""
+    fields = ("public-key", "allowed-ips", "preshared-keys")
+    return [sorted(hub.host.run("wg", "show", "wg0", it).splitlines()) for it in fields]
 
 
 def record_hub(release, directory, target):
-    with bare_hub(directory) as hub:
+    with manual_site(directory, count=1) as site:
+        [hub] = site.machines
         hub.release = release
         hub.host.keep(sys.executable, "-c", RECEIVER)
         _found(hub)
@@ -122,8 +79,8 @@ def record_hub(release, directory, target):
         said = {
             "invitation": hub.type("nefia tunnel invite phone --group staff").strip(),
             "login": hub.type("nefia portal login ada").strip(),
-            "listings": {command: hub.listing(command) for command in LISTINGS},
-            "kernel_keys": hub.kernel_keys(),
+            "listings": {command: hub.json(*command.split()) for command in LISTINGS},
+            "kernel_keys": kernel_keys(hub),
             "backup_identity": str(identity),
         }
         hub.type(f"nefia backup /var/backups/hub.age --recipient {identity.to_public()}")
@@ -136,12 +93,9 @@ def record_hub(release, directory, target):
 
 
 def _found(hub):
-    own = {"enabled": True, "node_id": hub.node_id, "raft": PATIENT}
-    own |= {"bind_addr": hub.address, "advertise_addr": hub.address}
     site = {"name": "site", "kind": "command", "run": ["sleep", "infinity"], "files": ["/etc/site"]}
-    hub.config.write_text(f"cluster: {json.dumps(own)}\nservices:\n  - {json.dumps(site)}\n")
+    hub.adopt(f"{CLUSTER}services:\n  - {json.dumps(site)}\n")
     hub.install(PAGE, "", 0o640)
     hub.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
     hub.type("nefia portal init https://vpn.example.com --listen 127.0.0.1:8080 --user nobody")
-    hub.type("nefia cluster init --tls")
-    hub.serve()
+    hub.found()

@@ -7,9 +7,10 @@ import pytest
 
 from tests.lab.hosts import needs
 from tests.lab.tunnels import needs_wireguard
+from tests.manual.machines import manual_site
 from tests.releases import FIXTURES, RELEASES
 from tests.releases.data import without_instants
-from tests.releases.hub import PAGE, bare_hub
+from tests.releases.hub import PAGE, kernel_keys
 from tests.tiers import mostly_for_release
 
 pytestmark = [
@@ -23,9 +24,9 @@ pytestmark = [
 
 
 @pytest.fixture
-def hub(tmp_path):
-    with bare_hub(tmp_path) as made:
-        yield made
+def site(tmp_path):
+    with manual_site(tmp_path, count=1) as opened:
+        yield opened
 
 
 @pytest.fixture
@@ -44,8 +45,8 @@ def without_new_fields(today, then):
 def check(hub, said, listings):
     for command in listings:
         then = without_instants(said["listings"][command])
-        assert without_new_fields(without_instants(hub.listing(command)), then) == then
-    assert hub.kernel_keys() == said["kernel_keys"]
+        assert without_new_fields(without_instants(hub.json(*command.split())), then) == then
+    assert kernel_keys(hub) == said["kernel_keys"]
     assert "10.1.5.0/24" in hub.type("nft list ruleset")
     assert (hub.path(PAGE).read_text(), hub.path(PAGE).stat().st_mode & 0o777) == ("second", 0o640)
 
@@ -55,9 +56,12 @@ def page_of(hub, link):
     return hub.type(f"curl -sS -H 'Host: {url.netloc}' http://127.0.0.1:8080{url.path}")
 
 
-def test_peers_rules_links_and_pushed_versions_stay(hub, release, said):
-    hub.unpack(release)
-    hub.serve()
+def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
+    [hub] = site.machines
+    archive = str(FIXTURES / release / "hub.tar.xz")
+    hub.run("tar", "--extract", "--keep-directory-symlink", "-C", "/", "-f", archive)
+    hub.start()
+    site.serving()
     check(hub, said, said["listings"])
     assert "<form" in page_of(hub, said["invitation"])
     assert "<form" in page_of(hub, said["login"])
@@ -65,10 +69,12 @@ def test_peers_rules_links_and_pushed_versions_stay(hub, release, said):
     assert hub.path(PAGE).read_text() == "first"
 
 
-def test_the_backup_restores_all_but_the_links(hub, release, said):
+def test_the_backup_restores_all_but_the_links(site, release, said):
+    [hub] = site.machines
     hub.install("/run/home/key", said["backup_identity"], 0o600)
     hub.path("/run/home/hub.age").write_bytes((FIXTURES / release / "hub.age").read_bytes())
     hub.type("nefia restore hub.age --identity key --yes")
-    hub.serve()
+    hub.start()
+    site.serving()
     check(hub, said, ("tunnel list", "tunnel defaults", "tunnel access show"))
     assert "<form" not in page_of(hub, said["invitation"])

@@ -1,4 +1,4 @@
-"""When the portal turns to the CA, with a real vault. tests/trials/acme.py has the protocol."""
+"""When the portal turns to the CA, with a real vault. trials/test_acme.py has the protocol."""
 
 import math
 import random
