@@ -24,11 +24,12 @@ from pathlib import Path
 import msgspec
 
 from benchmarks.measure import machine
-from benchmarks.portal import add_peers, serving, sign_in, start_hubs
+from benchmarks.portal import add_peers, form, sign_in
 from benchmarks.portal_pages import add_people
 from nefia.api.access_policy import Policy
 from nefia.hub.commands.tunnel.policy_file import document
-from tests.end_to_end.vpn import Hub
+from tests.lab.machines.namespace import NamespaceMachine, namespaces
+from tests.lab.site import Site
 
 DEVICES = 6_000
 GROUPS = 5
@@ -54,14 +55,14 @@ def policy(host: int) -> dict:
     return {"default": "none", "names": names, "rules": rules, "expectations": expected}
 
 
-def requests(hub: Hub, directory: Path) -> dict[str, Callable[[], object]]:
+def requests(hub: NamespaceMachine, directory: Path) -> dict[str, Callable[[], object]]:
     browser = sign_in(hub)
     csrf = re.findall(r'name="csrf" value="(.*?)"', browser.get("/").text)[0]
     other = directory / "other.yaml"
     other.write_text(json.dumps(document(msgspec.convert(policy(host=3), Policy))))
 
-    def page(path: str, expected: str, **form: str) -> None:
-        answer = browser.post(path, data=form | {"csrf": csrf}) if form else browser.get(path)
+    def page(path: str, expected: str, **fields: str) -> None:
+        answer = browser.post(path, data=fields | {"csrf": csrf}) if fields else browser.get(path)
         assert expected in answer.text, answer.text
 
     def command(expected: str, *arguments: str) -> None:
@@ -86,7 +87,7 @@ def requests(hub: Hub, directory: Path) -> dict[str, Callable[[], object]]:
     }
 
 
-def measure(hub: Hub, follower: Hub, directory: Path) -> None:
+def measure(hub: NamespaceMachine, follower: NamespaceMachine, directory: Path) -> None:
     cases = requests(hub, directory)
     taken_ms = defaultdict(list)
     silent_ms = defaultdict(list)
@@ -112,14 +113,16 @@ def measure(hub: Hub, follower: Hub, directory: Path) -> None:
 
 def main() -> None:
     print(f"{machine()}\n", flush=True)
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        hubs = start_hubs(Path(directory), stack, nodes=3)
-        hub = serving(hubs)
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        Site(Path(directory), namespaces(raft={})) as site,
+    ):
+        hub = form(site)
         term = hub.status()["term"]
         add_peers(hub, range(DEVICES), GROUPS)
         add_people(hub, PEOPLE)
         assert hub.call("tunnel_access_apply", policy=policy(host=2))["in_effect"]
-        follower = next(each for each in hubs if each is not hub)
+        follower = site.others(hub)[0]
         with ThreadPoolExecutor(1) as visitor:
             visitor.submit(measure, hub, follower, Path(directory)).result()
         assert hub.status()["term"] == term, "there was a failover"

@@ -16,18 +16,17 @@ import time
 from base64 import b64encode
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import httpx2
 import trio
 
 from benchmarks.measure import machine
-from tests.end_to_end.vpn import Hub
-from tests.lab.cluster import Cluster
-from tests.lab.hosts import Host, Switch
+from tests.lab.machines.namespace import NamespaceMachine, namespaces
+from tests.lab.site import Site
 from tests.lab.tunnels import PORT, new_pair, write_tunnel
-from tests.waiting import at_leisure, until
+from tests.waiting import until
 
 SIZES = (100, 10_000)
 PAGES = {"list": "/", "search": "/?search=peer-7"}
@@ -37,38 +36,23 @@ LISTEN = "127.0.0.1:8080"
 OPENID = {"issuer": "http://127.0.0.1:9", "client_id": "nefia", "staff": ["*"]}
 
 
-def form(directory: Path, stack: ExitStack, nodes: int = 3) -> Hub:
+def form(site: Site) -> NamespaceMachine:
     """Start the hubs, and return the one that runs the tunnel and the portal."""
-    return serving(start_hubs(directory, stack, nodes))
-
-
-def serving(hubs: list[Hub]) -> Hub:
-    return at_leisure(lambda: next(filter(Hub.runs_services, hubs), None), "the services run")
-
-
-def start_hubs(directory: Path, stack: ExitStack, nodes: int) -> list[Hub]:
     interface = {
         "PrivateKey": new_pair().private,
         "ListenPort": str(PORT),
         "Address": "10.77.0.1/16",
     }
-    tunnel = {"config": str(write_tunnel(directory, interface)), "endpoint": f"192.0.2.10:{PORT}"}
+    file = write_tunnel(site.directory, interface)
+    tunnel = {"config": str(file), "endpoint": f"192.0.2.10:{PORT}"}
     portal = {"url": f"http://{LISTEN}", "listen": LISTEN, "user": "nobody", "openid": OPENID}
-    services = [
+    return site.form(
         {"name": "wg0", "kind": "wireguard", **tunnel},
         {"name": "portal", "kind": "portal", "edit_access": True, **portal},
-    ]
-    switch, hubs = stack.enter_context(Switch()), []
-    for number in range(1, nodes + 1):
-        switch.plug_in(host := stack.enter_context(Host()), f"192.0.2.{number}/24")
-        hubs.append(hub := Hub(directory, f"node-{number}", f"192.0.2.{number}:9700"))
-        hub.configure(services)
-        hub.install(host, stack)
-    stack.enter_context(Cluster(hubs)).form()
-    return hubs
+    )
 
 
-def portal_pid(hub: Hub) -> int:
+def portal_pid(hub: NamespaceMachine) -> int:
     for pid in hub.host.processes():
         with suppress(OSError):
             if "\0nefia.portal\0" in Path(f"/proc/{pid}/cmdline").read_text():
@@ -80,7 +64,7 @@ def peak_mb(pid: int) -> float:
     return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
 
 
-def add_peers(hub: Hub, numbers: range, groups: int = 0) -> None:
+def add_peers(hub: NamespaceMachine, numbers: range, groups: int = 0) -> None:
     peers = [
         {
             "name": f"peer-{n}",
@@ -135,7 +119,7 @@ async def flood(url: httpx2.URL, cookie: str) -> Counter[str]:
     return codes
 
 
-def sign_in(hub: Hub) -> httpx2.Client:
+def sign_in(hub: NamespaceMachine) -> httpx2.Client:
     """Move this thread to the hub's machine, and return an administrator's browser there."""
     hub.host.move_thread_here()
     url, link = f"http://{LISTEN}", hub.call("sign_in_link")["url"]
@@ -144,7 +128,7 @@ def sign_in(hub: Hub) -> httpx2.Client:
     return browser
 
 
-def measure(hub: Hub) -> None:
+def measure(hub: NamespaceMachine) -> None:
     browser = sign_in(hub)
     for before, size in zip((0, *SIZES), SIZES, strict=False):
         add_peers(hub, range(before, size))
@@ -165,8 +149,11 @@ def measure(hub: Hub) -> None:
 
 def main() -> None:
     print(f"{machine()}\n", flush=True)
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        hub = form(Path(directory), stack)
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        Site(Path(directory), namespaces(raft={})) as site,
+    ):
+        hub = form(site)
         with ThreadPoolExecutor(1) as visitor:
             visitor.submit(measure, hub).result()
 

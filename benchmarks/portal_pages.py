@@ -11,7 +11,6 @@ sightings, and is then restarted as an ordinary daemon on the same data.
 
 from __future__ import annotations
 
-import json
 import math
 import statistics
 import sys
@@ -33,7 +32,8 @@ from nefia.base.text import format_second
 from nefia.hub.link.endpoints import SIGHTINGS_PER_COMMAND, EndpointRecorder
 from nefia.hub.service import LAST_ENDPOINT_SECONDS
 from nefia.state.records import Identity, PeerSighting
-from tests.end_to_end.vpn import Hub
+from tests.lab.machines.namespace import NamespaceMachine, namespaces
+from tests.lab.site import Site
 from tests.waiting import at_leisure
 
 SIZES = (600, 6000)
@@ -97,21 +97,19 @@ def run_inventing_daemon() -> None:
         nefia.cli.main()
 
 
-def add_people(hub: Hub, devices: int) -> None:
+def add_people(hub: NamespaceMachine, devices: int) -> None:
     pairs = [{"device": f"peer-{n}", "person": f"person-{n}"} for n in range(devices)]
     for first in range(0, devices, MAX_ASSIGNMENTS):
         part = pairs[first : first + MAX_ASSIGNMENTS]
         hub.call("person_assign_many", timeout=FILL_SECONDS, assignments=part)
 
 
-def fill_log(hub: Hub, devices: int) -> None:
+def fill_log(hub: NamespaceMachine, devices: int) -> None:
     hub.call("tunnel_log_keep", retention="720h")
     hub.stop()
-    config = json.loads(hub.config.read_text())
-    config["state_limit"] = f"{devices * LIMIT_KIB_PER_DEVICE}KiB"
-    hub.config.write_text(json.dumps(config))
+    hub.configure(state_limit=f"{devices * LIMIT_KIB_PER_DEVICE}KiB")
     code = "from benchmarks.portal_pages import run_inventing_daemon as run; run()"
-    inventing = [sys.executable, "-c", code, *hub.argv("daemon")[3:]]
+    inventing = [sys.executable, "-c", code, *hub.program()[3:]]
     with patch.object(hub, "program", return_value=inventing):
         hub.start()
     last = format_second(FIRST_DAY + (DAYS - 1) * DAY_SECONDS + devices - 1)
@@ -128,12 +126,13 @@ def fill_log(hub: Hub, devices: int) -> None:
     assert hub.call("tunnel_log", limit=1)["log"]["is_full"]
 
 
-class Office:
+class FilledHub:
     """One hub with its devices, and an administrator on its machine."""
 
     def __init__(self, devices: int, stack: ExitStack) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        self._hub = hub = form(directory, stack, nodes=1)
+        site = stack.enter_context(Site(directory, namespaces(raft={}), count=1))
+        self._hub = hub = form(site)
         add_peers(hub, range(devices))
         add_people(hub, devices)
         fill_log(hub, devices)
@@ -164,12 +163,12 @@ def compare(name: str, requests: list[Callable[[], object]]) -> None:
     print_row(f"`{name}`", *map(statistics.median, times))
 
 
-def compare_whole_listings(offices: list[Office]) -> None:
+def compare_whole_listings(hubs: list[FilledHub]) -> None:
     """Without a filter the command fetches every page, so it runs only once."""
     counts, total_ms, page_ms = [], [], []
-    for office in offices:
+    for hub in hubs:
         began = time.perf_counter()
-        counts.append(office.show_log(()))
+        counts.append(hub.show_log(()))
         total_ms.append(1000 * (time.perf_counter() - began))
         page_ms.append(total_ms[-1] / math.ceil(counts[-1] / DEFAULT_PAGE_RECORDS))
     print_row(f"`tunnel log show`, all {counts[0]} and {counts[1]} entries", *total_ms)
@@ -180,15 +179,15 @@ def main() -> None:
     small, large = map(int, sys.argv[1:] or SIZES)
     print(f"{machine()}\n", flush=True)
     with ExitStack() as stack:
-        offices = [Office(small, stack), Office(large, stack)]
+        hubs = [FilledHub(small, stack), FilledHub(large, stack)]
         time.sleep(LAST_ENDPOINT_SECONDS)  # Until then, a new hub calls all of its devices.
         print(f"| page | ms with {small} | ms with {large} | ratio |\n|---|---|---|---|")
         for path in PAGES:
-            compare(path, [partial(office.open, path) for office in offices])
+            compare(path, [partial(hub.open, path) for hub in hubs])
         for filters in LOG_FILTERS:
             name = " ".join(("tunnel log show", *filters))
-            compare(name, [partial(office.show_log, filters) for office in offices])
-        compare_whole_listings(offices)
+            compare(name, [partial(hub.show_log, filters) for hub in hubs])
+        compare_whole_listings(hubs)
 
 
 if __name__ == "__main__":
