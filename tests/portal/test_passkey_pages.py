@@ -1,4 +1,4 @@
-"""The pages of passkeys. tests/trials/portal_passkeys.py runs their script in Chromium."""
+"""The pages of passkeys. tests/trials/test_portal_passkeys.py runs their script in Chromium."""
 
 import trio
 

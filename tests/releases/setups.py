@@ -1,22 +1,17 @@
 """Hubs as people set them up for each release, and what they rely on.
 
-`tests.trials.upgrade` runs each under its release, which proves that it worked, and then upgrades.
+The trial of upgrades first runs each under its release, which proves that it worked.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from contextlib import ExitStack
 
 from attrs import frozen
 
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import PATIENT, Daemon
-from tests.lab.hosts import Host
+from tests.lab.site import Site
 from tests.lab.tunnels import new_pair
-from tests.opened import Opened
-from tests.waiting import until
 
 SERVICES = """
 services:
@@ -96,16 +91,16 @@ SETUPS["7d08af8"] = SETUPS["6a9db37"]
 SETUPS["fbd323d"] = SETUPS["6a9db37"]
 
 
-class SetUpHub(Opened):
-    """A cluster of one node on a host of its own. It starts as `release`, or as this checkout."""
+class SetUpHub:
+    """Sets up the only machine of a site, and starts it."""
 
-    def __init__(self, directory, setup, release=None):
-        self._directory, self._setup, self._release = directory, setup, release
+    def __init__(self, site: Site, setup: Setup) -> None:
+        self._site = site
+        self._setup = setup
         self._names = list(setup.names.items())
-
-    def open(self, stack: ExitStack) -> None:
-        directory, setup = self._directory, self._setup
-        self._host = stack.enter_context(Host())
+        [self.machine] = site.machines
+        self._host = self.machine.host
+        directory = site.directory
         self._host.run("sysctl", "-qw", f"net.ipv4.ip_forward={int(setup.forwards)}")
         keys = {name: new_pair() for name in re.findall(r"{(\w+)\.", FILE)}
         files = {
@@ -116,42 +111,33 @@ class SetUpHub(Opened):
         for name, text in files.items():
             (directory / name).touch(0o700 if name.endswith(".sh") else 0o600)
             (directory / name).write_text(text)
-        self.daemon = daemon = Daemon(
-            directory, "node-1", "127.0.0.1:9700", raft=PATIENT, prefix=self._host.prefix
-        )
-        cluster = json.dumps(json.loads(daemon.config.read_text())["cluster"])
-        daemon.config.write_text(f"cluster: {cluster}{SERVICES.format(directory=directory)}")
-        daemon.release = self._release
-        stack.enter_context(Cluster([daemon])).form()
+        config = self.machine.config
+        cluster = json.dumps(json.loads(config.read_text())["cluster"])
+        config.write_text(f"cluster: {cluster}{SERVICES.format(directory=directory)}")
+        site.form()
 
     def check(self) -> None:
         """Assert what the set-up relies on. It can be called twice."""
-        until(lambda: self._states() == ["running"] * 2, "the services run")
-        self._nefia("config", "check")
+        self._site.serving()
+        self.machine.ok("config", "check")
         routes = self._host.run("ip", "route", "show", "dev", "wg0")
         assert "192.168.7.0/24 scope link mtu 1300" in routes, routes
         assert "192.168.8.0/24" in routes, routes
 
         before = self._tasks()
         for hour in (4, self._setup.hour):
-            data, tokens = json.dumps({"hour": hour}), str(self._directory / "tokens")
+            data = json.dumps({"hour": hour})
+            tokens = str(self._site.directory / "tokens")
             where = ("--url", "ws://127.0.0.1:9500", "--token-file", tokens)
-            self._nefia("event", "send", "--type", "clock", "--data", data, *where)
+            self.machine.ok("event", "send", "--type", "clock", "--data", data, *where)
         assert self._tasks() == before + 1
 
         name, address = self._names.pop()
         assert address in self._host.run("wg", "show", "wg0", "allowed-ips")
-        self._nefia("cluster", "status", "--check")
-        self._nefia("tunnel", "remove", name)
+        self.machine.ok("cluster", "status", "--check")
+        self.machine.ok("tunnel", "remove", name)
         assert address not in self._host.run("wg", "show", "wg0", "allowed-ips")
-        self._nefia("cluster", "status", "--check")
+        self.machine.ok("cluster", "status", "--check")
 
     def _tasks(self):
-        return len(self.daemon.call("queue_list", queue="night")["tasks"])
-
-    def _states(self):
-        listed = self.daemon.ask("service_list") or {"services": []}
-        return [each["state"] for each in listed["services"]]
-
-    def _nefia(self, *words):
-        self._host.run(*self.daemon.argv(*words))
+        return len(self.machine.call("queue_list", queue="night")["tasks"])

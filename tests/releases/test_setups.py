@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.lab.site import Site
 from tests.lab.tunnels import needs_wireguard
 from tests.releases.setups import SETUPS, SetUpHub
 
@@ -10,6 +11,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
 
 @pytest.mark.parametrize("release", SETUPS)
 def test_a_hub_that_was_set_up_for_a_release_works(tmp_path, release):
-    with SetUpHub(tmp_path, SETUPS[release]) as hub:
+    with Site(tmp_path, count=1) as site:
+        hub = SetUpHub(site, SETUPS[release])
         hub.check()
-        assert [each["failures"] for each in hub.daemon.status()["services"]] == [0, 0]
+        assert [each["failures"] for each in hub.machine.status()["services"]] == [0, 0]

@@ -14,7 +14,7 @@ from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import rsa, serialization
 from tests.lab.hosts import Host
 from tests.lab.tcp import connects
-from tests.trials.portal_company import CLIENT_SECRET, ISSUER, PROVIDER, URL, WEB, Provider
+from tests.trials.portal_company import CLIENT_SECRET, ISSUER, PROVIDER, WEB, Company, Provider
 from tests.waiting import at_leisure
 
 PASSWORD = "a-password-of-the-trial"
@@ -49,9 +49,11 @@ def start_nginx(host: Host, directory: Path, tls: TlsFiles, locations: str) -> N
 class LemonLdap(Provider):
     """Its accounts are rows in SQLite. Its tokens survive `stop`."""
 
-    def __init__(self, directory: Path, host: Host) -> None:
-        super().__init__(directory, host)
-        self._accounts, self._sessions = directory / "accounts.db", directory / "sessions"
+    def __init__(self, company: Company) -> None:
+        super().__init__(company)
+        directory = self._directory
+        self._accounts = directory / "accounts.db"
+        self._sessions = directory / "sessions"
         (self._sessions / "lock").mkdir(parents=True)
         self._sql("CREATE TABLE accounts (uid PRIMARY KEY, password, teams)")
         (directory / "lmConf-1.json").write_text(json.dumps(self._configuration()))
@@ -60,7 +62,7 @@ class LemonLdap(Provider):
             f"[configuration]\ntype = File\ndirName = {directory}\n"
             f"[portal]\nstaticPrefix = /static\ntemplateDir = {SHARE}/templates\nlanguages = en\n"
         )
-        start_nginx(host, directory / "nginx", self.files, LOCATIONS)
+        start_nginx(self._host, directory / "nginx", company.provider_tls, LOCATIONS)
 
     def open(self, stack: ExitStack) -> None:
         self.start()
@@ -103,7 +105,7 @@ class LemonLdap(Provider):
         client = {
             "ClientID": "nefia",
             "ClientSecret": CLIENT_SECRET,
-            "RedirectUris": f"{URL}/openid/callback",
+            "RedirectUris": self._callback,
             "IDTokenSignAlg": "RS256",
             "AllowOffline": 1,
             "BypassConsent": 1,

@@ -1,4 +1,4 @@
-"""The company of the portal's trial: three hubs, a server behind them, and people outside.
+"""The company of the portal's trials: three hubs, a server behind them, and people outside.
 
     desk, with the browser  192.0.2.100 ─┐
     phone                   192.0.2.101 ─┼─ hubs 192.0.2.1-3 ── server 10.88.0.100
@@ -11,43 +11,41 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
-import shutil
+import re
 import signal
-from base64 import b64encode
-from contextlib import ExitStack
-from hashlib import sha256
+from base64 import b64decode
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
-
-from playwright.sync_api import BrowserContext, Page, expect, sync_playwright
 
 from nefia.tls.keystore import TlsFiles
-from nefia.tls.openssl import rsa, serialization, x509
-from tests.end_to_end.vpn import Hub, address_service
-from tests.lab.cluster import Cluster
-from tests.lab.hosts import Host, Switch
+from nefia.tls.openssl import rsa, serialization
+from tests.lab import faults
+from tests.lab.hosts import Host
+from tests.lab.machines.namespace import NamespaceMachine, namespaces
+from tests.lab.network import VIRTUAL_IP, Network
+from tests.lab.services import virtual_ip
+from tests.lab.site import Site
 from tests.lab.tcp import connects, listen
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.tls.certificates import Recipe, bake, write
-from tests.waiting import LIMIT_SECONDS, at_leisure
+from tests.waiting import at_leisure
 
-VIRTUAL_IP, PROVIDER, SERVER = "192.0.2.10", "192.0.2.50", "10.88.0.100"
-URL, ISSUER = f"https://{VIRTUAL_IP}", f"https://{PROVIDER}"
+INSIDE = Network("10.88.0.")
+SERVER = "10.88.0.100"
+NAT_SOURCE = "10.88.0.10"
+PROVIDER = "192.0.2.50"
+ISSUER = f"https://{PROVIDER}"
+URL = f"https://{VIRTUAL_IP}"
 NAME = "vpn.example.com"
 """The browser resolves this to the virtual IP."""
-WEB, SSH = 443, 22
+WEB = 443
+SSH = 22
 CLIENT_SECRET = "a-client-secret-of-the-trial"
-DESK_ADDRESSES = [f"192.0.2.{number}" for number in range(110, 130)]
-"""More addresses of the desk, one for each of the people who race for a link."""
-
 RAFT = {"heartbeat_timeout": "2s", "election_timeout": "2s", "leader_lease": "1s"}
 """A browser that starts beside three nodes must not cost the leader its lease."""
-QUIET = ("--disable-gpu", "--disable-quic", "--no-proxy-server")
-REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
-    console.error(`Content Security Policy: ${event.violatedDirective} ${event.blockedURI}`))"""
 
 
 def _certify(directory: Path, address: str) -> TlsFiles:
@@ -57,9 +55,11 @@ def _certify(directory: Path, address: str) -> TlsFiles:
 class Provider(Opened):
     """npm's oidc-provider. `people` are the claims of each subject."""
 
-    def __init__(self, directory: Path, host: Host) -> None:
-        self.files, self.log = _certify(directory, PROVIDER), directory / "provider.log"
-        self._directory, self._host = directory, host
+    def __init__(self, company: Company) -> None:
+        self._directory = company.directory / "provider"
+        self._host = company.site.add_host(50)
+        self._callback = f"{company.url}/openid/callback"
+        self.log = self._directory / "provider.log"
         self.people: dict[str, dict[str, Any]] = {}
 
     def open(self, stack: ExitStack) -> None:
@@ -78,7 +78,7 @@ class Provider(Opened):
         client = {"client_id": "nefia", "client_secret": CLIENT_SECRET}
         settings = {
             "issuer": ISSUER,
-            "client": client | {"redirect_uris": [f"{URL}/openid/callback"]},
+            "client": client | {"redirect_uris": [self._callback]},
             "people": self.people,
             "forged_claims": claims or {},
             "forged_query": query or {},
@@ -91,105 +91,35 @@ class Provider(Opened):
         return [secret for words in lines if words[:1] == ["issued"] for secret in words[1:]]
 
 
-class Browser(Opened):
-    """Chromium on a host. It trusts only the given certificates, and collects `complaints`."""
+class Company:
+    """A test may change `services`, `tunnel` and `portal` before it calls `form`.
 
-    def __init__(self, directory: Path, host: Host, *trusted: TlsFiles) -> None:
-        self._program, self._host, self._trusted = directory / "chromium", host, trusted
-        self.complaints: list[str] = []
+    `directory` is for files that the nodes do not write, and `host` is that of the portal's URL.
+    """
 
-    def open(self, stack: ExitStack) -> None:
-        chromium = shutil.which("chromium")
-        assert chromium, "chromium is not on the PATH"
-        command = shlex.join((*self._host.prefix, chromium))
-        self._program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
-        self._program.chmod(0o700)
-        pins = ",".join(map(_pin, self._trusted))
-        options = [*QUIET, f"--ignore-certificate-errors-spki-list={pins}"]
-        options.append(f"--host-resolver-rules=MAP {NAME} {VIRTUAL_IP}")
-        playwright = stack.enter_context(sync_playwright())
-        self._browser = playwright.chromium.launch(executable_path=self._program, args=options)
-        stack.callback(self._browser.close)
-        expect.set_options(timeout=LIMIT_SECONDS * 1000)
-
-    def person(self, **options: Any) -> Page:
-        """Return a window with cookies of its own."""
-        context: BrowserContext = self._browser.new_context(**options)
-        context.set_default_timeout(LIMIT_SECONDS * 1000)
-        context.add_init_script(REPORT_VIOLATIONS)
-        context.on("console", self._check_message)
-        context.on("weberror", lambda error: self.complaints.append(str(error.error)))
-        context.on("request", self._check_request)
-        return context.new_page()
-
-    def _check_message(self, message: Any) -> None:
-        # The trial causes error pages and outages on purpose.
-        if message.type == "error" and "Failed to load resource" not in message.text:
-            self.complaints.append(message.text)
-
-    def _check_request(self, request: Any) -> None:
-        scheme, host, *_ = urlsplit(request.url)
-        may_leave = request.is_navigation_request() or request.frame.url.startswith(ISSUER)
-        allowed = (VIRTUAL_IP, PROVIDER) if may_leave else (VIRTUAL_IP,)
-        if scheme not in ("data", "blob") and host not in (NAME, *allowed):
-            self.complaints.append(f"a request to {request.url}")
-
-
-def _pin(files: TlsFiles) -> str:
-    key = x509.load_pem_x509_certificate(files.cert.read_bytes()).public_key()
-    forms = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    return b64encode(sha256(key.public_bytes(*forms)).digest()).decode()
-
-
-class Company(Opened):
-    """What the nodes write is below `nodes`. A trial that needs the provider opens it."""
-
-    portal_host = VIRTUAL_IP
-    hub_class = Hub
-
-    def __init__(self, directory: Path, provider: type[Provider] = Provider) -> None:
-        self._make_provider = provider
-        self.directory, self.nodes = directory, directory / "nodes"
+    def __init__(self, site: Site, directory: Path, host: str) -> None:
+        self.site = site
+        self.cluster = site.cluster
+        self.directory = directory
+        self.url = f"https://{host}"
+        self.desk = site.add_host(100)
+        self.phone = site.add_host(101)
         self._phone_file = directory / "phone.conf"
+        self.server = self.add_server(SERVER)
+        listen(self.server, WEB, SSH)
+        self.tls = _certify(site.directory / "tls", host)
+        self.provider_tls = _certify(directory / "provider", PROVIDER)
+        self.tunnel = self._tunnel_service()
+        self.portal = self._portal_service()
+        self.services = [virtual_ip(), self.tunnel, self.portal]
 
-    def open(self, stack: ExitStack) -> None:
-        outside, inside = (stack.enter_context(Switch()) for _ in range(2))
-        self.desk, self.phone, provider, server, *hosts = (
-            stack.enter_context(Host()) for _ in range(7)
-        )
-        for host, address in ((self.desk, 100), (self.phone, 101), (provider, 50)):
-            outside.plug_in(host, f"192.0.2.{address}/24")
-        more = (f"ip address add {each}/24 dev eth0" for each in DESK_ADDRESSES)
-        self.desk.run("sh", "-ec", "\n".join(more))
-        inside.plug_in(server, f"{SERVER}/24")
-        listen(server, WEB, SSH)
-        self.server = server
-        self.provider = self._make_provider(self.directory / "provider", provider)
-        self.tls = _certify(self.nodes / "tls", self.portal_host)
-        self._open_browser(stack)
-        self.hubs: list[Hub] = []
-        services = self._services()
-        for number, host in enumerate(hosts, 1):
-            outside.plug_in(host, f"192.0.2.{number}/24")
-            inside.plug_in(host, f"10.88.0.{number}/24", "eth1")
-            hub = self.hub_class(self.nodes, f"node-{number}", f"10.88.0.{number}:9700", raft=RAFT)
-            hub.configure(services)
-            self._install(hub, host, stack)
-            self.hubs.append(hub)
-        self.cluster = stack.enter_context(Cluster(self.hubs)).form()
-        self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
-
-    def _open_browser(self, stack: ExitStack) -> None:
-        self.browser = stack.enter_context(
-            Browser(self.directory, self.desk, self.tls, self.provider.files)
-        )
-
-    def _install(self, hub: Hub, host: Host, stack: ExitStack) -> None:
-        hub.install(host, stack)
-
-    def _services(self) -> list[dict[str, Any]]:
+    def _tunnel_service(self) -> dict[str, Any]:
         interface = {"PrivateKey": new_pair().private, "ListenPort": str(PORT)}
-        file = write_tunnel(self.nodes, interface | {"Address": f"{HUB_IN_TUNNEL}/24"})
+        file = write_tunnel(self.site.directory, interface | {"Address": f"{HUB_IN_TUNNEL}/24"})
+        settings = {"config": str(file), "source": VIRTUAL_IP, "gateway": True}
+        return {"name": "wg0", "kind": "wireguard", **settings}
+
+    def _portal_service(self) -> dict[str, Any]:
         secret = self.directory / "client-secret"
         secret.touch(mode=0o600)
         secret.write_text(CLIENT_SECRET + "\n")
@@ -204,21 +134,28 @@ class Company(Opened):
             "devices": 2,
         }
         tls = {"tls_cert_file": str(self.tls.cert), "tls_key_file": str(self.tls.key)}
-        url = f"https://{self.portal_host}"
-        tunnel = {"config": str(file), "source": VIRTUAL_IP, "gateway": True}
-        return [
-            address_service("address", f"{VIRTUAL_IP}/24"),
-            {"name": "wg0", "kind": "wireguard", **tunnel},
-            {"name": "portal", "kind": "portal", "url": url, "user": "nobody", "openid": openid}
-            | tls,
-        ]
+        settings = {"url": self.url, "user": "nobody", "openid": openid}
+        return {"name": "portal", "kind": "portal", **settings, **tls}
 
-    def hub(self) -> Hub:
+    def add_server(self, address: str) -> Host:
+        server = self.site.add(Host())
+        self.site.machines[0].cables[-1].switch.plug_in(server, f"{address}/24")
+        return server
+
+    def send_from_virtual_ip(self) -> None:
+        """With this NAT, which a new hub has, open connections outlast a failover."""
+        address = virtual_ip(f"{NAT_SOURCE}/24", "office-address") | {"interface": "eth1"}
+        self.services.insert(1, address)
+        self.tunnel["nat_source"] = NAT_SOURCE
+
+    def form(self) -> None:
+        self.site.form(*self.services)
+        self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
+        self.client = self.site.add_client(VIRTUAL_IP, WEB)
+
+    def hub(self) -> NamespaceMachine:
         """Wait until a node runs all services and the portal listens, and return that node."""
-        found = at_leisure(
-            lambda: next((hub for hub in self.cluster.running if hub.runs_services()), None),
-            "a hub runs all services",
-        )
+        found = self.site.serving()
         at_leisure(lambda: connects(self.desk, VIRTUAL_IP, WEB), "the portal listens")
         return found
 
@@ -230,16 +167,10 @@ class Company(Opened):
     def peers(self) -> dict[str, dict[str, Any]]:
         return {each["name"]: each for each in self.hub().call("tunnel_list")["peers"]}
 
-    def kill_leader(self) -> Hub:
-        """Return the killed node, which `revive` starts again."""
-        self.cluster.wait_healthy()
-        hub = self.hub()
-        hub.kill()
-        return hub
-
-    def revive(self, hub: Hub) -> None:
-        hub.start()
-        self.cluster.wait_healthy()
+    def fail_over(self) -> None:
+        with faults.kill(self.site.settle()):
+            self.hub()
+        self.site.settle()
 
     def connect_phone(self, text: str) -> None:
         """Bring the phone's tunnel up with this file, in place of any earlier one."""
@@ -251,3 +182,33 @@ class Company(Opened):
 
     def phone_reaches(self, port: int = WEB) -> bool:
         return connects(self.phone, SERVER, port)
+
+    def assert_nowhere(self, secrets: Sequence[str], keys: Sequence[str]) -> None:
+        """Search the nodes' files and logs, for keys in each encoding of nefia or WireGuard."""
+        raw = [b64decode(key) for key in keys]
+        texts = [*secrets, *keys, *(key.hex() for key in raw)]
+        wanted = [each.encode() for each in texts] + raw
+        roots = [self.site.directory, *(each.root / "run" for each in self.site.machines)]
+        files = [path for root in roots for path in root.rglob("*") if path.is_file()]
+        assert any("portal" in each.log_text for each in self.site.machines)
+        for path in files:
+            content = path.read_bytes()
+            assert not any(each in content for each in wanted), f"{path} has a secret"
+
+
+@contextmanager
+def company_at(
+    directory: Path, timeouts: dict[str, str], *, host: str = VIRTUAL_IP, release: str | None = None
+) -> Iterator[Company]:
+    """Yield a company on a new site. Its cluster is not formed yet."""
+    kind = namespaces(raft=RAFT | timeouts, release=release)
+    with Site(directory / "nodes", kind, backbone=INSIDE) as site:
+        yield Company(site, directory, host)
+
+
+def link_in(output: str) -> str:
+    return re.search(rf"{URL}/\S+", output)[0]
+
+
+def private_key_in(file: str) -> str:
+    return re.search(r"PrivateKey = (\S+)", file)[1]

@@ -1,28 +1,24 @@
 """Take the manual's pictures again, of three real nodes after a failover. It needs root.
 
-python -m tests.trials.pictures [DIRECTORY]
+python -m tools.pictures [DIRECTORY]
 
 Run it on an idle machine, since the pictures show how long the failover took.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
+import sys
 import tempfile
-from contextlib import ExitStack
 from pathlib import Path
 
-from playwright.sync_api import expect
-
 from tests import ROOT
-from tests.end_to_end.vpn import Hub, address_service
-from tests.lab.hosts import Host
-from tests.trials.portal import administrator
-from tests.trials.portal_company import SERVER, WEB, Company
+from tests.trials.portal_browser import (
+    Browser,
+    expect,
+)
+from tests.trials.portal_company import SERVER, WEB, Company, company_at
 from tests.waiting import until
 
-OFFICE_IP = "10.88.0.10"
 HTTP_PORT = 9780
 WIDTH = 1120
 
@@ -35,20 +31,6 @@ UNUSED = {
     "reception-tablet": ("--owner", "Reception", "--group", "staff"),
     "lost-phone": ("--owner", "Warehouse", "--group", "staff"),
 }
-
-
-class CompanyWithStatusPage(Company):
-    def _services(self) -> list[dict]:
-        """The gateway sends from a virtual IP, as that of a new hub does."""
-        address, tunnel, portal = super()._services()
-        office = address_service("office-address", f"{OFFICE_IP}/24") | {"interface": "eth1"}
-        return [address, office, tunnel | {"nat_source": OFFICE_IP}, portal]
-
-    def _install(self, hub: Hub, host: Host, stack: ExitStack) -> None:
-        values = json.loads(hub.config.read_text())
-        values["http"] = {"listen": f"0.0.0.0:{HTTP_PORT}"}
-        hub.config.write_text(json.dumps(values))
-        super()._install(hub, host, stack)
 
 
 def add_devices(company: Company) -> dict[str, str]:
@@ -68,18 +50,19 @@ def connect(company: Company, file: str) -> None:
     until(company.phone_reaches, "the device reaches the server")
 
 
-def picture_portal(company: Company, picture: Path) -> None:
-    page, _ = administrator(company)
+def picture_portal(browser: Browser, picture: Path) -> None:
+    page, _ = browser.administrator()
     page.set_viewport_size({"width": WIDTH, "height": 720})
     expect(page.locator("main")).to_contain_text(f"{len(CONNECTED)} of {len(CONNECTED | UNUSED)}")
     page.screenshot(path=picture)
 
 
-def picture_status(company: Company, picture: Path) -> None:
-    follower = next(hub for hub in company.hubs if hub is not company.hub())
-    number = company.hubs.index(follower) + 1
-    page = company.browser.person(viewport={"width": WIDTH, "height": 600})
-    page.goto(f"http://192.0.2.{number}:{HTTP_PORT}/")
+def picture_status(browser: Browser, picture: Path) -> None:
+    site = browser.company.site
+    follower = site.others(site.serving())[0]
+    page = browser.person(viewport={"width": WIDTH, "height": 600})
+    browser.own_hosts.add(follower.ip)
+    page.goto(f"http://{follower.ip}:{HTTP_PORT}/")
     expect(page.locator("body")).to_contain_text(f"Peers of wg0: {len(CONNECTED)} of")
     peers = page.locator("#tunnels").bounding_box()
     upper_part = {"x": 0, "y": 0, "width": WIDTH, "height": peers["y"] + peers["height"] + 10}
@@ -87,19 +70,21 @@ def picture_status(company: Company, picture: Path) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", nargs="?", type=Path, default=ROOT / "docs")
-    pictures = parser.parse_args().directory
+    pictures = Path(sys.argv[1]) if sys.argv[1:] else ROOT / "docs"
     with (
         tempfile.TemporaryDirectory() as temporary,
-        CompanyWithStatusPage(Path(temporary)) as company,
+        company_at(Path(temporary), timeouts={}) as company,
+        Browser(company) as browser,
     ):
+        company.send_from_virtual_ip()
+        company.site.configure(http={"listen": f"0.0.0.0:{HTTP_PORT}"})
+        company.form()
         files = add_devices(company)
-        company.revive(company.kill_leader())
+        company.fail_over()
         for name in CONNECTED:
             connect(company, files[name])
-        picture_status(company, pictures / "live-page.png")
-        picture_portal(company, pictures / "portal.png")
+        picture_status(browser, pictures / "live-page.png")
+        picture_portal(browser, pictures / "portal.png")
 
 
 if __name__ == "__main__":

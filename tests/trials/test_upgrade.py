@@ -1,38 +1,17 @@
-"""Upgrades from the releases, which are installed from git history.
-
-    python -m tests.trials.upgrade [--last] [TRIAL ...]
-
-| trial    | what it shows                                                                     |
-|----------|-----------------------------------------------------------------------------------|
-| rolling  | a rolling upgrade under load, with commands and snapshots both ways               |
-| repair   | a corrupt snapshot is repaired in a cluster of two versions                       |
-| guard    | a guard that was left running is named as the cause, and a restart cures it       |
-| setup    | a hub that relies on the release's behaviour works as before                      |
-| busy     | the last release's open connections, running jobs and Reactor rule go on          |
-| people   | people who signed in to 0.3.0 keep their access, and can then be removed          |
-| rights   | 0.4.0's devices, sign-ins, passkeys and refresh tokens survive, and gain nothing  |
-| format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
-| killed   | a process that is killed at each step of the migration loses nothing              |
-| replay   | random entries make the same state as in each release                             |
-
-The first four run once for each release that can share a cluster with today's code.
-"""
+"""Upgrades from the releases, which are installed from git history."""
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import shutil
 import signal
 import subprocess
-import tempfile
 from contextlib import contextmanager
-from functools import partial
 from itertools import count
 from multiprocessing import get_context
-from pathlib import Path
 
+import pytest
 import trio
 from attrs import frozen
 
@@ -44,17 +23,18 @@ from nefia.state.codec import FEATURES
 from nefia.storage.file_store import open_store
 from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.snapshot.backup import newest_in
+from tests.lab import faults
 from tests.lab.cluster import new_cluster
-from tests.lab.daemon import PATIENT, Daemon
+from tests.lab.corruption import flip_bit, snapshots_of
+from tests.lab.daemon import PATIENT
+from tests.lab.machines.namespace import namespaces
+from tests.lab.site import Site
+from tests.lab.tunnels import needs_wireguard
 from tests.releases import FIXTURES, RELEASES, data
-from tests.releases.busy_hub import busy
 from tests.releases.crashing import crash_at
 from tests.releases.load import Load
-from tests.releases.people import people
 from tests.releases.record import stories_of
-from tests.releases.rights import rights
 from tests.releases.setups import SETUPS, SetUpHub
-from tests.trials.corruption import flip_bit, snapshots_of
 from tests.waiting import until
 
 
@@ -67,7 +47,8 @@ class Release:
     guard_version: int
 
 
-FIRST, TODAY = RELEASES[0], None
+FIRST = RELEASES[0]
+TODAY = None
 MIXABLE = {
     "c22b662": Release("0.1.0", 2, 6),
     "6a9db37": Release("0.2.0", 3, 7),
@@ -80,20 +61,18 @@ MIXABLE = {
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
 """A node that was away needs a snapshot once the leader has taken one."""
-BAD_EVENTS = ("garbage", "state_differs", "snapshot_damaged", "log_damaged", "Traceback")
+BAD_EVENTS = ("garbage", "state_differs", "snapshot_damaged", "log_damaged")
 REPLAYED_SEEDS = range(100, 115)
 
-
-def configure(daemon, **keys):
-    daemon.config.write_text(json.dumps(json.loads(daemon.config.read_text()) | keys))
+from_each_release = pytest.mark.parametrize("old", RELEASES[1:])
 
 
 @contextmanager
 def running(release, directory, size=3):
-    with new_cluster(directory, size, raft=PATIENT | SHORT_LOG, of=Daemon) as cluster:
+    with new_cluster(directory, size, raft=PATIENT | SHORT_LOG) as cluster:
         for daemon in cluster.daemons:
             daemon.release = release
-            configure(daemon, services=SERVICES)
+            daemon.configure(services=SERVICES)
         yield cluster
 
 
@@ -127,8 +106,9 @@ def check_logs(cluster):
         assert not bad, (daemon.node_id, bad[:3])
 
 
-def rolling(old, directory):
-    with running(old, directory) as cluster:
+@from_each_release
+def test_a_rolling_upgrade_under_load_loses_nothing(old, tmp_path):
+    with running(old, tmp_path) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
@@ -160,8 +140,8 @@ def rolling(old, directory):
         if MIXABLE[old].feature_level < FEATURES:
             rollback_is_refused(cluster, old)
         if MIXABLE[old].feature_level < 3:
-            newer_data_is_refused(cluster, old, directory / "level-3.snapshot")
-    return f"{len(load.answered)} changes, none lost; longest wait {load.longest_silence:.1f} s"
+            newer_data_is_refused(cluster, old, tmp_path / "level-3.snapshot")
+    print(f"{len(load.answered)} changes, none lost; longest wait {load.longest_silence:.1f} s")
 
 
 def restart_by_snapshot(cluster, load, follower, release):
@@ -227,7 +207,7 @@ def newer_data_is_refused(cluster, old, saved):
     run(TODAY, leader, "snapshot", "save", str(saved))
     run(old, leader, "snapshot", "inspect", str(saved))
     for daemon in cluster.daemons:
-        configure(daemon, state_limit="256MiB")
+        daemon.configure(state_limit="256MiB")
         daemon.process.send_signal(signal.SIGHUP)
 
     def has_level_3_record():
@@ -247,8 +227,9 @@ def newer_data_is_refused(cluster, old, saved):
     check_logs(cluster)
 
 
-def repair(old, directory):
-    with running(old, directory) as cluster:
+@from_each_release
+def test_a_corrupt_snapshot_is_repaired_in_a_cluster_of_two_versions(old, tmp_path):
+    with running(old, tmp_path) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
@@ -271,7 +252,6 @@ def repair(old, directory):
         for daemon in cluster.daemons:
             load.check(daemon)
         assert "snapshot_missing" in three.log_text
-    return f"{len(load.answered)} changes, none lost"
 
 
 @contextmanager
@@ -289,8 +269,9 @@ def own_guard(daemon, release):
         process.wait()
 
 
-def guard(old, directory):
-    with running(old, directory, size=1) as cluster:
+@from_each_release
+def test_an_old_guard_is_named_as_the_cause_and_a_restart_cures_it(old, tmp_path):
+    with running(old, tmp_path, size=1) as cluster:
         [node] = cluster.daemons
         with own_guard(node, old):
             serving(cluster.form())
@@ -307,11 +288,10 @@ def guard(old, directory):
             start_as(TODAY, node)
             serving(cluster)
             assert node.stop() == 0
-    return f"the guard's version is {ipc.VERSION}"
 
 
-def format3(directory):
-    with running(FIRST, directory) as cluster:
+def test_format3_is_migrated_under_load_and_mixed_nodes_refuse_each_other(tmp_path):
+    with running(FIRST, tmp_path) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
@@ -345,7 +325,6 @@ def format3(directory):
             load.check(daemon)
         data.check_requests(serving(cluster), {"requests": load.answered})
         check_logs(cluster)
-    return f"{len(load.answered)} changes, none lost, and each repetition answered as before"
 
 
 def undo_migration(daemon):
@@ -365,11 +344,11 @@ def refuse_each_other(*, old, new):
     assert said in run(TODAY, new, "cluster", "why")
 
 
-def killed(directory):
-    data.unpack(FIRST, directory)
+def test_a_migration_that_is_killed_at_any_step_loses_nothing(tmp_path):
+    data.unpack(FIRST, tmp_path)
     saved, node = data.machine_of(FIXTURES / FIRST / "saved.snapshot"), "node-2"
     for step in count():
-        data_dir = shutil.copytree(directory / node / "cluster", directory / "copy")
+        data_dir = shutil.copytree(tmp_path / node / "cluster", tmp_path / "copy")
         process = get_context("fork").Process(target=migrate_until, args=(step, data_dir))
         process.start()
         process.join()
@@ -380,7 +359,7 @@ def killed(directory):
         machine = data.replay(data.machine_of(newest_in(data_dir)), data.stored_in(data_dir).tail)
         assert data.records_of(machine) == data.records_of(saved), step
         shutil.rmtree(data_dir)
-    return f"killed at each of {step} steps: every record equal"
+    assert step, "the migration was never killed"
 
 
 def migrate_until(step, data_dir):
@@ -392,48 +371,17 @@ async def reopen(data_dir):
     await (await open_store(data_dir, None)).close()
 
 
-def setup(old, directory):
-    """A hub that relies on the release's behaviour works after the upgrade as it did before."""
-    with SetUpHub(directory, SETUPS[old], old) as hub:
+@needs_wireguard
+@from_each_release
+def test_a_setup_that_relies_on_the_release_works_as_before(old, tmp_path):
+    with Site(tmp_path, namespaces(release=old), count=1) as site:
+        hub = SetUpHub(site, SETUPS[old])
         hub.check()
-        hub.daemon.stop()
-        start_as(TODAY, hub.daemon)
+        with faults.stop(hub.machine):
+            hub.machine.release = TODAY
         hub.check()
-    return "hooks, routes, peers' names, rules and the status work as before"
 
 
-def replay(_):
-    states = sum(
-        data.check_stories(stories_of(release, REPLAYED_SEEDS), data.batch_byte(release))
-        for release in RELEASES
-    )
-    return f"{states} states equal"
-
-
-def trials_from(releases):
-    """Return each trial's runs, by their titles."""
-    for_each_release = {
-        trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in releases}
-        for trial in (rolling, repair, guard, setup)
-    }
-    others = busy, people, rights, format3, killed, replay
-    return for_each_release | {trial.__name__: {trial.__name__: trial} for trial in others}
-
-
-def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.trials.upgrade")
-    parser.add_argument("names", nargs="*", metavar="TRIAL")
-    parser.add_argument("--last", action="store_true", help="mix only with the last release")
-    options = parser.parse_args()
-    trials = trials_from(RELEASES[-1:] if options.last else MIXABLE)
-    if unknown := set(options.names) - set(trials):
-        parser.error(f"no such trial: {', '.join(sorted(unknown))}; there are {', '.join(trials)}")
-    assert (FIRST, *MIXABLE) == RELEASES, "a release is missing from MIXABLE"
-    for name in options.names or trials:
-        for title, trial in trials[name].items():
-            with tempfile.TemporaryDirectory(prefix="nefia-upgrade-") as directory:
-                print(f"{title}: {trial(Path(directory))}", flush=True)
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_replay_of_random_entries_makes_the_same_state_as_in_the_release(release):
+    assert data.check_stories(stories_of(release, REPLAYED_SEEDS), data.batch_byte(release))

@@ -1,48 +1,56 @@
-"""The portal in Chromium, on three real nodes with WireGuard and a real OpenID provider.
-
-python -m tests.trials.portal [--rounds 6] [--keep DIRECTORY] [TRIAL ...]
-"""
+"""The portal in Chromium, on three real nodes with WireGuard and a real OpenID provider."""
 
 from __future__ import annotations
 
-import argparse
 import html
-import io
 import re
 import ssl
 import sys
-import tempfile
 import threading
 import time
-from base64 import b64decode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import httpx2
-import zxingcpp
-from PIL import Image
-from playwright.sync_api import Page, expect
+import pytest
 
 from nefia.tls.tunnel_keys import public_key_of
+from tests.lab import faults
+from tests.lab.hosts import needs
 from tests.lab.tcp import connects
-from tests.lab.tunnels import HUB_IN_TUNNEL
+from tests.lab.tunnels import HUB_IN_TUNNEL, reaches
+from tests.trials.portal_browser import (
+    Browser,
+    click,
+    expect,
+    needs_browser,
+    scan,
+)
 from tests.trials.portal_company import (
     CLIENT_SECRET,
-    DESK_ADDRESSES,
     SERVER,
     SSH,
     URL,
     WEB,
     Company,
+    Provider,
+    company_at,
+    link_in,
+    private_key_in,
 )
-from tests.trials.tunnel_peers import reaches
 from tests.waiting import LIMIT_SECONDS, as_soon_as, at_leisure, until
 
-PHONE = {"viewport": {"width": 390, "height": 844}, "device_scale_factor": 2}
+if TYPE_CHECKING:
+    from playwright.sync_api import Page
+
+pytestmark = needs_browser
+
+DESK_ADDRESSES = [f"192.0.2.{number}" for number in range(110, 130)]
+"""More addresses of the desk, one for each of the people who race for a link."""
 BROKEN_OFF = "broken off"
 """Stands for a key whose page ended after its headers. SECURITY.md says that it is lost."""
 MOMENTS = ("", "last_index", "applied_index")
@@ -77,78 +85,34 @@ FETCH = """async ([url, form]) => {
 }"""
 
 
-def click(page: Page, name: str, role: str = "button") -> None:
-    page.get_by_role(role, name=name, exact=True).first.click()
+@pytest.fixture
+def company(tmp_path, timeouts):
+    with company_at(tmp_path, timeouts) as opened:
+        opened.form()
+        yield opened
 
 
-def link_in(output: str) -> str:
-    return re.search(rf"{URL}/\S+", output)[0]
+@pytest.fixture
+def browser(company):
+    return company.site.add(Browser(company))
 
 
-def scan(page: Page) -> str:
-    """Return the file in the page's QR code, read from a screenshot as a camera would."""
-    page.get_by_role("img", name="QR code").scroll_into_view_if_needed()
-    picture = Image.open(io.BytesIO(page.screenshot()))
-    # Other formats are now and then found in the page's text.
-    [code] = zxingcpp.read_barcodes(picture, formats=zxingcpp.BarcodeFormat.QRCode)
-    return code.text
-
-
-def private_key_in(file: str) -> str:
-    return re.search(r"PrivateKey = (\S+)", file)[1]
-
-
-def administrator(company: Company) -> tuple[Page, str]:
-    """Return a window that is signed in by a link, and that link."""
-    page, link = company.browser.person(), link_in(company.nefia("portal", "login", "helpdesk"))
-    page.goto(link)
-    click(page, "Sign in")
-    expect(page.get_by_role("button", name="Sign out")).to_be_visible()
-    return page, link
-
-
-def accept(company: Company, link: str) -> tuple[Page, str]:
-    """Use an invitation on the phone, and wait until it reaches the server. Return the file too."""
-    page = company.browser.person(**PHONE)
-    page.goto(link)
-    page.get_by_role("button", name="Set up this device").dblclick(delay=40)
-    file = scan(page)
-    expect(page.locator("#connection")).to_contain_text("Waiting for the device")
-    company.connect_phone(file)
-    until(company.phone_reaches, "the phone reaches the server")
-    expect(page.locator("#connection")).to_contain_text("Connected")
-    return page, file
-
-
-def assert_nowhere(company: Company, secrets: Sequence[str], keys: Sequence[str]) -> None:
-    """Search the nodes' files and logs, for keys in each encoding that nefia or WireGuard uses."""
-    raw = [b64decode(key) for key in keys]
-    wanted = [*(each.encode() for each in (*secrets, *keys, *(key.hex() for key in raw))), *raw]
-    roots = [company.nodes, *(Path(f"/proc/{hub.host.pid}/root/run") for hub in company.hubs)]
-    files = [path for root in roots for path in root.rglob("*") if path.is_file()]
-    assert any(b"portal" in hub.log.read_bytes() for hub in company.hubs)
-    contents = ((path, path.read_bytes()) for path in files)
-    found = [path for path, content in contents if any(each in content for each in wanted)]
-    assert not found, found
-    print(f"none of {len(wanted)} secrets is in {len(files)} files of the nodes")
-
-
-def invitation(company: Company, _: argparse.Namespace) -> None:
-    admin, login = administrator(company)
+def test_an_invitation_works_once_and_its_device_outlasts_a_failover(company, browser):
+    admin, login = browser.administrator()
     click(admin, "Invite", "link")
     admin.get_by_label("Person").fill("Anna <b>Keller</b>")
     click(admin, "Continue")
     admin.get_by_label("Device name").fill("anna-phone")
     click(admin, "Create link")
     link = admin.locator("#link").inner_text().strip()
-    company.browser.person().goto(link)
+    browser.person().goto(link)
     assert not company.peers(), "a preview of the link adds nothing"
 
-    page, file = accept(company, link)
+    page, file = browser.accept(link)
     with page.expect_download() as download:
         click(page, "Download the file")
     assert download.value.path().read_text().strip() == file.strip()
-    stranger = company.browser.person()
+    stranger = browser.person()
     assert stranger.goto(link).status == 410
     assert private_key_in(file) not in stranger.content()
     assert page.reload().status == 410, "the key is shown once"
@@ -159,56 +123,52 @@ def invitation(company: Company, _: argparse.Namespace) -> None:
     expect(admin.locator("#state")).to_have_text("Connected")
 
     # The administrator's page stays open through the failover, and its form must still work.
-    killed, began = company.kill_leader(), time.monotonic()
-    successor = company.hub()
-    print(f"{killed.node_id} killed: the portal is back after {time.monotonic() - began:.1f} s")
-    until(company.phone_reaches, "the phone reaches the server through the next hub")
-    click(admin, "Disable")
-    expect(admin.locator("#state")).to_have_text("Disabled")
-    assert not company.phone_reaches()
-    company.connect_phone(file)
-    assert not any(company.phone_reaches() for _ in range(4)), "a new handshake fails too"
-    admin.goto(URL)
-    expect(admin.get_by_text(successor.node_id).first).to_be_visible()
+    with faults.kill(company.site.settle()):
+        successor = company.hub()
+        until(company.phone_reaches, "the phone reaches the server through the next hub")
+        click(admin, "Disable")
+        expect(admin.locator("#state")).to_have_text("Disabled")
+        assert not company.phone_reaches()
+        company.connect_phone(file)
+        assert not any(company.phone_reaches() for _ in range(4)), "a new handshake fails too"
+        admin.goto(URL)
+        expect(admin.get_by_text(successor.node_id).first).to_be_visible()
 
-    click(admin, "anna-phone", "link")
-    click(admin, "Enable")
-    company.connect_phone(file)
-    until(company.phone_reaches, "the enabled phone reaches the server")
-    history = company.nefia("cluster", "history").splitlines()
-    assert [line for line in history if "disabled" in line and "helpdesk" in line], history
-    company.revive(killed)
+        click(admin, "anna-phone", "link")
+        click(admin, "Enable")
+        company.connect_phone(file)
+        until(company.phone_reaches, "the enabled phone reaches the server")
+        history = company.nefia("cluster", "history").splitlines()
+        assert [line for line in history if "disabled" in line and "helpdesk" in line], history
     company.cluster.wait_equal()
     cookies = [each["value"] for window in (admin, page) for each in window.context.cookies()]
     links = [each.rpartition("/")[2] for each in (link, login)]
-    assert_nowhere(company, [*cookies, *links], [private_key_in(file)])
+    company.assert_nowhere([*cookies, *links], [private_key_in(file)])
 
 
-def contractor(company: Company, _: argparse.Namespace) -> None:
+def test_a_contractor_reaches_one_port_through_failovers_and_reloads(company, browser):
     """The probes of what is forbidden never pause, so they would find a brief opening."""
     company.nefia("tunnel", "access", "allow", "contractors", SERVER, "--port", f"{WEB}/tcp")
     link = link_in(company.nefia("tunnel", "invite", "carl-laptop", "--group", "contractors"))
-    accept(company, link)
+    browser.accept(link)
     log = company.directory / "probes.log"
     company.phone.keep(sys.executable, "-uc", PROBES, SERVER, str(SSH), output=log)
 
     def check(when: str) -> None:
         until(company.phone_reaches, f"the contractor reaches the allowed port {when}")
-        assert not company.phone_reaches(SSH)
+        assert not company.phone_reaches(SSH), when
         assert not reaches(company.phone, SERVER)
         assert not reaches(company.phone, HUB_IN_TUNNEL)
         assert not connects(company.phone, HUB_IN_TUNNEL, WEB)
         assert not log.read_text(), log.read_text()
-        print(f"only the allowed port is open {when}")
 
     check("at first")
     for _failover in range(2):
-        killed = company.kill_leader()
-        company.hub()
-        check("after a failover")
-        company.hub().host.run("nft", "flush", "ruleset")
-        check("after a firewall reload")
-        company.revive(killed)
+        with faults.kill(company.site.settle()):
+            company.hub()
+            check("after a failover")
+            company.hub().host.run("nft", "flush", "ruleset")
+            check("after a firewall reload")
     company.nefia("tunnel", "access", "allow", "contractors", SERVER, "--port", f"{SSH}/tcp")
     until(log.read_text, "the probes notice an open port")
 
@@ -240,12 +200,16 @@ def _use(company: Company, link: str, start: threading.Barrier, retried: set, ad
     return BROKEN_OFF if 200 in statuses else ""
 
 
-def race(company: Company, options: argparse.Namespace) -> None:
-    keys, count = [], len(DESK_ADDRESSES)
-    for number in range(options.rounds):
-        name, start = f"guest-{number}", threading.Barrier(count + 1)
+def test_one_person_wins_a_race_for_a_link_while_the_leader_dies(company, sized):
+    company.desk.shell(*(f"ip address add {each}/24 dev eth0" for each in DESK_ADDRESSES))
+    keys = []
+    count = len(DESK_ADDRESSES)
+    for number in range(sized(1, 6)):
+        name = f"guest-{number}"
+        start = threading.Barrier(count + 1)
         link = link_in(company.nefia("tunnel", "invite", name))
-        leader, retried = company.hub(), set()
+        leader = company.site.settle()
+        retried = set()
         moment = MOMENTS[number % len(MOMENTS)]
         with ThreadPoolExecutor(count) as people:
             use = partial(_use, company, link, start, retried)
@@ -255,8 +219,8 @@ def race(company: Company, options: argparse.Namespace) -> None:
             start.wait(LIMIT_SECONDS)
             if moment:
                 as_soon_as(lambda: leader.status()[moment] > index, "a use", pause=0)  # noqa: B023
-            leader.kill()
-            won = [key for key in answers if key]
+            with faults.kill(leader):
+                won = [key for key in answers if key]
         peers = company.peers()
         assert len(won) == 1, f"{len(won)} people got a key"
         assert sorted(peers) == sorted(f"guest-{each}" for each in range(number + 1))
@@ -266,14 +230,13 @@ def race(company: Company, options: argparse.Namespace) -> None:
             assert peers[name]["public_key"] == public_key_of(won[0])
             print(f"one peer and one key of {count} uses; {len(retried)} had to try again")
             keys += won
-        company.revive(leader)
     company.cluster.wait_equal()
-    assert_nowhere(company, [], keys)
+    company.assert_nowhere([], keys)
 
 
-def sign_in(company: Company, account: str, during: Callable[[], object] = bool) -> Page:
+def sign_in(browser: Browser, account: str, during: Callable[[], object] = bool) -> Page:
     """Return a new window after a sign-in. `during` is called while it is at the provider."""
-    page = company.browser.person()
+    page = browser.person()
     page.goto(URL)
     click(page, "Sign in with your company account", "link")
     page.get_by_label("Account").fill(account)
@@ -283,15 +246,15 @@ def sign_in(company: Company, account: str, during: Callable[[], object] = bool)
     return page
 
 
-def _is_refused(company: Company, account: str, heading: str, cause: str) -> None:
-    hub = company.hub()
-    before, logged = hub.call("sign_in_list")["sign_ins"], len(hub.log_text)
-    page = sign_in(company, account)
+def _is_refused(browser: Browser, account: str, heading: str, cause: str) -> None:
+    hub = browser.company.hub()
+    before = hub.call("sign_in_list")["sign_ins"]
+    logged = len(hub.log_text)
+    page = sign_in(browser, account)
     expect(page.get_by_role("heading", name=heading)).to_be_visible()
     until(lambda: cause in hub.log_text[logged:], f"the log says {cause}")
     assert hub.call("sign_in_list")["sign_ins"] == before
     page.context.close()
-    print(f"refused: {cause}")
 
 
 def _add_device(page: Page, name: str) -> str:
@@ -325,96 +288,67 @@ def _cannot_touch(company: Company, page: Page, name: str) -> None:
         assert after[setting] == before[setting]
 
 
-def _loses_group(company: Company, account: str) -> None:
+def _loses_group(browser: Browser, provider: Provider, account: str) -> None:
     """The owner of the connected phone stays admitted, but matches no entry of `groups`."""
-    provider, claims = company.provider, company.provider.people[account]
+    company = browser.company
+    claims = provider.people[account]
     company.nefia("tunnel", "access", "allow", "staff", SERVER, "--default", "any")
     until(company.phone_reaches, "the phone reaches the server by its group")
     provider.people[account] = claims | {"groups": ["interns"]}
     provider.configure()
-    expect(sign_in(company, account).get_by_text("in none of the groups")).to_be_visible()
+    expect(sign_in(browser, account).get_by_text("in none of the groups")).to_be_visible()
     until(lambda: not company.phone_reaches(), "the phone is cut off")
     provider.people[account] = claims
     provider.configure()
-    sign_in(company, account)
+    sign_in(browser, account)
     until(company.phone_reaches, "the phone has its group again")
-    print("a person who matches no group reaches nothing, although the default is any")
 
 
-def _outage(company: Company, anna: Page, name: str) -> None:
+def _outage(browser: Browser, anna: Page, name: str) -> None:
     """A new portal starts while the provider is down."""
-    company.revive(company.kill_leader())
-    company.hub()
-    visitor = company.browser.person()
+    company = browser.company
+    company.fail_over()
+    visitor = browser.person()
     visitor.goto(URL)
     click(visitor, "Sign in with your company account", "link")
     expect(visitor.get_by_role("heading", name="You cannot sign in right now")).to_be_visible()
     until(company.phone_reaches, "the phone works without the provider")
     _add_device(anna, "laptop")
-    administrator(company)
+    browser.administrator()
     assert {each["state"] for each in company.peers().values()} == {"active"}
     assert name in company.peers()
-    print("without the provider, nobody is disabled, and sign-ins and links work")
 
 
-def openid(company: Company, _: argparse.Namespace) -> None:
-    provider = company.provider
+@needs("node")
+def test_openid_admits_the_right_people_to_their_own_devices(company, browser):
+    provider = Provider(company)
     anna = {"preferred_username": "anna", "email": "anna@example.com", "groups": ["everybody"]}
     admin = {"preferred_username": "ida", "groups": "it"}
     provider.people = {"anna": anna, "namesake": anna, "ida": admin, "visitor": {"groups": ["x"]}}
     with provider:
         for claims, query, cause in FORGERIES:
             provider.configure(claims, query)
-            _is_refused(company, "anna", "The sign-in failed", cause)
+            _is_refused(browser, "anna", "The sign-in failed", cause)
         provider.configure()
-        _is_refused(company, "visitor", "This account may not use the VPN", "openid_not_admitted")
+        _is_refused(browser, "visitor", "This account may not use the VPN", "openid_not_admitted")
 
-        def fail_over() -> None:
-            company.revive(company.kill_leader())
-            company.hub()
-
-        page = sign_in(company, "anna", during=fail_over)
+        page = sign_in(browser, "anna", during=company.fail_over)
         file = _add_device(page, "phone")
         company.connect_phone(file)
         until(company.phone_reaches, "the phone reaches the server")
         [(name, peer)] = company.peers().items()
         assert peer["group"] == "staff"
         assert peer["expires_at"]
-        _cannot_touch(company, sign_in(company, "namesake"), name)
-        print("a person with the same name and email can neither see nor change the device")
+        _cannot_touch(company, sign_in(browser, "namesake"), name)
 
-        ida = sign_in(company, "ida")
+        ida = sign_in(browser, "ida")
         click(ida, name, "link")
         click(ida, "Disable")
         expect(ida.locator("#state")).to_have_text("Disabled")
-        expect(sign_in(company, "anna").get_by_text("Disabled").first).to_be_visible()
+        expect(sign_in(browser, "anna").get_by_text("Disabled").first).to_be_visible()
         assert not company.phone_reaches(), "signing in enables nothing"
         click(ida, "Enable")
         company.connect_phone(file)
-        _loses_group(company, "anna")
-    _outage(company, page, name)
-    assert_nowhere(company, [CLIENT_SECRET, *provider.issued()], [private_key_in(file)])
-
-
-TRIALS = {each.__name__: each for each in (invitation, openid, race, contractor)}
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", metavar="TRIAL", nargs="*", default=TRIALS, help=", ".join(TRIALS))
-    parser.add_argument("--rounds", type=int, default=6, help="the failovers of `race`")
-    parser.add_argument("--keep", type=Path, help="a directory in which to leave files and logs")
-    options = parser.parse_args()
-    for name in options.names:
-        with tempfile.TemporaryDirectory() as temporary:
-            directory = options.keep / name if options.keep else Path(temporary)
-            directory.mkdir(parents=True, exist_ok=not options.keep)
-            print(f"{name}:", flush=True)
-            with Company(directory) as company:
-                TRIALS[name](company, options)
-                assert not company.browser.complaints, company.browser.complaints
-                assert not [hub.node_id for hub in company.hubs if "Traceback" in hub.log_text]
-
-
-if __name__ == "__main__":
-    main()
+        _loses_group(browser, provider, "anna")
+    _outage(browser, page, name)
+    company.assert_nowhere([CLIENT_SECRET, *provider.issued()], [private_key_in(file)])

@@ -1,77 +1,48 @@
-"""The help desk's daily jobs in Chromium, at desktop and phone width, on three real nodes.
-
-python -m tests.trials.portal_help_desk [--screenshots DIRECTORY]
-"""
+"""The help desk's daily jobs in Chromium, at desktop and phone width, on three real nodes."""
 
 from __future__ import annotations
 
-import argparse
 import csv
 import os
 import re
 import signal
-import tempfile
-import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from playwright.sync_api import expect
+import pytest
 
 from tests.lab.tcp import connects
 from tests.processes import lives
-from tests.trials.portal import (
-    PHONE,
-    accept,
-    administrator,
-    assert_nowhere,
+from tests.trials.portal_browser import (
+    VIEWPORTS,
+    Browser,
+    Desk,
     click,
+    expect,
+    needs_browser,
+)
+from tests.trials.portal_company import (
+    SERVER,
+    SSH,
+    URL,
+    WEB,
+    Company,
+    company_at,
     link_in,
     private_key_in,
 )
-from tests.trials.portal_company import SERVER, SSH, URL, WEB, Company
 from tests.waiting import until
 
-VIEWPORTS = {"desktop": {"width": 1280, "height": 800}, "phone": PHONE["viewport"]}
-GUEST, OTHER = "guest@example.com", "somebody.with.a.long.name@example.com"
+pytestmark = needs_browser
+
+GUEST = "guest@example.com"
+OTHER = "somebody.with.a.long.name@example.com"
 PASTED = f"Name\tE-mail\tGroup\tRoom\nA Guest\t{GUEST}\tsales\t7\nAnother\t{OTHER}\t\t9\n"
-
-
 PAYROLL = "10.88.0.20"
 
 
-class CompanyWithEditing(Company):
-    def _services(self):
-        *others, portal = super()._services()
-        return [*others, portal | {"edit_access": True}]
-
-
-class Desk:
-    """Only the rules, the log's retention and the first sign-in link come from a shell."""
-
-    def __init__(self, company: Company, width: str, screenshots: Path) -> None:
-        self.company, self.width, self.screenshots = company, width, screenshots
-        company.nefia("tunnel", "access", "allow", "sales", SERVER, "--port", f"{WEB}/TCP")
-        company.nefia("tunnel", "log", "keep", "30d")
-        self.page, _ = administrator(company)
-        self.page.set_viewport_size(VIEWPORTS[width])
-
-    def sees(self, text: str, name: str) -> None:
-        expect(self.page.locator("main")).to_contain_text(text)
-        self.page.screenshot(path=self.screenshots / f"{self.width}-{name}.png", full_page=True)
-        assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), name
-        for tab in self.page.locator("nav [aria-current]").all():
-            box = tab.bounding_box()
-            assert 0 <= box["x"] <= self.page.viewport_size["width"] - box["width"], name
-
-    def follow(self, *links: str) -> None:
-        for each in links:
-            click(self.page, each, "link")
-            self.page.wait_for_load_state()
-
-    def submit(self, button: str, typed: dict[str, str]) -> None:
-        for label, text in typed.items():
-            self.page.get_by_label(label, exact=True).fill(text)
-        click(self.page, button)
+class HelpDesk(Desk):
+    """Each job builds on the devices and people that the earlier jobs have left."""
 
     def invite(self) -> str:
         self.follow("Invitations", "Invite many")
@@ -88,7 +59,7 @@ class Desk:
 
     def download_across_a_failover(self, link: str) -> str:
         company = self.company
-        guest, file = accept(company, link)
+        guest, file = self.browser.accept(link)
         guest.context.set_offline(True)
         click(guest, "Download the file")
         expect(guest.get_by_role("alert")).to_contain_text("Keep this page open")
@@ -96,8 +67,7 @@ class Desk:
         self.follow("Devices", GUEST)
         click(self.page, "Disable")  # So the next leader has no handshake of its own.
         expect(self.page.locator("#state")).to_have_text("Disabled")
-        company.revive(company.kill_leader())
-        company.hub()
+        company.fail_over()
         with guest.expect_download() as download:
             click(guest, "Download the file")
         assert download.value.path().read_bytes().strip() == file.encode().strip()
@@ -165,7 +135,7 @@ class Desk:
 
     def set_up(self, link: str) -> str:
         """Use a link, without connecting the device, and return its file."""
-        page = self.company.browser.person(viewport=VIEWPORTS[self.width])
+        page = self.browser.person(viewport=VIEWPORTS[self.width])
         page.goto(link)
         click(page, "Set up this device")
         return page.locator("#file").text_content()
@@ -184,7 +154,7 @@ class Desk:
         self.sees("1 device", "whom-known")
         self.follow("Invite Gina Roe")
         self.submit("Create link", {"Device name": "phone"})
-        accept(self.company, self.link())
+        self.browser.accept(self.link())
         assert not self.company.phone_reaches(SSH)
         laptop, phone = (self.company.peers()[name] for name in ("laptop", "phone"))
         assert phone["expires_at"][:10] == laptop["expires_at"][:10] == day
@@ -195,7 +165,7 @@ class Desk:
         click(self.page, "Revoke key and create link")
         self.sees("The old key is revoked", "lost-link")
         assert not self.company.phone_reaches()
-        accept(self.company, self.link())
+        self.browser.accept(self.link())
 
     def hand_out_a_new_name_server(self) -> None:
         self.follow("Access", "Name servers")
@@ -210,8 +180,7 @@ class Desk:
         assert self.company.phone_reaches()
         laptop, phone = self.page.locator("code.link").all_inner_texts()
         assert f"DNS = {SERVER}" in self.set_up(laptop)
-        self.company.revive(self.company.kill_leader())
-        self.company.hub()
+        self.company.fail_over()
         file = self.set_up(phone)
         assert not self.company.phone_reaches()
         self.reconnect(file.replace(f"DNS = {SERVER}\n", ""))  # The phone has no resolvconf.
@@ -260,7 +229,7 @@ class Desk:
         company.server.run("ip", "address", "add", f"{PAYROLL}/24", "dev", "eth0")
         self.change_rules("Add rule", {"Group": "staff", "May reach": "10.88.0.0/24"}, "Gains")
         company.nefia("tunnel", "defaults", "--unset", "dns")
-        accept(company, link_in(company.nefia("tunnel", "invite", "Fred", "--group", "staff")))
+        self.browser.accept(link_in(company.nefia("tunnel", "invite", "Fred", "--group", "staff")))
         until(lambda: connects(company.phone, PAYROLL, WEB), "staff reach payroll")
 
         self.change_rules("Add name", {"Name": "payroll", "Stands for": PAYROLL}, "Nobody gains")
@@ -296,42 +265,32 @@ class Desk:
 def freeze(company: Company) -> None:
     hub = company.hub()
     listener = hub.host.run("ss", "-Hltnp", "sport = :443")
-    pid, began = int(re.search(r"pid=(\d+)", listener)[1]), time.monotonic()
+    pid = int(re.search(r"pid=(\d+)", listener)[1])
     assert str(company.directory) in Path(f"/proc/{pid}/cmdline").read_text()
     os.kill(pid, signal.SIGSTOP)
     until(lambda: "portal_silent" in str(hub.status()), "status warns")
-    print(f"status warns of a frozen portal after {time.monotonic() - began:.1f} s")
     until(lambda: not lives(pid), "the frozen portal is ended")
     assert company.hub() is hub
     assert "portal_silent" not in str(hub.status())
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--screenshots", type=Path, help="a directory in which to leave them")
-    options = parser.parse_args()
-    for width in VIEWPORTS:
-        with (
-            tempfile.TemporaryDirectory() as directory,
-            CompanyWithEditing(Path(directory)) as company,
-        ):
-            desk = Desk(company, width, options.screenshots or Path(directory))
-            file = desk.download_across_a_failover(desk.invite())
-            desk.tidy_devices()
-            desk.manage_a_person(file)
-            desk.invite_a_contractor_with_two_devices()
-            desk.replace_a_lost_phone()
-            desk.hand_out_a_new_name_server()
-            desk.dismiss_a_leaver_with_an_overlooked_device()
-            desk.answer_an_auditor()
-            desk.keep_staff_from_payroll()
-            desk.renew_an_expired_device()
-            freeze(company)
-            assert_nowhere(company, [], [private_key_in(file)])
-            assert not company.browser.complaints, company.browser.complaints
-            assert not [hub.node_id for hub in company.hubs if "Traceback" in hub.log_text]
-            print(f"all daily jobs are done at {width} width")
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("width", VIEWPORTS)
+def test_the_daily_jobs_take_effect_on_a_real_client(tmp_path, timeouts, width):
+    with company_at(tmp_path, timeouts) as company, Browser(company) as browser:
+        company.portal["edit_access"] = True
+        company.form()
+        company.nefia("tunnel", "access", "allow", "sales", SERVER, "--port", f"{WEB}/TCP")
+        company.nefia("tunnel", "log", "keep", "30d")
+        desk = HelpDesk(browser, width)
+        file = desk.download_across_a_failover(desk.invite())
+        desk.tidy_devices()
+        desk.manage_a_person(file)
+        desk.invite_a_contractor_with_two_devices()
+        desk.replace_a_lost_phone()
+        desk.hand_out_a_new_name_server()
+        desk.dismiss_a_leaver_with_an_overlooked_device()
+        desk.answer_an_auditor()
+        desk.keep_staff_from_payroll()
+        desk.renew_an_expired_device()
+        freeze(company)
+        company.assert_nowhere([], [private_key_in(file)])
