@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import random
+import signal
 import statistics
 import sys
 import tempfile
@@ -27,8 +28,8 @@ from attrs import frozen
 from benchmarks.measure import machine, positive, require_known, table
 from tests.disturbed.changes import Changes
 from tests.disturbed.disturbances import Cut, Disturbance, Loss, Stall, Target
+from tests.disturbed.hubs import Hubs, KeepalivedHubs, NefiaHubs
 from tests.disturbed.probes import longest_pause, silent_seconds
-from tests.disturbed.site import NODES, KeepalivedSite, NefiaSite, Site, exit_on_signals
 from tests.releases import RELEASES
 
 EVENTS = {
@@ -43,10 +44,10 @@ EVENTS = {
     "follower-disks": Stall(Target.FOLLOWERS, 10),
     "all-disks": Stall(Target.ALL, 5),
 }
-PRODUCTS: dict[str, Callable[[Path], Site]] = {
-    "nefia": NefiaSite,
-    RELEASES[-1]: partial(NefiaSite, releases=[RELEASES[-1] for _ in NODES]),
-    "keepalived": KeepalivedSite,
+PRODUCTS: dict[str, Callable[[Path], Hubs]] = {
+    "nefia": NefiaHubs,
+    RELEASES[-1]: partial(NefiaHubs, releases=[RELEASES[-1]] * 3),
+    "keepalived": KeepalivedHubs,
 }
 PHASE_SECONDS = 1.0
 """An event begins at a random time within this, the longest interval of any product's heartbeat."""
@@ -73,18 +74,18 @@ Results = dict[str, list[Outcome]]
 """One product's outcomes, by event."""
 
 
-def trial(product: str, site: Site, event: Disturbance) -> Outcome:
+def trial(product: str, hubs: Hubs, event: Disturbance) -> Outcome:
     time.sleep(random.uniform(0, PHASE_SECONDS))
-    site.settle()
-    site.observe()
+    hubs.settle()
+    hubs.observe()
     # A disk that nobody writes to may stall unnoticed. keepalived has nothing to write.
-    writes = isinstance(event, Stall) and isinstance(site, NefiaSite)
-    with Changes(site) if writes else nullcontext():
-        effect = event.apply(site)
+    writes = isinstance(event, Stall) and isinstance(hubs, NefiaHubs)
+    with Changes(hubs) if writes else nullcontext():
+        effect = event.apply(hubs)
     time.sleep(max(0.0, effect.ended + AFTER_SECONDS - time.time()))
-    site.wait_ready()
-    site.settle()
-    seen = site.observe()
+    hubs.wait_ready()
+    hubs.settle()
+    seen = hubs.observe()
     outcome = Outcome(
         lasted=effect.seconds,
         address_silence=silent_seconds(seen.address),
@@ -104,24 +105,21 @@ def trial(product: str, site: Site, event: Disturbance) -> Outcome:
     return outcome
 
 
-def measure(product: str, events: Sequence[str], trials: int, logs: Path | None) -> Results:
+def measure(product: str, events: Sequence[str], trials: int) -> Results:
     """Run the trials. If a site does not recover from one, return the results so far.
 
     Each round has a new site, because nefia moves the lead when cuts recur.
     """
     results: Results = {event: [] for event in events}
-    for number in range(trials):
+    for _ in range(trials):
         with tempfile.TemporaryDirectory() as directory:
             try:
-                with PRODUCTS[product](Path(directory)) as site:
+                with PRODUCTS[product](Path(directory)) as hubs:
                     for event in events:
-                        results[event].append(trial(product, site, EVENTS[event]))
+                        results[event].append(trial(product, hubs, EVENTS[event]))
             except AssertionError:
                 traceback.print_exc()
                 break
-            finally:
-                for log in Path(directory).glob("*.log") if logs else ():
-                    (logs / f"{product}-{number}-{log.name}").write_bytes(log.read_bytes())
     return results
 
 
@@ -165,22 +163,32 @@ def report(found: dict[str, Results], events: Sequence[str]) -> str:
     )
 
 
+def exit_on_signals() -> None:
+    """Turn the first SIGINT, SIGTERM or SIGHUP into SystemExit, so that sites are closed."""
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+    def end(number: int, _frame: object) -> None:
+        for each in numbers:
+            signal.signal(each, lambda *_: None)
+        sys.exit(128 + number)
+
+    for number in numbers:
+        signal.signal(number, end)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("events", metavar="EVENT", nargs="*", help=", ".join(EVENTS))
     parser.add_argument("--product", action="append", choices=PRODUCTS, help="by default all")
     parser.add_argument("--trials", type=positive, default=5)
-    parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the nodes' logs there")
     options = parser.parse_args()
     require_known(parser, options.events, EVENTS)
     events = [*dict.fromkeys(options.events or EVENTS)]
     products = [*dict.fromkeys(options.product or PRODUCTS)]
-    if options.logs:
-        options.logs.mkdir(parents=True, exist_ok=True)
     print(f"{machine()}\n", flush=True)
     exit_on_signals()
     with Pool(len(products)) as pool:  # Its exit sends SIGTERM to each process, and waits for it.
-        run = partial(measure, events=events, trials=options.trials, logs=options.logs)
+        run = partial(measure, events=events, trials=options.trials)
         found = dict(zip(products, pool.map(run, products), strict=True))
         pool.close()
         pool.join()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from tests.disturbed.site import NefiaSite
+from tests.disturbed.hubs import NefiaHubs
 from tests.lab.cluster import all_tasks
 from tests.lab.daemon import Daemon
 from tests.lab.node import CALL_SECONDS
@@ -18,8 +18,8 @@ CHANGE_SECONDS = 0.5
 class Changes(Opened):
     """Pushes two tasks a second, through the node that served last."""
 
-    def __init__(self, site: NefiaSite) -> None:
-        self._site = site
+    def __init__(self, hubs: NefiaHubs) -> None:
+        self._hubs = hubs
         self.sent = 0
         self.acknowledged: list[tuple[str, int]] = []
         """The id and payload of each task."""
@@ -30,7 +30,7 @@ class Changes(Opened):
 
     def _begin(self) -> None:
         self.sent += 1
-        self._threads.submit(self._push, self._site.daemons[self._site.owner], self.sent)
+        self._threads.submit(self._push, self._hubs.owner, self.sent)
 
     def _push(self, daemon: Daemon, payload: int) -> None:
         if answer := daemon.ask("queue_push", CALL_SECONDS, payload=payload, forward=True):

@@ -19,6 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.lab.hosts import Host
+from tests.lab.machines.namespace import NamespaceMachine
 
 BLOCK_BYTES = 4096
 MOUNT = """
@@ -71,6 +72,18 @@ class Disk:
             stdout=subprocess.PIPE,
             start_new_session=True,
         )
+
+
+class MachineWithDisk(NamespaceMachine):
+    """Its state directory is on a `disk`, which is new at each boot."""
+
+    def start_system(self, power: ExitStack) -> None:
+        super().start_system(power)
+        self.disk = Disk(self.host, self.state_dir)
+
+    @property
+    def socket(self) -> Path:
+        return self.disk.directory / "admin.sock"
 
 
 def stall(disks: Sequence[Disk], seconds: float) -> float:

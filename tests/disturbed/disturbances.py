@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import statistics
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
 from enum import Enum
 from functools import partial
 
 from attrs import frozen
 
 from tests.disturbed.disks import stall
+from tests.disturbed.hubs import Hubs
 from tests.disturbed.links import LOSS_PERCENT
 from tests.disturbed.probes import (
     REORDER_SECONDS,
@@ -23,8 +23,8 @@ from tests.disturbed.probes import (
     round_trips,
     silent_seconds,
 )
-from tests.disturbed.site import ADDRESSES, NODES, NefiaSite, Site
-from tests.end_to_end.gateways import signal_all
+from tests.lab import faults
+from tests.lab.machines.base import Machine
 
 MARGIN_SECONDS = 2 * REORDER_SECONDS
 """A link is probed for this much longer than it is disturbed."""
@@ -37,14 +37,14 @@ class Target(Enum):
     FOLLOWERS = "both followers"
     ALL = "all nodes"
 
-    def nodes(self, site: Site) -> list[int]:
-        first, second = (node for node in NODES if node != site.owner)
+    def nodes(self, hubs: Hubs) -> list[Machine]:
+        first, second = hubs.site.others(hubs.owner)
         return {
-            Target.LEADER: [site.owner],
+            Target.LEADER: [hubs.owner],
             Target.FOLLOWER: [first],
             Target.OTHER_FOLLOWER: [second],
             Target.FOLLOWERS: [first, second],
-            Target.ALL: [*NODES],
+            Target.ALL: hubs.site.machines,
         }[self]
 
 
@@ -66,7 +66,7 @@ class Disturbance(ABC):
     seconds: float
 
     @abstractmethod
-    def apply(self, site: Site) -> Effect:
+    def apply(self, hubs: Hubs) -> Effect:
         """Disturb the site, and return when that is over."""
 
     @property
@@ -78,9 +78,14 @@ class Cut(Disturbance):
     def __str__(self) -> str:
         return f"{self.target.value} cut off for {self._duration}"
 
-    def apply(self, site: Site) -> Effect:
-        nodes = self.target.nodes(site)
-        probes, ended = _probe_link(site, nodes[0], partial(site.links.cut, nodes, self.seconds))
+    def apply(self, hubs: Hubs) -> Effect:
+        nodes = self.target.nodes(hubs)
+
+        def cut() -> None:
+            with faults.partition(*nodes, seconds=self.seconds):
+                time.sleep(self.seconds)
+
+        probes, ended = _probe_link(hubs, nodes[0], cut)
         return Effect(silent_seconds(probes), ended)
 
 
@@ -94,9 +99,9 @@ class Loss(Disturbance):
         delay = f"{self.round_trip * 1000:.0f} ms round trip with " if self.round_trip else ""
         return f"{delay}{LOSS_PERCENT} % loss for {self._duration}"
 
-    def apply(self, site: Site) -> Effect:
-        degrade = partial(site.links.degrade, self.seconds, self.round_trip)
-        probes, ended = _probe_link(site, site.owner, degrade)
+    def apply(self, hubs: Hubs) -> Effect:
+        degrade = partial(hubs.links.degrade, self.seconds, self.round_trip)
+        probes, ended = _probe_link(hubs, hubs.owner, degrade)
         times = round_trips(probes)
         one_way_loss = 1 - (len(times) / len(probes)) ** 0.5
         delay = f"{statistics.median(times) * 1000:.0f} ms, at worst {max(times) * 1000:.0f} ms"
@@ -107,55 +112,34 @@ class Stall(Disturbance):
     def __str__(self) -> str:
         return f"disks of {self.target.value} stalled for {self._duration}"
 
-    def apply(self, site: Site) -> Effect:
-        hung = stall([site.disks[node] for node in self.target.nodes(site)], self.seconds)
+    def apply(self, hubs: Hubs) -> Effect:
+        hung = stall([node.disk for node in self.target.nodes(hubs)], self.seconds)
         return Effect(hung, time.time())
 
 
-class Kill(Disturbance):
-    def __str__(self) -> str:
-        return f"daemon of {self.target.value} killed, and started after {self._duration}"
-
-    def apply(self, site: NefiaSite) -> Effect:
-        began, daemons = time.time(), [site.daemons[node] for node in self.target.nodes(site)]
-        for daemon in daemons:
-            daemon.kill()
-        time.sleep(self.seconds)
-        for daemon in daemons:
-            daemon.start()
-        return Effect(time.time() - began, time.time())
-
-
 @frozen
-class Freeze(Disturbance):
-    """SIGSTOP for the daemon, or with `is_total` for all processes of its host."""
+class Fault(Disturbance):
+    """One of the lab's `faults`, on each of the target's nodes."""
 
-    is_total: bool = False
+    fault: Callable[[Machine], AbstractContextManager[float]]
 
     def __str__(self) -> str:
-        what = "all processes" if self.is_total else "daemon"
-        return f"{what} of {self.target.value} frozen for {self._duration}"
+        return f"{self.fault.__name__} of {self.target.value} for {self._duration}"
 
-    def apply(self, site: NefiaSite) -> Effect:
+    def apply(self, hubs: Hubs) -> Effect:
         began = time.time()
-        try:
-            self._signal(site, signal.SIGSTOP)
+        with ExitStack() as stack:
+            for node in self.target.nodes(hubs):
+                stack.enter_context(self.fault(node))
             time.sleep(self.seconds)
-        finally:
-            self._signal(site, signal.SIGCONT)
         return Effect(time.time() - began, time.time())
 
-    def _signal(self, site: NefiaSite, number: signal.Signals) -> None:
-        for node in self.target.nodes(site):
-            if self.is_total:
-                signal_all(site.hosts[node], number)
-            else:
-                os.kill(site.daemons[node].pid, number)
 
-
-def _probe_link(site: Site, node: int, disturb: Callable[[], None]) -> tuple[list[Probe], float]:
+def _probe_link(
+    hubs: Hubs, node: Machine, disturb: Callable[[], None]
+) -> tuple[list[Probe], float]:
     """Return the probes from `node` to another during `disturb`, and the time of its end."""
-    pinger = Pinger(site.hosts[node], ADDRESSES[node - 1])
+    pinger = Pinger(node.host, hubs.site.others(node)[0].ip)
     with Probing(pinger):
         disturb()
         ended = time.time()

@@ -1,4 +1,4 @@
-"""Cuts, loss and delay between the nodes, inside their switch.
+"""Loss and delay between the nodes, inside their switch.
 
 A sender gets no error, and clients still reach every node. Each fault is an element of an nftables
 set with a timeout, so the kernel ends it on time even if this process is starved or killed.
@@ -14,10 +14,12 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 
-from tests.lab.hosts import Switch, socket_on
+from tests.lab.hosts import socket_on
+from tests.lab.machines.base import Machine
+from tests.lab.site import Site
 from tests.opened import Opened
 
 LOSS_PERCENT = 5
@@ -28,7 +30,6 @@ IDLE_SECONDS = 0.01
 
 RULES = """
 table bridge faults {{
-    set cut {{ type ifname; flags timeout; }}
     set lossy {{ type ifname; flags timeout; }}
     set slow {{ type ifname; flags timeout; }}
     set far {{ type ifname; flags timeout; }}
@@ -36,8 +37,6 @@ table bridge faults {{
         type filter hook forward priority 0;
         iifname != {{ {ports} }} accept
         oifname != {{ {ports} }} accept
-        iifname @cut drop
-        oifname @cut drop
         iifname @lossy numgen random mod 100 < {loss} drop
         iifname @slow meta mark set 1
         iifname @far meta mark set 1
@@ -56,13 +55,11 @@ table netdev faults {{
 
 
 class Links(Opened):
-    """The links between the nodes at `ports`, which are numbered from 0.
+    """The links between the machines of a site."""
 
-    `cut` and `degrade` return when their fault is over.
-    """
-
-    def __init__(self, switch: Switch, ports: Sequence[str]) -> None:
-        self._switch, self._ports = switch, ports
+    def __init__(self, site: Site) -> None:
+        self._switch = site.switch
+        self._ports = [machine.cables[0].port for machine in site.machines]
 
     def open(self, stack: ExitStack) -> None:
         # Otherwise the diversions would have traffic of their own.
@@ -82,25 +79,20 @@ class Links(Opened):
         frames.bind((end, ETH_P_ALL))
         return frames
 
-    def cut(self, nodes: Iterable[int], seconds: float) -> None:
-        """Drop all frames between each of `nodes` and any other node."""
-        self._begin(["cut"], [self._ports[node] for node in nodes], seconds)
-        time.sleep(seconds)
-
     def degrade(self, seconds: float, round_trip: float = 0.0) -> None:
-        """Lose `LOSS_PERCENT` of the frames in each direction, and delay the others."""
+        """Lose `LOSS_PERCENT` of the frames each way, and delay the others. Return afterwards."""
         self._begin(["lossy", "slow"] if round_trip else ["lossy"], self._ports, seconds)
         end = time.monotonic() + seconds + round_trip
         self._relay(lambda: time.monotonic() >= end, round_trip / 2)
 
     @contextmanager
-    def far_away(self, node: int, round_trip: float) -> Iterator[None]:
+    def far_away(self, node: Machine, round_trip: float) -> Iterator[None]:
         """Delay the frames between `node` and any other node for the block, and lose none."""
         is_over = threading.Event()
         relay = threading.Thread(target=self._relay, args=(is_over.is_set, round_trip / 2))
         relay.start()
         try:
-            self._begin(["far"], [self._ports[node]], MAX_FAR_SECONDS)
+            self._begin(["far"], [node.cables[0].port], MAX_FAR_SECONDS)
             yield
         finally:
             try:

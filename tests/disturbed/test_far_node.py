@@ -7,8 +7,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.disturbed.site import NefiaSite
+from tests.disturbed.hubs import NefiaHubs
 from tests.lab.hosts import needs_hosts
+from tests.lab.network import VIRTUAL_IP
 from tests.waiting import until
 
 pytestmark = [pytest.mark.release, pytest.mark.netns]
@@ -19,11 +20,11 @@ LIMIT_MS = 400
 ATTEMPTS = 3
 
 
-def wait_for_steady_services(site: NefiaSite):
+def wait_for_steady_services(hubs: NefiaHubs):
     """Return the node whose services have run for a while, and when they were first seen to."""
     began = time.monotonic()
     while time.monotonic() < began + BOUND_SECONDS:
-        for daemon in site.daemons:
+        for daemon in hubs.site.machines:
             services = (daemon.ask("status") or {}).get("services", ())
             if services and all(each["state"] == "running" for each in services):
                 seen = time.monotonic()
@@ -50,17 +51,17 @@ def stop_and_see_who_leads(old, others):
 
 
 @contextmanager
-def far_node_elected(site: NefiaSite, round_trip_ms):
+def far_node_elected(hubs: NefiaHubs, round_trip_ms):
     """The leader stops, and hands over to a node that has just become far.
 
     That takes most of the time that a handover may take. If one more entry has to reach the far
     node first, the near one is elected instead, and another attempt is needed.
     """
-    old, far, near = site.daemons
+    old, far, near = hubs.site.machines
     for _ in range(ATTEMPTS):
-        site.cluster.lead_with(old)
-        site.wait_ready()
-        with site.links.far_away(1, round_trip_ms / 1000):
+        hubs.site.cluster.lead_with(old)
+        hubs.wait_ready()
+        with hubs.links.far_away(far, round_trip_ms / 1000):
             if stop_and_see_who_leads(old, (far, near)) is far:
                 yield
                 return
@@ -71,14 +72,15 @@ def far_node_elected(site: NefiaSite, round_trip_ms):
 
 @needs_hosts
 @pytest.mark.parametrize("round_trip_ms", [380, 420, 460])
-def test_the_services_run_again_after_the_leaders_restart(tmp_path, round_trip_ms):
-    with NefiaSite(tmp_path) as site:
-        old, far, _ = site.daemons
-        with far_node_elected(site, round_trip_ms):
+def test_the_services_run_again_after_the_leaders_restart(workdir, round_trip_ms):
+    with NefiaHubs(workdir) as hubs:
+        hubs.site.add_client(VIRTUAL_IP)
+        old, far, _ = hubs.site.machines
+        with far_node_elected(hubs, round_trip_ms):
             old.start()
             old.wait_ready()
-            owner, seconds = wait_for_steady_services(site)
+            owner, seconds = wait_for_steady_services(hubs)
         print(f"{round_trip_ms} ms: services after {seconds:.1f} s")
         assert owner is not far or round_trip_ms < LIMIT_MS
-        site.settle()
-        assert not site.observe().has_two_owners
+        hubs.settle()
+        assert not hubs.observe().has_two_owners

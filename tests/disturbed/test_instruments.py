@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
-from types import SimpleNamespace
+import time
 
 import pytest
 
@@ -18,25 +17,25 @@ from tests.disturbed.probes import (
     silences,
     takeovers,
 )
-from tests.lab.hosts import TOOLS, Host, Switch, needs, needs_hosts
+from tests.lab import faults
+from tests.lab.hosts import TOOLS, Host, needs, needs_hosts
+from tests.lab.network import VIRTUAL_IP
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
 
-NODE_0, NODE_1, CLIENT, SHARED = (f"10.231.8.{number}" for number in (1, 2, 3, 10))
+
+@pytest.fixture
+def nodes(site):
+    for number, machine in enumerate(site.machines):
+        prepare(machine.host, number)
+    return site.machines[:2]
 
 
 @pytest.fixture
-def lan():
-    with ExitStack() as stack:
-        switch = stack.enter_context(Switch())
-        hosts = [stack.enter_context(Host()) for _ in range(3)]
-        ports = []
-        for number, address in enumerate((NODE_0, NODE_1, CLIENT)):
-            ports.append(switch.plug_in(hosts[number], f"{address}/24"))
-            prepare(hosts[number], number)
-        links = stack.enter_context(Links(switch, ports[:2]))
-        yield SimpleNamespace(nodes=hosts[:2], client=hosts[2], links=links)
+def client(site):
+    prepare(host := site.add_host(21))
+    return host
 
 
 def settle(pinger):
@@ -44,31 +43,32 @@ def settle(pinger):
 
 
 @needs_hosts
-def test_a_cut_separates_only_the_nodes_and_ends_by_itself(lan):
-    between, from_client = Pinger(lan.nodes[1], NODE_0), Pinger(lan.client, NODE_0)
+def test_a_cut_separates_only_the_nodes_and_ends_by_itself(nodes, client):
+    between, from_client = Pinger(nodes[1].host, nodes[0].ip), Pinger(client, nodes[0].ip)
     with Probing(between, from_client):
         settle(between)
-        lan.links.cut([0], 0.5)
-        settle(between)
+        with faults.partition(nodes[0], seconds=0.5):
+            time.sleep(0.5)
+            settle(between)
         assert len(silences(between.take())) == 1
         assert {(*each.nodes,) for each in from_client.take()} == {(0,)}
 
 
 @needs_hosts
-def test_a_slow_link_delays_both_directions(lan):
-    with Probing(pinger := Pinger(lan.nodes[1], NODE_0)):
+def test_a_slow_link_delays_both_directions(site, nodes):
+    with Probing(pinger := Pinger(nodes[1].host, nodes[0].ip)):
         settle(pinger)
-        lan.links.degrade(0.5, round_trip=0.15)
+        site.add(Links(site)).degrade(0.5, round_trip=0.15)
         settle(pinger)
         assert max(round_trips(pinger.take())) >= 0.15
 
 
 @needs_hosts
-def test_a_probe_for_every_mac_shows_two_owners(lan):
-    for host in lan.nodes:
-        host.run("ip", "address", "add", f"{SHARED}/24", "dev", "eth0")
-    lan.client.run("ip", "neighbour", "add", SHARED, "lladdr", "ff:ff:ff:ff:ff:ff", "dev", "eth0")
-    with Probing(pinger := Pinger(lan.client, SHARED)):
+def test_a_probe_for_every_mac_shows_two_owners(nodes, client):
+    for node in nodes:
+        node.run("ip", "address", "add", f"{VIRTUAL_IP}/24", "dev", "eth0")
+    client.run("ip", "neighbour", "add", VIRTUAL_IP, "lladdr", "ff:ff:ff:ff:ff:ff", "dev", "eth0")
+    with Probing(pinger := Pinger(client, VIRTUAL_IP)):
         assert until(pinger.take, "an answer")[-1].nodes == {0, 1}
         assert pinger.steady_node(1.0) is None
 

@@ -1,40 +1,33 @@
 """Three hubs with a virtual IP, a tunnel and a command, run by nefia or by keepalived.
 
-    node 0..2  10.231.8.1-3, virtual IP 10.231.8.10 ┐
-    client     10.231.8.21, and 10.77.0.11 in wg0 ──┼─ switch
-    observer   10.231.8.22 ─────────────────────────┘
-
 The client probes the virtual IP, and the hub through the tunnel. It is as helpless as an idle one:
-a new hub cannot read its probes, and it starts no handshake of its own for 15 s. The observer sends
+a new hub cannot read its probes, and it starts no handshake of its own for 15 s. Another host sends
 its probes for the virtual IP to the broadcast MAC, so every node that has the address answers.
 """
 
 from __future__ import annotations
 
-import signal
-import sys
 import time
 from abc import abstractmethod
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from attrs import frozen
 
-from tests.disturbed.disks import Disk
+from tests.disturbed.disks import MachineWithDisk
 from tests.disturbed.links import Links
 from tests.disturbed.probes import Pinger, Probe, Probing, prepare, takeovers
-from tests.end_to_end.vpn import Hub, address_service
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import certified
-from tests.lab.hosts import Host, Switch
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, VIRTUAL_IP, new_pair, write_tunnel
+from tests.lab.network import VIRTUAL_IP
+from tests.lab.observer import Check
+from tests.lab.services import command, virtual_ip
+from tests.lab.site import Site
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.processes import cpu_wait_seconds
 from tests.waiting import at_leisure
 
-ADDRESSES = ("10.231.8.1", "10.231.8.2", "10.231.8.3")
-NODES = range(len(ADDRESSES))
 CLIENT_IN_TUNNEL = "10.77.0.11"
 STEADY_SECONDS = 1.0
 REPLICATION_SECONDS = 4.0
@@ -78,36 +71,35 @@ class Observation:
     """The largest share of the time that a daemon of nefia was ready to run, but had no CPU."""
 
 
-class Site(Opened):
-    """The hosts, and the probes that run for as long as it is open."""
+class Hubs(Opened):
+    """A `site`, and the probes that run for as long as it is open."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._command, self._starts = directory / "command", directory / "command.starts"
         self._known_starts = 0
-        self.owner = 0
-        """The node that served when the site last settled."""
 
     def open(self, stack: ExitStack) -> None:
-        switch = stack.enter_context(Switch())
-        client, observer, *self.hosts = (stack.enter_context(Host()) for _ in range(2 + len(NODES)))
-        ports = [switch.plug_in(self.hosts[node], f"{ADDRESSES[node]}/24") for node in NODES]
-        self.links = stack.enter_context(Links(switch, ports))
-        self.disks = [Disk(self.hosts[n], self._directory / name_of(n)) for n in NODES]
-        for node in NODES:
-            prepare(self.hosts[node], node)
-        for host, address in ((client, "10.231.8.21/24"), (observer, "10.231.8.22/24")):
-            switch.plug_in(host, address)
-            prepare(host)
+        kind = partial(MachineWithDisk, raft={}, tls=True)
+        self.site = site = stack.enter_context(Site(self._directory, kind))
+        self.owner = site.machines[0]
+        """The machine that served at the last call of `observe`."""
+        self.links = site.add(Links(site))
+        for number, machine in enumerate(site.machines):
+            prepare(machine.host, number)
+        self.client = client = site.add_host(21)
+        watcher = site.add_host(22)
+        prepare(client)
+        prepare(watcher)
         everyone = ("lladdr", "ff:ff:ff:ff:ff:ff", "dev", "eth0")
-        observer.run("ip", "neighbour", "add", VIRTUAL_IP, *everyone)
+        watcher.run("ip", "neighbour", "add", VIRTUAL_IP, *everyone)
         self._command.write_text(COMMAND.format(directory=self._directory))
         self._starts.touch()
         hub_file, client_file = self._write_tunnels()
-        self._start(stack, hub_file)
+        self._start(hub_file)
         client.run("wg-quick", "up", str(client_file))
         self._address, self._tunnel = Pinger(client, VIRTUAL_IP), Pinger(client, HUB_IN_TUNNEL)
-        self._owners = Pinger(observer, VIRTUAL_IP)
+        self._owners = Pinger(watcher, VIRTUAL_IP)
         stack.enter_context(Probing(self._address, self._tunnel, self._owners))
         self.settle()
         time.sleep(REPLICATION_SECONDS)
@@ -129,7 +121,7 @@ class Site(Opened):
         )
 
     @abstractmethod
-    def _start(self, stack: ExitStack, tunnel: Path) -> None:
+    def _start(self, tunnel: Path) -> None:
         """Start the product on all nodes, with this file for the tunnel."""
 
     @abstractmethod
@@ -151,8 +143,8 @@ class Site(Opened):
         owners = self._owners.take()
         starts = self._starts.read_text().split()[self._known_starts :]
         self._known_starts += len(starts)
-        failovers = takeovers(self.owner, owners)
-        self.owner = min(owners[-1].nodes) if owners else self.owner
+        failovers = takeovers(self.site.machines.index(self.owner), owners)
+        self.owner = self.site.machines[min(owners[-1].nodes)] if owners else self.owner
         overlaps = "overlap" in starts or any(len(each.nodes) > 1 for each in owners)
         probes = self._address.take(), self._tunnel.take()
         return Observation(*probes, failovers, overlaps, len(starts), self._cpu_wait())
@@ -162,97 +154,62 @@ class Site(Opened):
         return 0.0
 
 
-class Node(Hub):
-    """A node whose state directory is on a disk that only its host has mounted."""
-
-    disk: Disk
-
-    @property
-    def socket(self) -> Path:
-        return self.disk.directory / "admin.sock"
-
-
-class NefiaSite(Site):
-    """Default timeouts and mTLS. `releases` has each node's commit, or None for this checkout."""
+class NefiaHubs(Hubs):
+    """Default timeouts and mTLS. The first nodes run the commits in `releases`."""
 
     def __init__(
-        self,
-        directory: Path,
-        releases: Sequence[str | None] = (None, None, None),
-        *,
-        with_command: bool = True,
+        self, directory: Path, releases: Sequence[str] = (), *, with_command: bool = True
     ) -> None:
         super().__init__(directory)
         self._releases, self._with_command = releases, with_command
         self._waits: dict[int, float] = {}
         self._waits_read_at = time.monotonic()
 
-    def _start(self, stack: ExitStack, tunnel: Path) -> None:
+    def _start(self, tunnel: Path) -> None:
         services = [
-            address_service("vip", f"{VIRTUAL_IP}/24"),
+            virtual_ip(),
             {"name": "wg0", "kind": "wireguard", "config": str(tunnel), "source": VIRTUAL_IP},
         ]
         if self._with_command:
-            services.append({"name": "app", "kind": "command", "run": ["sh", str(self._command)]})
-        self.daemons = []
-        for node in NODES:
-            tls = certified(self._directory, name_of(node))
-            daemon = Node(self._directory, name_of(node), f"{ADDRESSES[node]}:9700", tls=tls)
-            daemon.release, daemon.disk = self._releases[node], self.disks[node]
-            daemon.install(self.hosts[node], stack)
-            daemon.configure(services)
-            self.daemons.append(daemon)
-        self.cluster = stack.enter_context(Cluster(self.daemons)).form()
+            services.append(command("app", "sh", self._command))
+        # The old nodes come first, because they could not join a cluster at a newer feature level.
+        for machine, release in zip(self.site.machines, self._releases, strict=False):
+            machine.release = release
+        self.site.form(*services)
         self.wait_ready()
 
     def wait_ready(self) -> None:
         def is_ready() -> bool:
-            leader = self.cluster.wait_healthy()
+            leader = self.site.cluster.wait_healthy()
             members = (leader.ask("members") or {}).get("members", ())
             # A suspect node can take over, and may stay suspect for minutes.
             eligible = [each for each in members if each["fitness"] in ("fit", "suspect")]
-            return len(eligible) == len(NODES) and leader.runs_services()
+            return len(eligible) == len(self.site.machines) and leader.runs_services()
 
         at_leisure(is_ready, "the services run, and all nodes are eligible")
 
     def _cpu_wait(self) -> float:
         before, since = self._waits, self._waits_read_at
-        self._waits = {each.pid: cpu_wait_seconds(each.pid) for each in self.cluster.running}
+        self._waits = {each.pid: cpu_wait_seconds(each.pid) for each in self.site.cluster.running}
         self._waits_read_at = time.monotonic()
         waits = (seconds - before.get(pid, 0.0) for pid, seconds in self._waits.items())
         return max(waits, default=0.0) / (self._waits_read_at - since)
 
 
-class KeepalivedSite(Site):
+class KeepalivedHubs(Hubs):
     """keepalived with its defaults. Its scripts start and stop the tunnel and the command."""
 
-    def _start(self, stack: ExitStack, tunnel: Path) -> None:
+    def _start(self, tunnel: Path) -> None:
+        self.site.observer.waive(Check.TWO_OWNERS, because="keepalived's overlaps are counted")
         for name, script in (("master", MASTER), ("backup", BACKUP)):
             (self._directory / name).write_text(script.format(tunnel=tunnel, command=self._command))
-        for node, host in enumerate(self.hosts):
+        for node, machine in enumerate(self.site.machines):
             config = self._directory / f"keepalived-{node}.conf"
             values = {"priority": 100 - 10 * node, "address": VIRTUAL_IP}
             config.write_text(KEEPALIVED.format(directory=self._directory, **values))
             options = ("--dont-fork", "--log-console", "--vrrp", "--use-file", str(config))
-            host.keep("keepalived", *options, output=config.with_suffix(".log"))
+            machine.host.keep("keepalived", *options, output=config.with_suffix(".log"))
         at_leisure(self._starts.read_text, "keepalived has a master")
 
     def wait_ready(self) -> None:
         """A backup is always ready."""
-
-
-def name_of(node: int) -> str:
-    return f"node-{node + 1}"
-
-
-def exit_on_signals() -> None:
-    """Turn the first SIGINT, SIGTERM or SIGHUP into SystemExit, so that sites are closed."""
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-
-    def end(number: int, _frame: object) -> None:
-        for each in numbers:
-            signal.signal(each, lambda *_: None)
-        sys.exit(128 + number)
-
-    for number in numbers:
-        signal.signal(number, end)
