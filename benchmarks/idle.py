@@ -28,17 +28,18 @@ import sys
 import tempfile
 import time
 from array import array
-from collections.abc import Collection, Iterable
-from contextlib import ExitStack
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from attrs import Factory, define
 
 from benchmarks.peers.etcd import EtcdCluster
 from nefia.cli.processes import listeners_at
-from tests.end_to_end.readme_hub import WIREGUARD_GO, ReadmeHub
+from tests.end_to_end.readme_hub import WIREGUARD_GO, form_readme_hub, processes_of
+from tests.lab.machines.namespace import namespaces
+from tests.lab.site import Site
 from tests.processes import anonymous_kib, rollup_kib
-from tests.releases.installed import program_of
 
 SETTLE_SECONDS = 5.0
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -100,9 +101,17 @@ class Row:
         )
 
 
-def rows_of(title: str, hub: ReadmeHub) -> list[Row]:
+@contextmanager
+def idle_hub(directory: Path, release: str | None) -> Iterator[Site]:
+    with Site(directory, namespaces(raft={}, release=release)) as site:
+        form_readme_hub(site)
+        site.observer.owners.stack.close()  # Each of its ARP questions would wake the leader.
+        yield site
+
+
+def rows_of(title: str, hub: Site) -> list[Row]:
     """Return the row of all of the leader's nefia processes, and then a row for each process."""
-    processes = hub.settled().processes()
+    processes = processes_of(hub.serving())
     own = [pid for name, pid in processes.items() if name != WIREGUARD_GO]
     parts = [Row(f"{title}: {name}", [pid]) for name, pid in processes.items()]
     return [Row(f"**{title}**", own), *parts]
@@ -114,8 +123,8 @@ def etcd_leader(etcd: EtcdCluster) -> int:
     return pid
 
 
-def leaders(hubs: Iterable[ReadmeHub], etcd: EtcdCluster) -> list[int]:
-    return [*(hub.settled().status()["term"] for hub in hubs), etcd_leader(etcd)]
+def leaders(hubs: Iterable[Site], etcd: EtcdCluster) -> list[int]:
+    return [*(hub.serving().status()["term"] for hub in hubs), etcd_leader(etcd)]
 
 
 def main() -> None:
@@ -131,16 +140,15 @@ def main() -> None:
     if install := EtcdCluster.missing():
         parser.error(f"etcd is missing: {install}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
-    programs = {commit: program_of(commit, "nefia") for commit in options.before}
-    programs["working tree"] = [sys.executable, "-m", "nefia"]
+    releases = {commit: commit for commit in options.before} | {"working tree": None}
     with ExitStack() as stack:
 
         def directory() -> Path:
             return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
 
         hubs = {
-            title: stack.enter_context(ReadmeHub(directory(), nefia))
-            for title, nefia in programs.items()
+            title: stack.enter_context(idle_hub(directory(), release))
+            for title, release in releases.items()
         }
         etcd = stack.enter_context(EtcdCluster(directory()))
         time.sleep(SETTLE_SECONDS)

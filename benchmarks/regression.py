@@ -27,13 +27,11 @@ from attrs import frozen
 
 from benchmarks.compare import IN_FLIGHT, PAYLOAD_BYTES, WARM_UP
 from benchmarks.hub_sites import SITES, VERSIONS
-from benchmarks.idle import SETTLE_SECONDS, rows_of
+from benchmarks.idle import SETTLE_SECONDS, idle_hub, rows_of
 from benchmarks.measure import machine, measure, positive, require_known, table
 from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.virtual_ip import in_turn, side_by_side
 from nefia.cli.bench.load import LoadPlan
-from tests.end_to_end.readme_hub import ReadmeHub
-from tests.releases.installed import program_of
 
 TOLERANCE, CHANCE = 1.1, 0.025
 WRITES_PER_RUN = {1: 500, 64: 5000}
@@ -98,11 +96,7 @@ def failovers(rounds: int) -> Iterator[Cost]:
 
 
 def idle(rounds: int) -> Iterator[Cost]:
-    def hub(directory: Path, release: str | None) -> ReadmeHub:
-        today = [sys.executable, "-m", "nefia"]
-        return ReadmeHub(directory, program_of(release, "nefia") if release else today)
-
-    with both(hub) as hubs:
+    with both(idle_hub) as hubs:
         time.sleep(SETTLE_SECONDS)
         rows = {name: rows_of(name, each)[0] for name, each in hubs.items()}
         for number in range(rounds + 1):

@@ -35,11 +35,11 @@ needs_mount = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount
 
 
 @contextmanager
-def small_disk(directory: Path) -> Iterator[None]:
+def small_disk(directory: Path, mib: int = FILE_SYSTEM_MIB) -> Iterator[None]:
     """Temporarily mount a small ext4 file system from an image file."""
     image = directory.with_suffix(".img")
     with image.open("wb") as file:
-        file.truncate(FILE_SYSTEM_MIB << 20)
+        file.truncate(mib << 20)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     subprocess.run(["mkfs.ext4", "-q", "-m", "0", str(image)], check=True)
     mounted = subprocess.run(

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.trials.soak import Size, judge
+from tests.lab.sizes import Size, judge
 
 pytestmark = pytest.mark.slow
 
