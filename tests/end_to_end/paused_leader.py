@@ -7,12 +7,18 @@ connections out either.
 
 from __future__ import annotations
 
-import json
-import signal
 import sys
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from tests.end_to_end.lan import V4, V6, Lan
+from tests.end_to_end.dual_stack import BOTH_IPS
+from tests.lab import faults
+from tests.lab.hosts import Host
+from tests.lab.machines.base import Machine
+from tests.lab.network import VIRTUAL_IPV6
+from tests.lab.observer import Check
+from tests.lab.site import Site
+from tests.lab.virtual_ip_watch import lists
 from tests.waiting import until
 
 UNAWARE = """
@@ -25,42 +31,35 @@ main()
 """
 
 
-class PausableLan(Lan):
-    """`first` leads after `form`, with the given lease and stop budget in seconds."""
+def make_pausable(site: Site, *, lease: float, stop_budget: float) -> Machine:
+    """Return the machine that will lead first, with the given lease and stop budget in seconds."""
+    site.observer.waive(Check.TWO_OWNERS, because="the leader's clocks hide its pause")
+    first = site.machines[0]
+    timeout = f"{round((lease + stop_budget) * 1000)}ms"
+    raft = {
+        "leader_lease": f"{round(lease * 1000)}ms",
+        "heartbeat_timeout": timeout,
+        "election_timeout": timeout,
+        "transport_timeout": "60s",
+    }
+    first.configure(cluster={"raft": raft})
+    arguments = first.program()[3:]
+    first.program = lambda: [sys.executable, "-c", UNAWARE, *arguments]
+    return first
 
-    def __init__(self, directory: Path, services, *, lease: float, stop_budget: float, **options):
-        super().__init__(directory, services, **options)
-        timeout = f"{round((lease + stop_budget) * 1000)}ms"
-        self._first_raft = {
-            "leader_lease": f"{round(lease * 1000)}ms",
-            "heartbeat_timeout": timeout,
-            "election_timeout": timeout,
-            "transport_timeout": "60s",
-        }
 
-    def open(self, stack):
-        super().open(stack)
-        self.first = first = self.nodes[0]
-        values = json.loads(first.config.read_text())
-        values["cluster"]["raft"] = self._first_raft
-        first.config.write_text(json.dumps(values))
-        first.program = lambda: [sys.executable, "-c", UNAWARE, *first.argv("daemon")[3:]]
+@contextmanager
+def paused(site: Site, leader: Machine) -> Iterator[Machine]:
+    """Yield its successor. Use it within a `faults.partition`, which cuts the link for Raft."""
+    port = leader.cables[0].port
+    with faults.freeze_all(leader):
+        site.switch.set_port(port, "nomaster")  # Unlike a pulled cable, this leaves the carrier.
+        others = site.others(leader)
+        yield until(lambda: [it for it in others if lists(it, VIRTUAL_IPV6)], "a successor")[0]
+        site.switch.shell(f"ip link set {port} master switch")
 
-    def pause(self):
-        self.signal_all(self.first, signal.SIGSTOP)
-        self.connect(self.first, clients=False, members=False)
 
-    def successor(self):
-        """Wait until another node has the addresses, and return it."""
-        others = self.nodes[1:]
-        return until(lambda: next((n for n in others if self.has(n, V6)), None), "a successor")
-
-    def wake(self, *, members=True):
-        self.connect(self.first, clients=True, members=members)
-        self.signal_all(self.first, signal.SIGCONT)
-
-    def capture_client(self):
-        """Point the client at `first`, as a unicast ARP reply or advertisement would."""
-        entry = ("lladdr", self.mac(self.first), "dev", "eth0", "nud", "reachable")
-        for ip in (V4, V6):
-            self.client.run("ip", "neighbour", "replace", ip, *entry)
+def capture(client: Host, by: Machine) -> None:
+    """Point the client at that machine, as a unicast ARP reply or advertisement would."""
+    for ip in BOTH_IPS:
+        client.shell(f"ip neighbour replace {ip} lladdr {by.mac} dev eth0 nud reachable")

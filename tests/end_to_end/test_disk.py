@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import NefiaError
+from tests.end_to_end.failovers import next_change
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.disks import (
@@ -20,7 +21,6 @@ from tests.lab.disks import (
     needs_strace,
     small_disk,
 )
-from tests.trials.failover_time import next_change
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime

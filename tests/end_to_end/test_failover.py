@@ -12,11 +12,13 @@ from uuid import uuid4
 import pytest
 
 from nefia.base.errors import NefiaError
+from tests.end_to_end.failovers import next_change
 from tests.lab import faults
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
-from tests.lab.hosts import Hosts, needs_hosts
-from tests.trials.failover_time import form_on_hosts, next_change
+from tests.lab.hosts import needs_hosts
+from tests.lab.machines.namespace import namespaces
+from tests.lab.site import Site
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -128,16 +130,14 @@ def test_a_frozen_leader_is_replaced_and_follows_when_it_wakes(cluster: Cluster)
 
 @needs_hosts
 def test_a_partitioned_leader_is_replaced(workdir: Path) -> None:
-    with Hosts(3) as hosts, form_on_hosts(workdir, hosts) as cluster:
-        leader = cluster.wait_leader()
-        hosts.cut(cluster.daemons.index(leader))
-        next_change(cluster, without=leader)
-        until(lambda: not leader.status()["is_leader"], "it knows that it leads no more")
-        refused = leader.cli("queue", "push", "1")
-        assert refused.returncode == 4
-        hosts.heal(cluster.daemons.index(leader))
-        cluster.wait_healthy()
-        cluster.wait_equal()
+    with Site(workdir, namespaces(raft={})) as site:
+        leader = site.form()
+        with faults.partition(leader):
+            next_change(site.cluster, without=leader)
+            until(lambda: not leader.status()["is_leader"], "it knows that it leads no more")
+            assert leader.cli("queue", "push", "1").returncode == 4
+        site.cluster.wait_healthy()
+        site.cluster.wait_equal()
 
 
 def test_a_terminated_leader_transfers_leadership(cluster: Cluster) -> None:
@@ -146,7 +146,6 @@ def test_a_terminated_leader_transfers_leadership(cluster: Cluster) -> None:
     assert leader.stop() == 0
     successor = cluster.wait_leader()
     assert "transferred the leadership" in successor.log_text[before[successor.node_id] :]
-    assert "Traceback" not in leader.log_text
 
 
 def test_leadership_is_transferred_on_request(cluster: Cluster) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from base64 import b64encode
 from itertools import count
 
@@ -15,9 +14,11 @@ from nefia.state.records import LoggedConnection, LogRetention
 from nefia.state.tunnels.connection_log import room_bytes
 from nefia.storage.file_store import open_store
 from nefia.storage.snapshot.format import Encoder
-from tests.end_to_end.lan import Lan
+from tests.lab import faults
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import TOOLS, needs
+from tests.lab.machines.namespace import namespaces
+from tests.lab.site import Site
 from tests.processes import memory_kib
 from tests.waiting import until
 
@@ -58,18 +59,17 @@ async def rewrite_snapshot(node):
         await store.close()
 
 
-def fall_behind(lan, leader, follower):
+def fall_behind(site, leader, follower):
     """Let the follower miss entries that the leader then drops, and wait until it has caught up."""
     installed = follower.log_text.count("snapshot_installed")
-    lan.connect(follower, clients=True, members=False)
-    for number in range(5):
-        leader.call("queue_push", payload=number)
-    leader.call("snapshot")
-    # Otherwise TCP would still deliver those entries.
-    until(lambda: not is_connected(leader, follower), "the leader gives the connection up")
-    lan.connect(follower, clients=True, members=True)
+    with faults.partition(follower):
+        for number in range(5):
+            leader.call("queue_push", payload=number)
+        leader.call("snapshot")
+        # Otherwise TCP would still deliver those entries.
+        until(lambda: not is_connected(leader, follower), "the leader gives the connection up")
     until(lambda: follower.log_text.count("snapshot_installed") > installed, "an installation")
-    lan.cluster.wait_equal()
+    site.cluster.wait_equal()
 
 
 def is_connected(leader, follower):
@@ -78,26 +78,24 @@ def is_connected(leader, follower):
 
 
 def test_twenty_snapshots_with_a_full_connection_log(workdir):
-    with Lan(workdir, [], raft=PATIENT | {"trailing_logs": 1, "transport_timeout": "3s"}) as lan:
-        leader, _, follower = lan.nodes
-        for node in lan.nodes:
-            limit = {"state_limit": f"{STATE_LIMIT_MIB}MiB"}
-            node.config.write_text(json.dumps(json.loads(node.config.read_text()) | limit))
-        assert leader.cli("cluster", "init").returncode == 0
+    raft = PATIENT | {"trailing_logs": 1, "transport_timeout": "3s"}
+    with Site(workdir, namespaces(raft=raft)) as site:
+        leader, _, follower = site.machines
+        site.configure(state_limit=f"{STATE_LIMIT_MIB}MiB")
+        leader.ok("cluster", "init")
         leader.start()
-        lan.cluster.wait_healthy().call("snapshot")
+        site.cluster.wait_healthy().call("snapshot")
         leader.stop()
         trio.run(rewrite_snapshot, leader)
-        for node in lan.nodes:
+        for node in site.machines:
             node.start()
             node.wait_ready()
-        for node in lan.nodes[1:]:
-            added = leader.cli("cluster", "add-peer", "--id", node.node_id, "--addr", node.address)
-            assert added.returncode == 0, added.stderr
-        lan.cluster.wait_equal()
+        for node in site.machines[1:]:
+            leader.ok("cluster", "add-peer", "--id", node.node_id, "--addr", node.address)
+        site.cluster.wait_equal()
         memory = [memory_kib(follower.pid)]  # It has got its first snapshot to join.
         for _ in range(SNAPSHOTS - 1):
-            fall_behind(lan, leader, follower)
+            fall_behind(site, leader, follower)
             memory.append(memory_kib(follower.pid))
         print("MiB after each snapshot:", *(each // 1024 for each in memory))
         assert follower.log_text.count("snapshot_installed") >= SNAPSHOTS

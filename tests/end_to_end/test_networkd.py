@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from nefia.guard.linux.netlink import DUMP, attribute, message, packed
-from tests.end_to_end.lan import SERVICE, V4, V6, Lan
+from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE
 from tests.lab.cluster import new_cluster
+from tests.lab.network import VIRTUAL_IP
 from tests.waiting import IN_GUEST, until
 
 pytestmark = [
@@ -48,23 +49,25 @@ def created_at():
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
         kernel.send(message(GET_ADDRESS, DUMP, bytes([socket.AF_INET]) + bytes(7)))
         dump = kernel.recv(65536)
-    at = dump.find(attribute(2, packed(V4)))
+    at = dump.find(attribute(2, packed(VIRTUAL_IP)))
     return None if at < 0 else dump[dump.index(CACHE_INFO, at) + 12 :][:4]
 
 
 def is_intact():
     addresses = run("ip address show lan7")
-    if not all(f" {ip}/" in addresses for ip in (V4, V6, "192.0.2.1")):
+    if not all(f" {ip}/" in addresses for ip in (*BOTH_IPS, "192.0.2.1")):
         return False
     source = json.loads(run("ip -json route get 192.0.2.99"))[0]["prefsrc"]
     return source == "192.0.2.1" and "proto 110" in run("ip route show 203.0.113.0/24")
 
 
 @pytest.mark.usefixtures("managed")
-def test_addresses_and_routes_survive_a_reconfiguration(tmp_path):
-    with new_cluster(tmp_path, 1) as cluster:
+def test_addresses_and_routes_survive_a_reconfiguration(workdir):
+    with new_cluster(workdir, 1) as cluster:
         [node] = cluster.daemons
-        Lan.configure(node, [SERVICE | {"routes": [{"to": "203.0.113.0/24", "via": "192.0.2.9"}]}])
+        node.configure(
+            services=[SERVICE | {"routes": [{"to": "203.0.113.0/24", "via": "192.0.2.9"}]}]
+        )
         cluster.form()
         until(is_intact, "the service runs")
         for line in ("networkctl reconfigure lan7", "systemctl restart systemd-networkd"):

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import os
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from nefia.services.guarded import promotion_file
+from tests.lab import faults
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
-from tests.processes import lives
-from tests.services.real_guard import guard_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -36,26 +33,20 @@ def promoted(workdir: Path) -> Iterator[Daemon]:
         yield daemon
 
 
-def lose_power(daemon: Daemon) -> None:
-    daemon.pause()
-    os.kill(guard := guard_of(daemon.state_dir), signal.SIGKILL)
-    daemon.kill()
-    until(lambda: not lives(guard), "the guard is dead")
-
-
 def test_it_runs_although_no_service_is_left(promoted: Daemon) -> None:
-    lose_power(promoted)
-    promoted.configure(services=[])
-    promoted.start()
+    with faults.kill_with_guard(promoted):
+        until(lambda: not promoted.guard_pid, "the guard is dead")
+        promoted.configure(services=[])
     until(lambda: said(promoted) == ["on", "off"], "the hook is demoted")
     until(lambda: not promotion_file.exists(promoted.state_dir), "and forgotten")
 
 
 def test_it_runs_although_the_node_cannot_start(promoted: Daemon) -> None:
-    lose_power(promoted)
-    (promoted.state_dir / "cluster" / "restoring").touch()
-    assert promoted.cli("daemon").returncode != 0
-    assert said(promoted) == ["on", "off"]
+    with faults.kill_with_guard(promoted):
+        until(lambda: not promoted.guard_pid, "the guard is dead")
+        (promoted.state_dir / "cluster" / "restoring").touch()
+        assert promoted.cli("daemon").returncode != 0
+        assert said(promoted) == ["on", "off"]
 
 
 def test_it_runs_once_if_the_guard_outlives_the_daemon(promoted: Daemon) -> None:

@@ -1,6 +1,5 @@
 """Who has nefia's priority, and who does not. tests/kernel/test_pressure.py shows its effect."""
 
-import json
 import os
 import subprocess
 import sys
@@ -12,7 +11,6 @@ from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
 from tests.processes import pid_in, rollup_kib
-from tests.trials.failovers import guard_of
 from tests.waiting import until
 
 pytestmark = [needs("choom", "setpriv"), pytest.mark.executes, pytest.mark.realtime]
@@ -48,12 +46,11 @@ def test_nefia_is_protected_but_not_its_services_and_checks(workdir, user):
     }
     with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         [daemon] = cluster.daemons
-        values = json.loads(daemon.config.read_text()) | {"services": [service]}
-        daemon.config.write_text(json.dumps(values))
+        daemon.configure(services=[service])
         cluster.form()
         pid_in(reports / "pid")
         assert standing(daemon.pid) == ({-15}, lowered_score())
-        assert standing(guard_of(daemon)) == ({-20}, lowered_score())
+        assert standing(daemon.guard_pid) == ({-20}, lowered_score())
         assert rollup_kib(daemon.pid, "Locked") > 10_000
         for path in (reports / "run", reports / "check"):
             said = until(lambda path=path: path.exists() and path.read_text(), f"{path} is written")

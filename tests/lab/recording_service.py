@@ -5,7 +5,7 @@
 At its start it locks DIRECTORY, which all nodes share. Finding the lock taken is a violation, and
 is recorded. It then writes the time to its own file about every millisecond, so its end is known
 however it dies. A stubborn service ignores SIGTERM, and so does its detached child, which holds the
-lock too. Times are seconds on CLOCK_BOOTTIME.
+lock too. Times are seconds on CLOCK_MONOTONIC.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ def live(directory: str, service: int, began: float, has_lock: bool) -> NoReturn
     # pack_into writes zeros first, so a reader could see a service without its lock.
     times = memoryview(memory)[:16].cast("d")
     while True:
-        times[1] = time.clock_gettime(time.CLOCK_BOOTTIME)
+        times[1] = time.monotonic()
         time.sleep(BEAT_SECONDS)
 
 
 def main(directory: str, mode: str) -> NoReturn:
     has_lock = take_lock(directory)
-    began = time.clock_gettime(time.CLOCK_BOOTTIME)
+    began = time.monotonic()
     service = os.getpid()
     if mode == "stubborn":
         signal.signal(signal.SIGTERM, signal.SIG_IGN)

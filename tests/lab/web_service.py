@@ -3,7 +3,7 @@
     python -I -S web_service.py serve
     python -I -S web_service.py ask ADDRESS
 
-The client prints a line for each answer: its time in seconds on CLOCK_BOOTTIME, the node's id and
+The client prints a line for each answer: its time in seconds on CLOCK_MONOTONIC, the node's id and
 the server's pid.
 """
 
@@ -45,7 +45,7 @@ def ask(address: str) -> NoReturn:
         except OSError:
             body = ""
         if body:
-            print(time.clock_gettime(time.CLOCK_BOOTTIME), body, end="", flush=True)
+            print(time.monotonic(), body, end="", flush=True)
         time.sleep(PAUSE_SECONDS)
 
 

@@ -1,6 +1,6 @@
 """A leader wakes from a pause that its clocks do not show, and has captured a client.
 
-    python -m tests.trials.pause [--count 3] [--seconds 4 14] [--partitioned]
+    python -m benchmarks.pause [--count 3] [--partitioned]
 
 It prints for how long the old leader still answers, for how long the client gets no answer at a
 stretch, and when no node warns of a conflict any more. The old leader wakes with 3 s of lease left.
@@ -12,13 +12,16 @@ import re
 import signal
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
-from tests.end_to_end.lan import SERVICE, V4, V6
-from tests.end_to_end.paused_leader import PausableLan
-from tests.lab.hosts import Host
+from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site
+from tests.end_to_end.paused_leader import capture, make_pausable, paused
+from tests.lab import faults
+from tests.lab.machines.namespace import namespaces
 from tests.lab.tunnels import longest_gap
 
+PAUSES_SECONDS = (4, 14)
 LEASE_LEFT_SECONDS = 3.0
 PARTITION_SECONDS = 6
 WATCH_SECONDS = 12
@@ -26,7 +29,7 @@ WATCH_SECONDS = 12
 
 def start_pings(host):
     # The replies of the whole watch fit into the pipe.
-    return [host.start("ping", "-nD", "-i", "0.02", ip) for ip in (V4, V6)]
+    return [host.start("ping", "-nD", "-i", "0.02", ip) for ip in BOTH_IPS]
 
 
 def reply_times(ping):
@@ -34,40 +37,35 @@ def reply_times(ping):
     return [float(at) for at in re.findall(r"\[([0-9.]+)\] \d+ bytes", ping.communicate()[0])]
 
 
-def watch_first(lan, watcher):
-    """Have `watcher` talk only to the old leader, so that neither needs to broadcast."""
-    lan.switch.plug_in(watcher, "192.0.2.101/24")
-    watcher.run("ip", "address", "add", "2001:db8::1101/64", "dev", "eth0", "nodad")
-    for ip in (V4, V6):
-        watcher.run("ip", "neighbour", "replace", ip, "lladdr", lan.mac(lan.first), "dev", "eth0")
-        for host in (watcher, lan.client):
-            host.run("ping", "-c1", ip)
-
-
-def has_conflict(lan):
-    return any("has claimed" in (node.status().get("warning") or "") for node in lan.nodes)
+def has_conflict(site):
+    return any("has claimed" in (node.status().get("warning") or "") for node in site.machines)
 
 
 def trial(directory, seconds, is_partitioned):
-    lease = seconds + LEASE_LEFT_SECONDS
-    lan = PausableLan(directory, [SERVICE], lease=lease, stop_budget=0.5, raft={})
-    with lan, Host() as watcher:
-        assert lan.form() is lan.first
-        watch_first(lan, watcher)
-        paused_at = time.time()
-        lan.pause()
-        lan.successor()
-        time.sleep(max(0, paused_at + seconds - 0.2 - time.time()))
-        of_watcher, of_client = start_pings(watcher), start_pings(lan.client)
-        time.sleep(0.2)
-        lan.capture_client()
-        lan.wake(members=not is_partitioned)
+    with dual_stack_site(directory, namespaces(raft={})) as site, ExitStack() as partition:
+        old = make_pausable(site, lease=seconds + LEASE_LEFT_SECONDS, stop_budget=0.5)
+        assert site.form(SERVICE) is old
+        client = site.add_host(100)
+        watcher = site.add_host(101)
+        for ip in BOTH_IPS:
+            # The watcher talks only to the old leader, so that neither needs to broadcast.
+            watcher.shell(f"ip neighbour replace {ip} lladdr {old.mac} dev eth0", f"ping -c1 {ip}")
+            client.run("ping", "-c1", ip)
+        paused_at = partition.enter_context(faults.partition(old))
+        with paused(site, old):
+            time.sleep(max(0, paused_at + seconds - 0.2 - time.monotonic()))
+            of_watcher = start_pings(watcher)
+            of_client = start_pings(client)
+            time.sleep(0.2)
+            capture(client, by=old)
+            if not is_partitioned:
+                partition.close()
         woke_at, warned = time.time(), 0
         for second in range(1, WATCH_SECONDS + 1):
             time.sleep(max(0, woke_at + second - time.time()))
             if second == PARTITION_SECONDS:
-                lan.connect(lan.first, clients=True, members=True)
-            warned = second if has_conflict(lan) else warned
+                partition.close()
+            warned = second if has_conflict(site) else warned
         ended_at = time.time()
         served = max(max(reply_times(each), default=woke_at) for each in of_watcher) - woke_at
         cut_off = [
@@ -85,10 +83,9 @@ def trial(directory, seconds, is_partitioned):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--count", type=int, default=3)
-    parser.add_argument("--seconds", type=float, nargs="+", default=[4, 14])
     parser.add_argument("--partitioned", action="store_true")
     options = parser.parse_args()
-    for seconds in options.seconds * options.count:
+    for seconds in PAUSES_SECONDS * options.count:
         with tempfile.TemporaryDirectory() as directory:
             trial(Path(directory), seconds, options.partitioned)
 

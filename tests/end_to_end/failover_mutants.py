@@ -1,15 +1,16 @@
-"""The mechanisms that keep two services from running at once, each removed in a patched copy.
-
-python -m tests.trials.failovers --mutants
-"""
+"""The mechanisms that keep two services from running at once, each removed in a patched copy."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from contextlib import chdir
+from pathlib import Path
 
 from attrs import field, frozen
 
-from tests.lab.patched import Patch
+from tests.end_to_end.failovers import KINDS, OverlapError, staged
+from tests.lab.patched import Patch, patched_tree
+
+TRIALS = 5
 
 
 @frozen
@@ -17,7 +18,7 @@ class Mutant(Patch):
     """`kind` is the failover that exposes the missing mechanism, with the settings `raft`."""
 
     kind: str
-    raft: Mapping[str, str] = field(factory=dict)
+    raft: dict[str, str] = field(factory=dict)
     also: tuple[Patch, ...] = ()
     """These remove what would stand in for the mechanism."""
 
@@ -63,3 +64,19 @@ MUTANTS = {
         also=(Patch("nefia/guard/watchdog.py", "yield partial(cgroups.kill, group)", "pass"),),
     ),
 }
+
+
+def violation(directory: Path, mutant: Mutant) -> str:
+    """Return the first overlap in a few failovers with the mutant, or "" if there is none."""
+    kind = KINDS[mutant.kind]
+    with (
+        patched_tree(mutant, *mutant.also) as tree,
+        chdir(tree),
+        staged(directory, kind, mutant.raft) as scene,
+    ):
+        try:
+            for _ in range(TRIALS):
+                scene.fail_over(kind)
+        except OverlapError as error:
+            return str(error)
+    return ""

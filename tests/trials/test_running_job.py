@@ -1,0 +1,189 @@
+"""Pulls a leader's front cable or breaks its command, with and without a running job.
+
+Three daemons have a virtual IP, a command, and a worker with `stop_timeout: 10m`. The outage lasts
+until a client reaches the virtual IP again, or the command runs on another node.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import statistics
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tests.lab import faults
+from tests.lab.hosts import needs_hosts, socket_on
+from tests.lab.jobs import JOB
+from tests.lab.machines.base import Machine
+from tests.lab.network import BACKBONE, VIRTUAL_IP
+from tests.lab.services import command, virtual_ip
+from tests.lab.site import Site
+from tests.lab.virtual_ip_watch import lists
+from tests.waiting import until
+
+pytestmark = needs_hosts
+
+APP = '[ ! -e "$0/$NEFIA_NODE_ID.broken" ] && echo $$ >>"$0/app.pids" && exec sleep infinity'
+MAX_EXTRA_SECONDS = 1.0
+PLANNED_WAIT_SECONDS = 15
+"""This is longer than the default `stop_timeout`, and than the limits of a switchover's phases."""
+
+Fault = Callable[[Machine], float]
+
+
+class Jobs:
+    """Forms the site, and gives its worker jobs."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._directory = site.directory
+        work = (sys.executable, "-m", "nefia", "queue", "work", "--queue=q", "--")
+        job = ("sh", "-c", "; ".join(JOB.strip().splitlines()), site.directory)
+        app = command("app", "sh", "-c", APP, site.directory)
+        site.form(virtual_ip(), app, command("job", *work, *job, stop_timeout="10m"))
+        self._client = site.add_client(VIRTUAL_IP)
+
+    def leader(self) -> Machine:
+        """Return the leader once its worker takes tasks, and every node could take over."""
+        self._site.cluster.wait_healthy()
+        leader = self._site.serving()
+        self.finish(self.begin(leader), attempts=1)
+        return leader
+
+    def starts(self, task_id: str) -> list[str]:
+        path = self._directory / f"{task_id}.begun"
+        return path.read_text().split() if path.exists() else []
+
+    def begin(self, leader: Machine) -> str:
+        task_id = leader.call("queue_push", queue="q", payload=None)["task"]["id"]
+        until(lambda: self.starts(task_id), "the job runs")
+        return task_id
+
+    def finish(self, task_id: str, *, attempts: int) -> None:
+        until(lambda: len(self.starts(task_id)) == attempts, "the last attempt runs")
+        (self._directory / f"{task_id}.go").touch()
+
+        def is_done() -> bool:
+            answer = self._site.cluster.wait_leader().ask("queue_get", id=task_id)
+            return answer is not None and answer["task"]["state"] == "done"
+
+        until(is_done, "the job is done")
+        assert len(set(self.starts(task_id))) == len(self.starts(task_id)) == attempts
+        assert not (self._directory / "overlap").exists(), "the job has run twice at once"
+
+    def is_served(self) -> bool:
+        """Nothing listens on the port, so a refusal shows that a node has the address."""
+        with closing(socket_on(self._client.host)) as client:
+            client.settimeout(0.02)
+            try:
+                client.connect((VIRTUAL_IP, 9))
+            except OSError as error:
+                return isinstance(error, ConnectionRefusedError)
+        return True
+
+    def pull_cable(self, leader: Machine) -> float:
+        until(self.is_served, "the client is served")
+        with faults.pulled_cable(leader) as began:
+            until(self.is_served, "the client is served again")
+            return time.monotonic() - began
+
+    def kill_command(self) -> float:
+        """Return how long it takes until the command runs again, on any node."""
+        pids = self._directory / "app.pids"
+        before = pids.read_text()
+        os.kill(int(before.split()[-1]), signal.SIGKILL)
+        began = time.monotonic()
+        until(lambda: pids.read_text() != before, "the command runs again")
+        return time.monotonic() - began
+
+    def break_command(self, leader: Machine) -> float:
+        (mark := self._directory / f"{leader.node_id}.broken").touch()
+        seconds = self.kill_command()
+        mark.unlink()
+        return seconds
+
+    def without_job(self, leader: Machine, fault: Fault) -> float:
+        return fault(leader)
+
+    def with_job(self, leader: Machine, fault: Fault) -> float:
+        task_id = self.begin(leader)
+        seconds = fault(leader)
+        self.finish(task_id, attempts=2)
+        return seconds
+
+    def during_a_switchover(self, leader: Machine, fault: Fault) -> float:
+        task_id = self.begin(leader)
+        with waiting_switchover(leader):
+            seconds = fault(leader)
+        self.finish(task_id, attempts=2)
+        return seconds
+
+
+@contextmanager
+def waiting_switchover(leader: Machine) -> Iterator[None]:
+    """The operator's command must outlast the job, and succeed."""
+    with subprocess.Popen(leader.argv("cluster", "transfer-leader")) as typed:
+        try:
+            until(lambda: leader.status()["services"][-1]["state"] == "stopping", "it waits")
+            yield
+            assert typed.wait() == 0, "the switchover has failed"
+        finally:
+            typed.kill()
+
+
+@pytest.fixture
+def site(workdir):
+    with Site(workdir, backbone=BACKBONE) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("fault", ["pull_cable", "break_command"])
+def test_a_job_hardly_lengthens_an_outage(site, sized, fault):
+    jobs = Jobs(site)
+    outages = defaultdict(list)
+    for _ in range(sized(3, 5, 20)):
+        for case in (jobs.without_job, jobs.with_job, jobs.during_a_switchover):
+            leader = jobs.leader()
+            outages[case.__name__].append(case(leader, getattr(jobs, fault)))
+            if fault == "break_command":
+                # A node that has given up on the command is suspect until a switchover to it.
+                leader.call("transfer_leader", to=leader.node_id, forward=True)
+    medians = {case: statistics.median(seconds) for case, seconds in outages.items()}
+    for case, median in medians.items():
+        print(f"{fault}, {case}: {median:.2f} s, at worst {max(outages[case]):.2f} s")
+        assert median <= medians["without_job"] + MAX_EXTRA_SECONDS, case
+
+
+def test_a_switchover_lets_the_job_finish_and_its_wait_is_no_downtime(site):
+    jobs = Jobs(site)
+    leader = jobs.leader()
+    task_id = jobs.begin(leader)
+    with waiting_switchover(leader):
+        print(f"A command killed during the wait ran again after {jobs.kill_command():.2f} s.")
+        time.sleep(PLANNED_WAIT_SECONDS)
+        assert lists(leader, VIRTUAL_IP)
+        until(jobs.is_served, "the client is served during the wait")
+        jobs.finish(task_id, attempts=1)
+    successor = site.serving(but=leader)
+    site.record_of_move(successor)
+    recorded = successor.status()["last_failover"]
+    assert recorded["from"] == leader.node_id
+    assert recorded["downtime_ms"] / 1000 < PLANNED_WAIT_SECONDS / 2
+
+
+def test_a_drill_does_not_count_its_wait_for_the_job(site):
+    jobs = Jobs(site)
+    leader = jobs.leader()
+    task_id = jobs.begin(leader)
+    drill = leader.host.start(*leader.argv("drill", "--yes", "-o", "json"))
+    time.sleep(PLANNED_WAIT_SECONDS)
+    jobs.finish(task_id, attempts=1)
+    assert json.load(drill.stdout)["services_gap_ms"] / 1000 < PLANNED_WAIT_SECONDS / 2
