@@ -2,7 +2,7 @@
 
     python -m benchmarks.many_connections [--trials 3] [--seconds 10] [--connections 50000]
 
-It needs root, iperf3 and wireguard-go. The network is that of `tests.end_to_end.office`. The idle
+It needs root, iperf3 and wireguard-go. The network is that of `tests.lab.office_hub`. The idle
 connections are put into the leader's kernel directly, spread over the peers. Beside them, a laptop
 opens and closes 250 real TCP connections a second, which makes 500 changes. A takeover is the pause
 of a UDP stream, which has a packet every 20 ms. CPU is that of the daemons alone.
@@ -40,10 +40,14 @@ from benchmarks.measure import (
     table,
 )
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.end_to_end.office import IPV4, NefiaOffice, lost_among
-from tests.lab.conversations import Conversation, socket_on, udp_pair
-from tests.lab.tunnels import MASQUERADE
-from tests.waiting import at_leisure, until
+from tests.lab.conversations import Conversation, lost_among, socket_on, udp_pair
+from tests.lab.machines.namespace import namespaces
+from tests.lab.moves import Moves
+from tests.lab.network import DUAL_STACK, VIRTUAL_IP
+from tests.lab.office_hub import OfficeHub
+from tests.lab.site import Site
+from tests.lab.tunnels import IPV4, MASQUERADE
+from tests.waiting import at_leisure
 
 PEERS = 1000
 FIRST_PEER = IPv4Address("10.77.1.0")
@@ -56,19 +60,19 @@ UPLOADS = 9
 MAX_UPLOAD_SECONDS = 15
 
 
-def add_peers(office: NefiaOffice) -> None:
-    with office.hub_file.open("a") as file:
-        for number in range(PEERS - len(office.laptop_keys)):
+def add_peers(office: OfficeHub) -> None:
+    with office.file.open("a") as file:
+        for number in range(PEERS - len(office.laptops)):
             key = public_key_of(new_private_key())
             file.write(f"[Peer]\nPublicKey = {key}\nAllowedIPs = {FIRST_PEER + number}\n")
 
 
 @contextmanager
-def churn(office: NefiaOffice) -> Iterator[None]:
+def churn(office: OfficeHub) -> Iterator[None]:
     is_over = threading.Event()
 
     def run(listeners: list[socket.socket]) -> None:
-        office.laptops[1].move_thread_here()
+        office.laptops[1].host.move_thread_here()
         due = time.monotonic()
         for listener in cycle(listeners):
             due = max(due + 1 / OPENED_PER_SECOND, time.monotonic() - 1)
@@ -89,21 +93,21 @@ def churn(office: NefiaOffice) -> Iterator[None]:
         yield
 
 
-def takeover(office: NefiaOffice, event: str, connections: int) -> float:
+def takeover(office: OfficeHub, event: str, connections: int) -> float:
     await_copies(office, connections)
     laptop, server = udp_pair(
-        socket_on(office.laptops[0], IPV4.laptop(0), socket.SOCK_DGRAM),
+        office.laptops[0].new_socket(socket.SOCK_DGRAM),
         socket_on(office.server, IPV4.server, socket.SOCK_DGRAM),
     )
     with closing(Conversation(server, laptop)) as stream:
         time.sleep(SETTLE_SECONDS)
-        office.cause(event)
-        assert not lost_among({"the stream": stream})
-    office.repair()
+        with Moves(office.site).after(event):
+            assert not lost_among({"the stream": stream})
+    office.site.settle()
     return stream.pause
 
 
-def await_copies(office: NefiaOffice, count: int) -> None:
+def await_copies(office: OfficeHub, count: int) -> None:
     """Under churn, a copy is hardly ever without a change to come."""
 
     def are_whole() -> bool:
@@ -113,11 +117,11 @@ def await_copies(office: NefiaOffice, count: int) -> None:
     at_leisure(are_whole, "both standbys have the connections")
 
 
-def figures(office: NefiaOffice, connections: int, trials: int, seconds: int) -> list[object]:
+def figures(office: OfficeHub, connections: int, trials: int, seconds: int) -> list[object]:
     await_copies(office, connections)
     time.sleep(SETTLE_SECONDS)
-    number = office.active()
-    nodes = office.nodes[number], office.nodes[(number + 1) % 3]
+    standby, _, leader = Moves(office.site).in_turn()
+    nodes = leader, standby
     term = nodes[0].status()["term"]
     before = [cpu_of([each.pid]) for each in nodes]
     time.sleep(seconds)
@@ -132,28 +136,29 @@ def figures(office: NefiaOffice, connections: int, trials: int, seconds: int) ->
     return found
 
 
-def megabits(office: NefiaOffice, seconds: int) -> float:
-    until(lambda: office.reaches_server(0), "the laptop reaches the server")
+def megabits(office: OfficeHub, seconds: int) -> float:
+    office.await_server()
     length = str(min(seconds, MAX_UPLOAD_SECONDS))
-    said = office.laptops[0].run("iperf3", "--json", "-c", IPV4.server, "-t", length)
+    said = office.laptops[0].host.run("iperf3", "--json", "-c", IPV4.server, "-t", length)
     return json.loads(said)["end"]["sum_received"]["bits_per_second"] / 1e6
 
 
-def replace_by_wg_quick(office: NefiaOffice) -> None:
-    for node in office.nodes:
-        node.stop()
-    hub = office.hosts[0]
-    hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-    hub.run("nft", f"flush ruleset\n{MASQUERADE.replace('outside', 'eth0')}")
-    hub.run("ip", "address", "replace", f"{IPV4.virtual_ip}/24", "dev", "eth0")
-    # The file has only the two laptops, since wg-quick would take long for 1,000 peers.
-    hub.run("wg-quick", "up", str(office.write_hub_file()))
+@contextmanager
+def new_office() -> Iterator[OfficeHub]:
+    kind = namespaces(raft={})
+    with tempfile.TemporaryDirectory() as name, Site(Path(name), kind, network=DUAL_STACK) as site:
+        yield OfficeHub(site)
 
 
-def throughputs(office: NefiaOffice, seconds: int) -> list[list[object]]:
-    with tempfile.TemporaryDirectory() as directory, NefiaOffice(Path(directory)) as plain:
-        replace_by_wg_quick(plain)
-        plain.connect(0)
+def throughputs(office: OfficeHub, seconds: int) -> list[list[object]]:
+    with new_office() as plain:
+        plain.site.machines[0].host.shell(
+            "sysctl -qw net.ipv4.ip_forward=1",
+            f"nft '{MASQUERADE}'",
+            f"ip address add {VIRTUAL_IP}/24 dev eth0",
+            f"wg-quick up {plain.file}",
+        )
+        plain.connect_laptops()
         sites = {"nefia": office, "wg-quick": plain}
         for site in sites.values():
             site.server.keep("iperf3", "-s", "-B", IPV4.server)
@@ -175,23 +180,20 @@ def main() -> None:
     require_programs(TUNNEL_PROGRAMS | {"iperf3": "iperf3"})
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
-    with tempfile.TemporaryDirectory() as directory:
-        office = NefiaOffice(Path(directory))
+    with new_office() as office:
         add_peers(office)
-        with office:
-            office.connect(0)
-            office.connect(1)
-            office.await_endpoints()
-            rates = throughputs(office, options.seconds)
-            print(table(["Mbit/s", "median", "least", "most"], rates), flush=True)
-            rows = [["none", *figures(office, 0, options.trials, options.seconds)]]
-            crowd = [str(FIRST_PEER + each) for each in range(PEERS - len(office.laptop_keys))]
-            office.plant_connections(crowd, options.connections)
-            with churn(office):
-                found = figures(office, options.connections, options.trials, options.seconds)
-            rows.append([f"{options.connections:,}", *found])
-            costs = ("leader's CPU", "standby's CPU", "leader's memory", "standby's memory")
-            print(table(["connections", *costs, *EVENTS], rows), flush=True)
+        office.form()
+        office.await_endpoints()
+        rates = throughputs(office, options.seconds)
+        print(table(["Mbit/s", "median", "least", "most"], rates), flush=True)
+        rows = [["none", *figures(office, 0, options.trials, options.seconds)]]
+        crowd = [str(FIRST_PEER + each) for each in range(PEERS - len(office.laptops))]
+        office.plant_connections(crowd, options.connections)
+        with churn(office):
+            found = figures(office, options.connections, options.trials, options.seconds)
+        rows.append([f"{options.connections:,}", *found])
+        costs = ("leader's CPU", "standby's CPU", "leader's memory", "standby's memory")
+        print(table(["connections", *costs, *EVENTS], rows), flush=True)
 
 
 if __name__ == "__main__":

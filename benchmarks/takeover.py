@@ -35,8 +35,8 @@ from benchmarks.measure import (
     require_programs,
     table,
 )
-from tests.end_to_end.office import lost_among
 from tests.lab.cloud import Provider
+from tests.lab.conversations import lost_among
 from tests.lab.devices import Devices
 from tests.lab.faults import MOVES
 from tests.lab.hub import Hub

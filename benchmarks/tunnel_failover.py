@@ -19,44 +19,44 @@ from pathlib import Path
 
 from benchmarks.measure import machine, positive, require_known, table
 from benchmarks.virtual_ip import summary
-from tests.end_to_end.vpn import FAULTS, Hub, Vpn
+from tests.lab.faults import MOVES
+from tests.lab.idle_clients import IdleClients
+from tests.lab.machines.namespace import namespaces
+from tests.lab.network import DUAL_STACK
+from tests.lab.site import Site
 from tests.releases import RELEASES
 
-
-class ReleasedHub(Hub):
-    release = RELEASES[-1]
-
-
-SYSTEMS = {"nefia": Hub, "release": ReleasedHub}
+SYSTEMS = {"nefia": None, "release": RELEASES[-1]}
 SETTLE_SECONDS = (0.5, 1.0)
 """The pause is random, so that faults keep no step with the heartbeats."""
 
 
 @contextmanager
-def site(hub: type[Hub]) -> Iterator[Vpn]:
-    with tempfile.TemporaryDirectory() as directory, Vpn(Path(directory), of=hub) as vpn:
-        yield vpn
+def vpn_of(release: str | None) -> Iterator[IdleClients]:
+    kind = namespaces(raft={}, release=release)
+    with tempfile.TemporaryDirectory() as name, Site(Path(name), kind, network=DUAL_STACK) as site:
+        yield IdleClients(site).form()
 
 
-def trial(vpn: Vpn, fault: str) -> dict[tuple[str, str], float]:
+def trial(vpn: IdleClients, fault: str) -> dict[tuple[str, str], float]:
     """Wait for the site's repair too, which would otherwise slow the other site's trial."""
-    seconds = vpn.fail_over(fault)
-    vpn.cluster.wait_healthy()
+    seconds = vpn.fail_over(MOVES[fault])
+    vpn.site.cluster.wait_healthy()
     time.sleep(random.uniform(*SETTLE_SECONDS))
     return seconds
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("faults", metavar="FAULT", nargs="*", default=FAULTS, help=str(FAULTS))
+    parser.add_argument("faults", metavar="FAULT", nargs="*", help=", ".join(MOVES))
     parser.add_argument("--trials", type=positive, default=10)
     options = parser.parse_args()
-    require_known(parser, options.faults, FAULTS)
+    require_known(parser, options.faults, MOVES)
     print(f"{machine()}\n")
     rows = []
-    for fault in options.faults:
+    for fault in options.faults or MOVES:
         with ExitStack() as stack:
-            sites = {name: stack.enter_context(site(hub)) for name, hub in SYSTEMS.items()}
+            sites = {name: stack.enter_context(vpn_of(it)) for name, it in SYSTEMS.items()}
             rounds = [
                 {name: trial(vpn, fault) for name, vpn in sites.items()}
                 for _ in range(options.trials)

@@ -1,16 +1,18 @@
-"""The hubs of `tests.end_to_end.office`, run by keepalived, conntrackd and wg-quick."""
+"""Machines that run keepalived, conntrackd and wg-quick in nefia's place."""
 
 from __future__ import annotations
 
-import os
 import signal
-from contextlib import ExitStack
 from ipaddress import ip_interface
 from pathlib import Path
 
-from nefia.services.conntrack.conntrackd import CONFIGURATION, DIRECTORY, SyncLink, configuration
-from tests.end_to_end.gateways import CONNTRACKD, UNIT
-from tests.end_to_end.office import FAMILIES, IPV4, IPV6, Office
+from nefia.services.conntrack.conntrackd import CONFIGURATION, SyncLink, configuration
+from tests.lab.gateways import CONNTRACKD, await_conntrackd, run_conntrackd
+from tests.lab.machines.base import Machine
+from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.moves import Moves
+from tests.lab.observer import Check
+from tests.lab.tunnels import IPV4, IPV6
 from tests.waiting import at_leisure
 
 KEEPALIVED = """
@@ -24,15 +26,15 @@ track_file away {{
 vrrp_instance hub {{
     state BACKUP
     nopreempt
-    interface eth0
+    interface {interface}
     virtual_router_id 51
     priority {priority}
     advert_int 1
     virtual_ipaddress {{
-        {ipv4}/24
+        {first}
     }}
     virtual_ipaddress_excluded {{
-        {ipv6}/64
+        {second}
     }}
     track_file {{
         away weight 0
@@ -50,80 +52,75 @@ NAT = f"""table inet hub {{ chain out {{ type nat hook postrouting priority srcn
 FORWARDING = ("net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
 
 
-class KeepalivedOffice(Office):
-    """The scripts have the commands of conntrackd's primary-backup.sh, and start the tunnel.
+class KeepalivedMachine(NamespaceMachine):
+    """At a kill, keepalived's VRRP process notices and resigns, much as nefia's guard does."""
 
-    The hubs translate to the virtual IPs, as nefia's do.
-    """
+    def program(self) -> list[str]:
+        return ["keepalived", "--dont-fork", "--log-console", "--vrrp", "-f", str(self.config)]
 
-    def open(self, stack: ExitStack) -> None:
-        super().open(stack)
-        self._pids: dict[int, int] = {}
-        for name, options, verb in (("master", "cfRB", "up"), ("backup", "tn", "down")):
-            lines = [f"{' '.join(CONNTRACKD)} -{option}" for option in options]
-            lines.append(f"wg-quick {verb} {self.hub_file}")
-            (self.directory / name).write_text("\n".join(lines))
-        for number in range(3):
-            self.start(number)
+    def start(self) -> None:
+        self.host.signal_all(signal.SIGKILL, "keepalived")
+        self.run("rm", "-f", "/run/keepalived.pid", "/run/vrrp.pid", str(self.log))
+        super().start()
+        at_leisure(lambda: "BACKUP STATE" in self.log_text, "keepalived runs")
+
+    def runs_services(self) -> bool:
+        return (self.root / "run/serving").exists()
+
+
+def prepare_hub(machine: Machine) -> None:
+    """It translates to the virtual IPs, as nefia's hub does."""
+    machine.host.run("sysctl", "-qw", *FORWARDING, "net.netfilter.nf_conntrack_events=1")
+    machine.host.run("nft", NAT)
+    run_conntrackd(machine)
+
+
+class Keepalived(Moves):
+    """It has nefia's configuration of conntrackd, and the commands of its primary-backup.sh."""
+
+    def start(self, first: str, second: str, tunnel_file: Path | None) -> None:
+        """The two virtual IPs have the form `192.0.2.10/24 dev eth0`."""
+        site = self.site
+        site.observer.waive(Check.TWO_OWNERS, because="keepalived does not promise a single owner")
+        master = [" ".join([*CONNTRACKD, option]) for option in ("-c", "-f", "-R", "-B")]
+        backup = [" ".join([*CONNTRACKD, option]) for option in ("-t", "-n")]
+        if tunnel_file:
+            master.append(f"wg-quick up {tunnel_file}")
+            backup.append(f"wg-quick down {tunnel_file}")
+        scripts = {name: site.directory / name for name in ("master", "backup")}
+        scripts["master"].write_text("\n".join([*master, "touch /run/serving"]))
+        scripts["backup"].write_text("\n".join(["rm -f /run/serving", *backup]))
+        site.at_boot(lambda machine: _configure_conntrackd(machine, first, second))
+        for number, machine in enumerate(site.machines):
+            own = {"priority": 250 - 10 * number, "interface": machine.cables[-1].interface}
+            machine.config.write_text(
+                KEEPALIVED.format(first=first, second=second, **own, **scripts)
+            )
+            machine.start()
         self.settle()
-
-    def _path(self, number: int, path: Path | str) -> Path:
-        return Path(f"/proc/{self.hosts[number].pid}/root{path}")
-
-    def _boot(self, number: int) -> None:
-        host = self.hosts[number]
-        host.run("sysctl", "-qw", *FORWARDING, "net.netfilter.nf_conntrack_events=1")
-        host.run("nft", NAT)
-        own = [f"{each.office}{number + 1}" for each in FAMILIES]
-        link = SyncLink("keepalived", "eth0", 0, ip_interface(own[0]))
-        ignored = [*own, *(each.virtual_ip for each in FAMILIES)]
-        self._path(number, DIRECTORY).mkdir()
-        self._path(number, CONFIGURATION).write_text(configuration(link, ignored))
-        host.keep("sh", "-c", UNIT)
-        scripts = {name: self.directory / name for name in ("master", "backup")}
-        text = KEEPALIVED.format(
-            priority=250 - 10 * number, ipv4=IPV4.virtual_ip, ipv6=IPV6.virtual_ip, **scripts
-        )
-        self._path(number, "/run/keepalived.conf").write_text(text)
-
-    def start(self, number: int) -> None:
-        if not self._path(number, DIRECTORY).exists():
-            self._boot(number)
-        host, log = self.hosts[number], self.directory / f"keepalived-{number}.log"
-        host.run("rm", "-f", "/run/keepalived.pid", "/run/vrrp.pid")
-        argv = ("keepalived", "--dont-fork", "--log-console", "--vrrp", "-f")
-        self._pids[number] = host.keep(*argv, "/run/keepalived.conf", output=log)
-        at_leisure(lambda: "BACKUP STATE" in log.read_text(), "keepalived runs")
-
-    def serves(self, number: int) -> bool:
-        proc = Path(f"/proc/{self.hosts[number].pid}/net")
-        try:
-            local, links = (proc / "fib_trie").read_text(), (proc / "dev").read_text()
-        except OSError:  # It has lost its power.
-            return False
-        return IPV4.virtual_ip in local.split() and "wg0:" in links
 
     def settle(self) -> None:
-        for host in self.hosts:
-            at_leisure(lambda h=host: h.run(*CONNTRACKD, "-s", check=False), "conntrackd runs")
-        at_leisure(lambda: sum(map(self.serves, range(3))) == 1, "one hub serves")
+        await_conntrackd(self.site)
+        at_leisure(lambda: sum(it.runs_services() for it in self.site.machines) == 1, "one serves")
 
-    def kill(self, number: int) -> None:
-        """keepalived's VRRP process notices and resigns, much as nefia's guard does."""
-        os.kill(self._pids[number], signal.SIGKILL)
-
-    def restart(self, number: int) -> None:
-        os.kill(self._pids[number], signal.SIGTERM)
-        pid_file = self._path(number, "/run/keepalived.pid")
-        at_leisure(lambda: not pid_file.exists(), "keepalived has stopped")
-        self.start(number)
-        self.settle()
-
-    def transfer(self, source: int, target: int) -> None:
-        """A tracked file puts the other two hubs into the state FAULT."""
-        away = [self._path(number, "/run/away") for number in (3 - source - target, source)]
+    def switch_over(self, to: Machine | None = None) -> Machine:
+        """A tracked file puts the other two machines into the state FAULT, the active one last."""
+        machines = self.in_turn()
+        to = to or machines[0]
+        away = [each.root / "run/away" for each in machines if each is not to]
         for each in away:
             each.write_text("1\n")
-        at_leisure(lambda: self.serves(target), "the hub has moved")
+        at_leisure(to.runs_services, "the addresses have moved")
         for each in away:
             each.write_text("0\n")
+        return to
+
+
+def _configure_conntrackd(machine: Machine, *virtual_ips: str) -> None:
+    own = [address for cable in machine.cables for address in cable.addresses]
+    ignored = [each.partition("/")[0] for each in (*own, *virtual_ips)]
+    cable = machine.cables[-1]
+    link = SyncLink("keepalived", cable.interface, 0, ip_interface(cable.ip))
+    file = Path(f"/proc/{machine.host.pid}/root{CONFIGURATION}")
+    file.parent.mkdir()
+    file.write_text(configuration(link, ignored))

@@ -6,30 +6,34 @@ import json
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from itertools import cycle
-from pathlib import Path
 
 import pytest
 
-from nefia.base.text import parse_address
+from tests.lab import faults
 from tests.lab.hosts import Host, socket_on
+from tests.lab.machines.namespace import RAFT_PORT
+from tests.lab.remotes import FIRST_REMOTE, Remotes
+from tests.lab.site import Site
 from tests.lab.tcp import connects, listen
-from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard
-from tests.trials.tunnel_peers import ALLOWED, DENIED, SERVER, Office, reaches
+from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard, reaches
 from tests.waiting import IN_GUEST, LIMIT_SECONDS, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
+
+SERVER = FIRST_REMOTE
+ALLOWED = 5001
+DENIED = 5002
 
 
 class Probe:
     """Sends datagrams from the laptop to two ports of the server, and notes which ones arrive."""
 
-    def __init__(self, stack: ExitStack, laptop: Host, server: Host) -> None:
-        self._sender = stack.enter_context(socket_on(laptop, kind=socket.SOCK_DGRAM))
+    def __init__(self, site: Site, laptop: Host, server: Host) -> None:
+        self._sender = site.add(socket_on(laptop, kind=socket.SOCK_DGRAM))
         self._receivers = {
-            port: stack.enter_context(socket_on(server, kind=socket.SOCK_DGRAM))
-            for port in (DENIED, ALLOWED)
+            port: site.add(socket_on(server, kind=socket.SOCK_DGRAM)) for port in (DENIED, ALLOWED)
         }
         for port, each in self._receivers.items():
             each.bind((SERVER, port))
@@ -60,8 +64,8 @@ class Probe:
         return {ALLOWED, *filter(self._arrived, [DENIED])}
 
 
-def warnings(office: Office) -> set[str]:
-    detail = office.cluster.wait_leader().status()["services"][-1].get("detail") or {}
+def warnings(site: Site) -> set[str]:
+    detail = site.leader().status()["services"][-1].get("detail") or {}
     return {each["code"] for each in detail.get("remarks", ()) if each["level"] == "warning"}
 
 
@@ -70,111 +74,107 @@ def tables(host: Host) -> int:
 
 
 @pytest.mark.smoke
-def test_a_contractor_reaches_only_his_ports(tmp_path: Path) -> None:
-    with Office(tmp_path) as office, ExitStack() as stack:
-        laptop, (server, other, _) = office.laptop, office.network.remotes
-        for hub in office.network.hubs:
-            hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-        office.tunnel(
-            "add", "laptop", "--group", "contractors", "--output", str(office.laptop_file)
-        )
-        laptop.run("wg-quick", "up", str(office.laptop_file))
-        probe = Probe(stack, laptop, server)
-        listen(server, ALLOWED, DENIED)
-        assert probe.open_ports() == {ALLOWED, DENIED}
+def test_a_contractor_reaches_only_his_ports(site: Site) -> None:
+    office = Remotes(site).form()
+    laptop, (server, other, _) = office.laptop, office.hosts
+    for machine in site.machines:
+        machine.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    office.tunnel("add", "laptop", "--group", "contractors", "--output", str(office.laptop_file))
+    laptop.run("wg-quick", "up", str(office.laptop_file))
+    probe = Probe(site, laptop, server)
+    listen(server, ALLOWED, DENIED)
+    assert probe.open_ports() == {ALLOWED, DENIED}
 
-        allow = ("access", "allow", "contractors", SERVER, "--port", "5001/udp,5001/tcp")
-        assert "3 of them have no group" in office.follower().cli("tunnel", *allow).stderr
-        assert json.loads(office.tunnel(*allow, "--default", "any", "-o", "json"))["in_effect"]
-        until(lambda: probe.open_ports() == {ALLOWED}, "what was under way has arrived")
-        assert [connects(laptop, SERVER, each) for each in (ALLOWED, DENIED)] == [True, False]
-        assert not reaches(laptop, HUB_IN_TUNNEL)
-        until(lambda: reaches(other), "a peer without a group has the default")
-        shown = office.follower().cli("tunnel", "show", "laptop").stderr
-        assert f"may reach {SERVER}/32 (5001/tcp, 5001/udp)." in shown
+    allow = ("access", "allow", "contractors", SERVER, "--port", "5001/udp,5001/tcp")
+    assert "3 of them have no group" in office.follower().cli("tunnel", *allow).stderr
+    assert json.loads(office.tunnel(*allow, "--default", "any", "-o", "json"))["in_effect"]
+    until(lambda: probe.open_ports() == {ALLOWED}, "what was under way has arrived")
+    assert [connects(laptop, SERVER, each) for each in (ALLOWED, DENIED)] == [True, False]
+    assert not reaches(laptop, HUB_IN_TUNNEL)
+    until(lambda: reaches(other), "a peer without a group has the default")
+    shown = office.follower().cli("tunnel", "show", "laptop").stderr
+    assert f"may reach {SERVER}/32 (5001/tcp, 5001/udp)." in shown
 
-        first = office.hub()
-        first.run("nft", "flush ruleset")
-        assert probe.open_ports() == {ALLOWED}
-        until(lambda: tables(first) == 2, "the copy is back")
-        office.cluster.wait_healthy()
-        (killed := office.cluster.wait_leader()).kill()
+    first = office.hub()
+    first.run("nft", "flush ruleset")
+    assert probe.open_ports() == {ALLOWED}
+    until(lambda: tables(first) == 2, "the copy is back")
+    with faults.kill(site.cluster.wait_healthy()):
         until(lambda: "wg0" not in first.run("ip", "link"), "the old link is gone")
         assert probe.open_ports() == {ALLOWED}
         assert tables(first) == 1
-        killed.start()
-        until(lambda: not tables(first), "the next daemon removes the copy")
+    until(lambda: not tables(first), "the next daemon removes the copy")
 
-        office.await_hub()
-        office.tunnel("set", "laptop", "--group", "contracotrs")
-        assert not connects(laptop, SERVER, ALLOWED)
-        assert "access_groups_without_rules" in warnings(office)
-        office.tunnel("access", "revoke", "contractors")
-        assert not connects(laptop, SERVER, ALLOWED)
-        office.tunnel("access", "off", "--yes")
-        assert tables(office.hub()) == 1
-        until(lambda: connects(laptop, SERVER, DENIED), "all is open again")
-        history = office.follower().cli("cluster", "history").stdout
-        assert f"the group contractors of tunnel may reach {SERVER}/32" in history
-        assert "the access rules of tunnel are deleted" in history
+    site.serving()
+    office.tunnel("set", "laptop", "--group", "contracotrs")
+    assert not connects(laptop, SERVER, ALLOWED)
+    assert "access_groups_without_rules" in warnings(site)
+    office.tunnel("access", "revoke", "contractors")
+    assert not connects(laptop, SERVER, ALLOWED)
+    office.tunnel("access", "off", "--yes")
+    assert tables(office.hub()) == 1
+    until(lambda: connects(laptop, SERVER, DENIED), "all is open again")
+    history = office.follower().cli("cluster", "history").stdout
+    assert f"the group contractors of tunnel may reach {SERVER}/32" in history
+    assert "the access rules of tunnel are deleted" in history
 
 
-def test_a_hub_that_is_stopped_just_after_losing_its_majority_leaves_no_table(tmp_path) -> None:
+def test_a_hub_that_is_stopped_just_after_losing_its_majority_leaves_no_table(site: Site) -> None:
     """The guard keeps the link through a lapse, so it is still there when the daemon ends."""
-    with Office(tmp_path) as office:
-        hub, leader = office.hub(), office.cluster.wait_leader()
-        until(lambda: tables(hub), "the hub has its table")
-        for each in office.cluster.running:
-            if each is not leader:
-                each.kill()
-        until(lambda: leader.status()["state"] != "Leader", "its lease has lapsed")
-        leader.stop()
-        assert not tables(hub)
+    office = Remotes(site).form()
+    hub, leader = office.hub(), site.leader()
+    until(lambda: tables(hub), "the hub has its table")
+    for each in site.cluster.running:
+        if each is not leader:
+            each.kill()
+    until(lambda: leader.status()["state"] != "Leader", "its lease has lapsed")
+    leader.stop()
+    assert not tables(hub)
 
-        def is_clean() -> bool:
-            return "nefia" not in hub.run("nft", "list tables")
+    def is_clean() -> bool:
+        return "nefia" not in hub.run("nft", "list tables")
 
-        until(lambda: is_clean() or "watchdog_fenced" in leader.log_text, "the guard has ended")
-        if not is_clean():
-            # An emulated guard may be killed for fencing too slowly. As after any crash, the tables
-            # of its leases stay until the next start.
-            assert IN_GUEST
-            leader.start()
-            until(is_clean, "the next guard has removed the tables")
+    until(lambda: is_clean() or "watchdog_fenced" in leader.log_text, "the guard has ended")
+    if not is_clean():
+        # An emulated guard may be killed for fencing too slowly. As after any crash, the tables
+        # of its leases stay until the next start.
+        assert IN_GUEST
+        leader.start()
+        until(is_clean, "the next guard has removed the tables")
 
 
-def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(tmp_path: Path) -> None:
-    with Office(tmp_path) as office:
-        laptop, hub, saved = office.laptop, office.hub(), str(tmp_path / "saved")
-        standby = office.follower()
-        host = office.network.hubs[office.cluster.daemons.index(standby)]
-        address, port = parse_address(standby.address)
-        nat = "type nat hook postrouting priority srcnat; iifname wg0 masquerade;"
-        hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-        hub.run("nft", f"table ip own {{ chain out {{ {nat} }}; }}")
-        file = str(office.laptop_file)
-        office.tunnel("add", "laptop", "--group", "guests", "--route", address, "--output", file)
-        laptop.run("wg-quick", "up", file)
-        listen(host, ALLOWED)
-        until(lambda: connects(laptop, address, ALLOWED), "the standby is reached")
-        assert not connects(laptop, address, port)
-        hub.run("nft", "delete table inet nefia_access_copy/wg0")
-        until(lambda: tables(hub), "the table is back")
+def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(site: Site) -> None:
+    office = Remotes(site).form()
+    laptop, hub, saved = office.laptop, office.hub(), str(site.directory / "saved")
+    standby = office.follower()
+    address = standby.ip
+    port = RAFT_PORT
+    nat = "type nat hook postrouting priority srcnat; iifname wg0 masquerade;"
+    hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    hub.run("nft", f"table ip own {{ chain out {{ {nat} }}; }}")
+    file = str(office.laptop_file)
+    office.tunnel("add", "laptop", "--group", "guests", "--route", address, "--output", file)
+    laptop.run("wg-quick", "up", file)
+    listen(standby.host, ALLOWED)
+    until(lambda: connects(laptop, address, ALLOWED), "the standby is reached")
+    assert not connects(laptop, address, port)
+    hub.run("nft", "delete table inet nefia_access_copy/wg0")
+    until(lambda: tables(hub), "the table is back")
 
-        office.tunnel("access", "allow", "guests", "any", "--default", "any")
-        assert not connects(laptop, address, port)
-        office.tunnel("access", "allow", "guests", address, "--port", f"{port}/tcp")
-        until(lambda: connects(laptop, address, port), "a rule names the port")
+    office.tunnel("access", "allow", "guests", "any", "--default", "any")
+    assert not connects(laptop, address, port)
+    office.tunnel("access", "allow", "guests", address, "--port", f"{port}/tcp")
+    until(lambda: connects(laptop, address, port), "a rule names the port")
 
-        assert standby.cli("snapshot", "save", saved).returncode == 0
-        office.tunnel("access", "revoke", "guests", address)
-        office.tunnel("set", "laptop", "--expires", "1h")
-        for options in (["--dry-run"], [], ["--old-rights"]):
-            done = standby.cli("snapshot", "restore", saved, *options)
-            assert done.returncode == 0, done.stderr
-            assert f"guests has since lost {address}/32" in done.stdout + done.stderr
-            assert "laptop of tunnel has an expiry only now" in done.stdout + done.stderr
-            assert (address in office.tunnel("access", "show")) == ("--old-rights" in options)
+    assert standby.cli("snapshot", "save", saved).returncode == 0
+    office.tunnel("access", "revoke", "guests", address)
+    office.tunnel("set", "laptop", "--expires", "1h")
+    for options in (["--dry-run"], [], ["--old-rights"]):
+        done = standby.cli("snapshot", "restore", saved, *options)
+        assert done.returncode == 0, done.stderr
+        assert f"guests has since lost {address}/32" in done.stdout + done.stderr
+        assert "laptop of tunnel has an expiry only now" in done.stdout + done.stderr
+        assert (address in office.tunnel("access", "show")) == ("--old-rights" in options)
 
 
 BY_PORT = {
@@ -196,59 +196,56 @@ BY_EXCEPTION = {
 }
 
 
-def test_a_failover_amid_applies_keeps_what_both_policies_agree_on(tmp_path: Path) -> None:
+def test_a_failover_amid_applies_keeps_what_both_policies_agree_on(site: Site) -> None:
     is_over = threading.Event()
     applied = []
 
-    def apply_in_turn(office: Office) -> None:
+    def apply_in_turn() -> None:
         """It never pauses, so each leader dies in the middle of an apply."""
         policies = cycle([BY_EXCEPTION, BY_PORT])
         while not is_over.is_set():
-            for daemon in office.cluster.running:
+            for daemon in site.cluster.running:
                 while not is_over.is_set() and daemon.ask(
                     "tunnel_access_apply", policy=next(policies)
                 ):
                     applied.append(daemon)
             is_over.wait(0.05)
 
-    with Office(tmp_path) as office, ExitStack() as stack:
-        for hub in office.network.hubs:
-            hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-        office.tunnel("add", "laptop", "--group", "staff", "--output", str(office.laptop_file))
-        office.cluster.wait_leader().call("tunnel_access_apply", policy=BY_PORT)
-        office.laptop.run("wg-quick", "up", str(office.laptop_file))
-        probe = Probe(stack, office.laptop, office.network.remotes[0])
-        assert probe.open_ports() == {ALLOWED}
-        listener = stack.enter_context(
-            socket_on(office.network.remotes[0], kind=socket.SOCK_STREAM)
-        )
-        listener.bind((SERVER, ALLOWED))
-        listener.listen()
-        client = stack.enter_context(socket_on(office.laptop, kind=socket.SOCK_STREAM))
-        client.settimeout(LIMIT_SECONDS)
-        client.connect((SERVER, ALLOWED))
-        server = stack.enter_context(listener.accept()[0])
-        server.settimeout(LIMIT_SECONDS)
+    office = Remotes(site).form()
+    for machine in site.machines:
+        machine.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    office.client.leave(because="one of the policies shuts it out")
+    office.tunnel("add", "laptop", "--group", "staff", "--output", str(office.laptop_file))
+    site.leader().call("tunnel_access_apply", policy=BY_PORT)
+    office.laptop.run("wg-quick", "up", str(office.laptop_file))
+    probe = Probe(site, office.laptop, office.hosts[0])
+    assert probe.open_ports() == {ALLOWED}
+    listener = site.add(socket_on(office.hosts[0], kind=socket.SOCK_STREAM))
+    listener.bind((SERVER, ALLOWED))
+    listener.listen()
+    client = site.add(socket_on(office.laptop, kind=socket.SOCK_STREAM))
+    client.settimeout(LIMIT_SECONDS)
+    client.connect((SERVER, ALLOWED))
+    server = site.add(listener.accept()[0])
+    server.settimeout(LIMIT_SECONDS)
 
-        def talks_through_ten_applies() -> bool:
-            for sender, receiver in ((client, server), (server, client)):
-                sender.sendall(b"x")
-                assert receiver.recv(1) == b"x"
-            return len(applied) >= 10
+    def talks_through_ten_applies() -> bool:
+        for sender, receiver in ((client, server), (server, client)):
+            sender.sendall(b"x")
+            assert receiver.recv(1) == b"x"
+        return len(applied) >= 10
 
-        threads = stack.enter_context(ThreadPoolExecutor(2))
-        stack.callback(is_over.set)
-        tasks = [threads.submit(probe.knock, is_over), threads.submit(apply_in_turn, office)]
-        for _ in range(3):
-            applied.clear()
-            until(talks_through_ten_applies, "the policies alternate")
-            killed = office.cluster.wait_healthy()
-            killed.kill()
-            office.await_hub()
-            killed.start()
+    threads = site.add(ThreadPoolExecutor(2))
+    site.stack.callback(is_over.set)
+    tasks = [threads.submit(probe.knock, is_over), threads.submit(apply_in_turn)]
+    for _ in range(3):
         applied.clear()
-        until(talks_through_ten_applies, "the connection has outlasted the failovers")
-        is_over.set()
-        for each in tasks:
-            each.result()
-        assert probe.open_ports() == {ALLOWED}
+        until(talks_through_ten_applies, "the policies alternate")
+        with faults.kill(site.cluster.wait_healthy()):
+            site.serving()
+    applied.clear()
+    until(talks_through_ten_applies, "the connection has outlasted the failovers")
+    is_over.set()
+    for each in tasks:
+        each.result()
+    assert probe.open_ports() == {ALLOWED}

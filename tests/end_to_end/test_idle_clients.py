@@ -5,14 +5,16 @@ tests/kernel has the same on the kernel's WireGuard, and benchmarks.tunnel_failo
 
 import pytest
 
-from tests.end_to_end.vpn import Vpn
-from tests.end_to_end.vpn_network import needs_vpn
-from tests.lab.daemon import PATIENT
+from tests.lab import faults
+from tests.lab.idle_clients import IdleClients, needs_vpn
+from tests.lab.network import DUAL_STACK
+from tests.lab.site import Site
 
 pytestmark = [pytest.mark.netns, needs_vpn]
 
 
 def test_a_new_hub_calls_idle_clients(workdir):
-    with Vpn(workdir, raft=PATIENT) as vpn:
-        vpn.fail_over("switchover")
-        vpn.fail_over("kill")
+    with Site(workdir, network=DUAL_STACK) as site:
+        vpn = IdleClients(site).form()
+        vpn.fail_over(faults.switchover)
+        vpn.fail_over(faults.kill)

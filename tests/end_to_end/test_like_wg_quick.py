@@ -5,7 +5,6 @@ docs/reference/tunnel-files.md lists, are each taken out in one place here.
 """
 
 import re
-import tempfile
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -14,14 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.vpn import Hub
-from tests.end_to_end.vpn_network import needs_vpn, shell
-from tests.kernel.unit_hub import UnitHub
-from tests.lab.cluster import Cluster
-from tests.lab.daemon import PATIENT
+from tests.kernel.unit_machine import UnitMachine
 from tests.lab.hosts import Host
+from tests.lab.idle_clients import needs_vpn
+from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.site import Site
 from tests.lab.tunnels import new_pair
-from tests.opened import Opened
 from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure, until
 
 pytestmark = [pytest.mark.netns, needs_vpn]
@@ -86,38 +83,29 @@ def settings_in(line):
     return line
 
 
-class Twins(Opened):
+class Twins:
     """Two equal machines: wg-quick runs the tunnel on one, and a single node on the other."""
 
-    def __init__(self, directory):
-        self._directory = directory
+    def __init__(self, site: Site):
         self._keys = defaultdict(new_pair)
-
-    def open(self, stack):
-        self.plain, host = self._machine(stack), self._machine(stack)
-        self.hub = (UnitHub if IN_GUEST else Hub)(
-            self._directory, "node-1", "192.0.2.1:9700", raft=PATIENT
-        )
-        tunnel = {"name": "wg0", "kind": "wireguard", "config": "/etc/wireguard/wg0.conf"}
-        self.hub.configure([tunnel])
-        self.hub.install(host, stack)
+        self.plain = site.add(Host())
+        [self.hub] = site.machines
+        self.hub.cables[0].remove()
+        self._prepare(self.plain)
+        self._prepare(self.hub.host)
         self.reset(FILES[0].read_text())
-        stack.enter_context(Cluster([self.hub])).form()
-        until(self.hub.runs_services, "the tunnel is up")
+        site.form({"name": "wg0", "kind": "wireguard", "config": "/etc/wireguard/wg0.conf"})
         self.stop()
 
-    def _machine(self, stack):
-        host = stack.enter_context(Host())
+    def _prepare(self, host):
         programs = "/usr/local/sbin"
-        shell(
-            host,
+        host.shell(
             MACHINE,
             *(f"mount -t tmpfs -o mode=755 none {at}" for at in ("/etc/wireguard", programs)),
         )
         write(host, f"{programs}/resolvconf", RESOLVCONF, 0o755)
         for name in ("hub", "a", "b"):
             write(host, f"/etc/wireguard/{name}.key", self._keys[name].private)
-        return host
 
     def reset(self, template):
         """Give both machines the file, and remove whatever an earlier file's hooks left."""
@@ -127,8 +115,8 @@ class Twins(Opened):
         # Intended: nefia never cuts a hook at "#". Older releases of wg-quick do.
         for host, sign in ((self.plain, r"\x23"), (self.hub.host, "#")):
             write(host, "/etc/wireguard/wg0.conf", text.replace("<hash>", sign))
-            shell(
-                host, "nft flush ruleset", "ip rule delete priority 456 || true", "rm -f /run/seen"
+            host.shell(
+                "nft flush ruleset", "ip rule delete priority 456 || true", "rm -f /run/seen"
             )
 
     def stop(self):
@@ -146,9 +134,10 @@ def write(host, path, text, mode=0o600):
 
 
 @pytest.fixture(scope="module")
-def twins():
-    with tempfile.TemporaryDirectory(prefix="nefia-") as name, Twins(Path(name)) as made:
-        yield made
+def twins(tmp_path_factory):
+    kind = UnitMachine if IN_GUEST else NamespaceMachine
+    with Site(tmp_path_factory.mktemp("site"), kind, count=1) as site:
+        yield Twins(site)
 
 
 def under_wg_quick(host):

@@ -11,7 +11,7 @@ V4, V6 = "192.0.2.10", "2001:db8::10"
 BOTH = [f"{V4}/24", f"{V6}/64"]
 
 
-class Lan:
+class Neighbours:
     """A node and a neighbour, both with addresses of their own."""
 
     def __init__(self, stack):

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.guard.addresses import BOTH, V4, V6, Lan, known_mac, mac_of
+from tests.guard.addresses import BOTH, V4, V6, Neighbours, known_mac, mac_of
 from tests.guard.plan_runner import Runner
 from tests.lab.hosts import Switch, needs_hosts
 from tests.waiting import until
@@ -20,7 +20,7 @@ pytestmark = [needs_hosts, pytest.mark.realtime]
 @pytest.fixture
 def lan():
     with ExitStack() as stack:
-        yield Lan(stack)
+        yield Neighbours(stack)
 
 
 def freeze(lan, run, *, keep_lifetime=False):

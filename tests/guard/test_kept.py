@@ -25,7 +25,7 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
-from tests.guard.addresses import V4, Lan
+from tests.guard.addresses import V4, Neighbours
 from tests.guard.guard_driver import LEADER, guard, shell
 from tests.guard.hidden_processes import NO_CGROUPS, without
 from tests.lab.hosts import needs_hosts
@@ -43,7 +43,7 @@ class Scene:
     """A guard that runs an address, a tunnel with a detached process, and a stubborn command."""
 
     def __init__(self, stack, directory, *, lease=LONG, budget=BUDGET):
-        self.lan, self.budget = Lan(stack), budget
+        self.lan, self.budget = Neighbours(stack), budget
         self.guard = stack.enter_context(guard(directory, host=self.lan.node))
         assert self.guard.begin(lease=lease, budget=budget) == ""
         self.pledge = self.guard.receive(Pledged)
@@ -148,7 +148,7 @@ def test_nothing_is_kept_once_its_table_is_gone(stack, tmp_path):
 def test_the_lifetime_covers_the_extension_unless_it_fences_in_time(
     stack, tmp_path, budget, lifetime
 ):
-    lan = Lan(stack)
+    lan = Neighbours(stack)
     running = stack.enter_context(guard(tmp_path, host=lan.node))
     assert running.begin(lease=1.9, budget=budget) == ""
     assert running.start(ADDRESS) == ""

@@ -18,7 +18,7 @@ from nefia.guard.ipc import Answered, Ask, End, Fence, Fenced, Gone, HubFacts, O
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.linux.syscalls import boottime
-from tests.guard.addresses import BOTH, V4, V6, Lan
+from tests.guard.addresses import BOTH, V4, V6, Neighbours
 from tests.guard.guard_driver import LEADER, guard, shell
 from tests.guard.hidden_processes import without
 from tests.lab.hosts import needs_hosts
@@ -47,7 +47,7 @@ socket.socket = Locking
 
 class Scene:
     def __init__(self, stack, tmp_path):
-        self.lan = Lan(stack)
+        self.lan = Neighbours(stack)
         self.guard = stack.enter_context(guard(tmp_path, host=self.lan.node))
 
     def renewing(self, condition, what):

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.guard.tunnels import LONG_LEASE, hub, reaches, until_no_process, with_hooks
+from tests.guard.tunnels import LONG_LEASE, TunnelEnds, hub, reaches, until_no_process, with_hooks
 from tests.guard.tunnels import network as network
 from tests.lab.hosts import Host
-from tests.lab.tunnels import PORT, Network, needs_wireguard, new_pair, write_tunnel
+from tests.lab.tunnels import PORT, needs_wireguard, new_pair, write_tunnel
 
 pytestmark = [pytest.mark.realtime, needs_wireguard]
 
@@ -28,9 +28,9 @@ def described(host: Host) -> str:
 
 
 def test_a_foreign_tunnel_outlasts_the_clean_up_a_start_and_a_fence(
-    network: Network, tmp_path: Path
+    network: TunnelEnds, tmp_path: Path
 ) -> None:
-    host = network.hubs[0]
+    host = network.hub
     with_hooks(network, f"PostDown = touch {tmp_path}/ran")
     before = own_tunnel(host, tmp_path, PORT)
     with hub(network) as run:
@@ -45,9 +45,9 @@ def test_a_foreign_tunnel_outlasts_the_clean_up_a_start_and_a_fence(
 
 
 def test_a_tunnel_that_has_replaced_the_hub_outlasts_its_fence(
-    network: Network, tmp_path: Path
+    network: TunnelEnds, tmp_path: Path
 ) -> None:
-    host = network.hubs[0]
+    host = network.hub
     with hub(network) as run, hub(network) as next_guard:
         run("start")
         host.run("ip", "link", "delete", "wg0")
@@ -71,29 +71,29 @@ def test_a_tunnel_that_has_replaced_the_hub_outlasts_its_fence(
     ],
 )
 def test_a_link_stays_unless_it_is_an_empty_tunnel(
-    network: Network, script: str, stays: bool
+    network: TunnelEnds, script: str, stays: bool
 ) -> None:
-    network.hubs[0].run("sh", "-ec", script)
+    network.hub.run("sh", "-ec", script)
     with hub(network) as run:
         run("leftovers")
-    assert bool(described(network.hubs[0])) == stays
+    assert bool(described(network.hub)) == stays
 
 
 @pytest.mark.parametrize("by", ["leftovers", "fence"])
-def test_an_unmarked_link_with_the_hubs_key_goes(network: Network, by: str) -> None:
+def test_an_unmarked_link_with_the_hubs_key_goes(network: TunnelEnds, by: str) -> None:
     """A container of 0.5.0 leaves one when it is killed. It would be a second hub."""
-    network.hubs[0].run("wg-quick", "up", str(network.hub_file))
+    network.hub.run("wg-quick", "up", str(network.hub_file))
     with hub(network) as run:
         run(by)
-    assert described(network.hubs[0]) == ""
+    assert described(network.hub) == ""
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("is_hub", [True, False])
 def test_the_port_and_address_stand_for_a_key_that_a_hook_sets(
-    network: Network, tmp_path: Path, is_hub: bool
+    network: TunnelEnds, tmp_path: Path, is_hub: bool
 ) -> None:
-    host, lines = network.hubs[0], network.hub_file.read_text().splitlines()
+    host, lines = network.hub, network.hub_file.read_text().splitlines()
     (tmp_path / "key").write_text(lines[1].removeprefix("PrivateKey = "))
     lines[1] = f"PostUp = wg set %i private-key /dev/stdin < {tmp_path}/key"
     if is_hub:
@@ -106,9 +106,9 @@ def test_the_port_and_address_stand_for_a_key_that_a_hook_sets(
     assert bool(described(host)) != is_hub
 
 
-def test_the_mark_outlasts_the_records_and_the_key(network: Network) -> None:
+def test_the_mark_outlasts_the_records_and_the_key(network: TunnelEnds) -> None:
     """A killed container loses /run, and the hub may have got another key since."""
-    host = network.hubs[0]
+    host = network.hub
     with hub(network) as run:
         run("lease", LONG_LEASE)
         run("start")
@@ -122,9 +122,9 @@ def test_the_mark_outlasts_the_records_and_the_key(network: Network) -> None:
 
 
 @pytest.mark.release
-def test_a_link_that_may_be_the_hub_keeps_its_lease(network: Network) -> None:
+def test_a_link_that_may_be_the_hub_keeps_its_lease(network: TunnelEnds) -> None:
     """A container of 0.5.0 has left it, and the tunnel's file is lost."""
-    host = network.hubs[0]
+    host = network.hub
     with hub(network) as run, hub(network) as next_guard:
         run("start")
         assert next_guard("present")  # The runner has read the file by now.
@@ -136,8 +136,8 @@ def test_a_link_that_may_be_the_hub_keeps_its_lease(network: Network) -> None:
 
 
 @pytest.mark.release
-def test_the_mark_comes_back_after_a_hooks_alias(network: Network) -> None:
+def test_the_mark_comes_back_after_a_hooks_alias(network: TunnelEnds) -> None:
     with_hooks(network, "PostUp = ip link set %i alias office")
     with hub(network) as run:
         run("start")
-        assert "alias nefia" in described(network.hubs[0])
+        assert "alias nefia" in described(network.hub)

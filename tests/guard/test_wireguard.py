@@ -26,6 +26,7 @@ from tests.guard.plan_runner import Runner
 from tests.guard.tunnels import (
     LONG_LEASE,
     SOON_SECONDS,
+    TunnelEnds,
     hub,
     processes,
     reaches,
@@ -34,10 +35,9 @@ from tests.guard.tunnels import (
 )
 from tests.guard.tunnels import network as network
 from tests.lab.hosts import Host, needs_hosts
+from tests.lab.network import VIRTUAL_IP
 from tests.lab.tunnels import (
     PORT,
-    VIRTUAL_IP,
-    Network,
     Ping,
     longest_gap,
     needs_wireguard,
@@ -73,7 +73,7 @@ def commands(steps: tuple[Step, ...]) -> list[tuple[str, ...]]:
 
 @needs_wireguard
 @pytest.mark.parametrize("end", ["stop", "fence"])
-def test_a_tunnel_comes_and_goes(network: Network, tmp_path: Path, end: str) -> None:
+def test_a_tunnel_comes_and_goes(network: TunnelEnds, tmp_path: Path, end: str) -> None:
     log = tmp_path / "hooks"
     lines = "".join(f"{hook} = echo {hook} %i >> {log}\n" for hook in ("PreDown", "PostDown"))
     text = network.hub_file.read_text()
@@ -93,20 +93,20 @@ def test_a_tunnel_comes_and_goes(network: Network, tmp_path: Path, end: str) -> 
         assert log.exists() == (end == "stop"), "force does not wait for PreDown"
         run("after")
         assert log.read_text().splitlines() == ["PreDown wg0", "PostDown wg0"]
-        assert network.hubs[0].run("nft", "list", "tables") == ""
-        until_no_process(network.hubs[0])
+        assert network.hub.run("nft", "list", "tables") == ""
+        until_no_process(network.hub)
         run("start")
         assert run("present") is True
 
 
 @needs_wireguard
-def test_a_fence_takes_the_tunnel_of_a_broken_start(network: Network) -> None:
+def test_a_fence_takes_the_tunnel_of_a_broken_start(network: TunnelEnds) -> None:
     """wg-quick is killed after the link was made and before it is done."""
     with hub(network) as run:
         text = network.hub_file.read_text()
         hold = "[Interface]\nPostUp = sleep 60\n"
         network.hub_file.write_text(text.replace("[Interface]\n", hold))
-        argv = (*network.hubs[0].prefix, "wg-quick", "up", str(network.hub_file))
+        argv = (*network.hub.prefix, "wg-quick", "up", str(network.hub_file))
         up = subprocess.Popen(argv, stderr=subprocess.DEVNULL)
         deadline = time.monotonic() + SOON_SECONDS
         while not run("present"):
@@ -115,11 +115,11 @@ def test_a_fence_takes_the_tunnel_of_a_broken_start(network: Network) -> None:
         up.wait()
         run("fence")
         assert run("present") is False
-        until_no_process(network.hubs[0])
+        until_no_process(network.hub)
 
 
 @needs_wireguard
-def test_leftovers_of_an_earlier_guard_are_removed(network: Network, tmp_path: Path) -> None:
+def test_leftovers_of_an_earlier_guard_are_removed(network: TunnelEnds, tmp_path: Path) -> None:
     """Its PostDown, which never ran, runs now. A link without key and address is removed too."""
     text = network.hub_file.read_text()
     hook = f"[Interface]\nPostDown = touch {tmp_path}/cleaned\n"
@@ -132,28 +132,28 @@ def test_leftovers_of_an_earlier_guard_are_removed(network: Network, tmp_path: P
         run("leftovers")
         assert run("present") is False
         assert (tmp_path / "cleaned").exists()
-        assert network.hubs[0].run("nft", "list", "tables") == ""
-        network.hubs[0].run("ip", "tuntap", "add", "wg0", "mode", "tun")
+        assert network.hub.run("nft", "list", "tables") == ""
+        network.hub.run("ip", "tuntap", "add", "wg0", "mode", "tun")
         run("leftovers")
         assert run("present") is False
         run("start")
 
 
 @needs_wireguard
-def test_it_starts_again_after_its_processes_were_killed(network: Network) -> None:
+def test_it_starts_again_after_its_processes_were_killed(network: TunnelEnds) -> None:
     """A fence does that, and wireguard-go then leaves its socket behind."""
     with hub(network) as run:
         run("lease", LONG_LEASE)
         for _ in range(2):
             run("start")
-            killed = processes(network.hubs[0])
+            killed = processes(network.hub)
             for pid in killed:
                 os.kill(pid, signal.SIGKILL)
             run("fence")
             assert run("present") is False
             # A guard waits for this before it starts anything again.
             until_all_threads_end(killed)
-            until_no_process(network.hubs[0])
+            until_no_process(network.hub)
         run("start")
         network.bring_up_remotes("10.231.8.1")
         assert reaches(network.remotes[0])
@@ -161,7 +161,7 @@ def test_it_starts_again_after_its_processes_were_killed(network: Network) -> No
 
 @needs_wireguard
 @pytest.mark.parametrize("has_table", [True, False])
-def test_a_frozen_hub_falls_silent(network: Network, has_table: bool) -> None:
+def test_a_frozen_hub_falls_silent(network: TunnelEnds, has_table: bool) -> None:
     """The lease in the kernel silences it, since neither the daemon nor the guard can act. Without
     that lease the tunnel keeps sending. wireguard-go is left running, because WireGuard in the
     kernel cannot be frozen."""
@@ -175,7 +175,7 @@ def test_a_frozen_hub_falls_silent(network: Network, has_table: bool) -> None:
         run.process.send_signal(signal.SIGSTOP)
         frozen_at = time.time()
         if not has_table:
-            network.hubs[0].run("nft", "delete", "table", "inet", "nefia_wg0")
+            network.hub.run("nft", "delete", "table", "inet", "nefia_wg0")
         time.sleep(2 * LEASE_SECONDS)
         replies = ping.end()
         assert len(replies) > 3
@@ -188,7 +188,7 @@ def test_a_frozen_hub_falls_silent(network: Network, has_table: bool) -> None:
 
 @needs_wireguard
 @pytest.mark.parametrize("are_known", [True, False])
-def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -> None:
+def test_a_new_hub_calls_the_peers_it_knows(network: TunnelEnds, are_known: bool) -> None:
     """The hosts have an unused address as their endpoint, so only the hub can start a handshake."""
     ports = {}
     network.bring_up_remotes(NOWHERE)
@@ -200,11 +200,11 @@ def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -
         run("lease", LONG_LEASE)
         run("start")
         assert reaches(network.remotes[0], SOON_SECONDS if are_known else 1.0) == are_known
-        assert network.endpoints(0) == (ports if are_known else {})
+        assert network.endpoints() == (ports if are_known else {})
 
 
 @needs_wireguard
-def test_a_lost_initiation_is_repeated_by_the_hub(network: Network) -> None:
+def test_a_lost_initiation_is_repeated_by_the_hub(network: TunnelEnds) -> None:
     """The same covers one that a peer refuses because the new hub's clock is behind the old
     one's.
     """
@@ -260,7 +260,9 @@ def test_the_routes_of_hooks_come_back_with_a_deleted_address() -> None:
 
 
 @needs_wireguard
-def test_hooks_get_the_same_environment_as_under_wg_quick(network: Network, tmp_path: Path) -> None:
+def test_hooks_get_the_same_environment_as_under_wg_quick(
+    network: TunnelEnds, tmp_path: Path
+) -> None:
     log = tmp_path / "hooks"
     hook = f'cmd echo "#1" $INTERFACE %i $MTU ${{ADDRESSES[0]}} >> {log}; x=1 # a comment'
     names = ("PreUp", "PostUp", "PreDown", "PostDown")
@@ -270,11 +272,11 @@ def test_hooks_get_the_same_environment_as_under_wg_quick(network: Network, tmp_
         for steps in ("start", "stop", "after"):
             run(steps)
     assert log.read_text() == "#1 wg0 wg0 1300 10.77.0.1/24\nx=\n" * len(names)
-    assert not network.hubs[0].run("ls", "/run/nefia-tunnels")
+    assert not network.hub.run("ls", "/run/nefia-tunnels")
 
 
 @needs_wireguard
-def test_a_hook_that_fails_ends_the_start(network: Network, tmp_path: Path) -> None:
+def test_a_hook_that_fails_ends_the_start(network: TunnelEnds, tmp_path: Path) -> None:
     with_hooks(network, f"PostUp = false; touch {tmp_path}/went-on")
     with hub(network) as run, pytest.raises(AssertionError, match=r"PostUp 1 of 1 failed"):
         run("start")
@@ -282,18 +284,18 @@ def test_a_hook_that_fails_ends_the_start(network: Network, tmp_path: Path) -> N
 
 
 @needs_wireguard
-def test_the_lease_follows_a_port_that_a_hook_sets(network: Network) -> None:
+def test_the_lease_follows_a_port_that_a_hook_sets(network: TunnelEnds) -> None:
     with_hooks(network, "PostUp = wg set %i listen-port 4711")
     with hub(network) as run:
         run("lease", LONG_LEASE)
         run("start")
-        assert "udp sport 4711 meta mark & 0x0" in network.hubs[0].run("nft", "list ruleset")
+        assert "udp sport 4711 meta mark & 0x0" in network.hub.run("nft", "list ruleset")
 
 
 @needs_wireguard
 @pytest.mark.parametrize("by", ["fence", "the next guard"])
-def test_a_renamed_link_goes_too(network: Network, by: str) -> None:
-    host = network.hubs[0]
+def test_a_renamed_link_goes_too(network: TunnelEnds, by: str) -> None:
+    host = network.hub
     with hub(network) as run, hub(network) as next_guard:
         run("start")
         host.run(
@@ -306,7 +308,7 @@ def test_a_renamed_link_goes_too(network: Network, by: str) -> None:
 
 @needs_wireguard
 def test_post_down_runs_after_a_guard_that_died_with_its_link(
-    network: Network, tmp_path: Path
+    network: TunnelEnds, tmp_path: Path
 ) -> None:
     """The PostDown is the one that belongs to the PostUp that ran, and it runs once."""
     with_hooks(network, f"PostDown = echo old >> {tmp_path}/ran")
@@ -321,9 +323,9 @@ def test_post_down_runs_after_a_guard_that_died_with_its_link(
 
 
 @needs_wireguard
-def test_post_down_runs_for_a_link_of_wg_quick(network: Network, tmp_path: Path) -> None:
+def test_post_down_runs_for_a_link_of_wg_quick(network: TunnelEnds, tmp_path: Path) -> None:
     with_hooks(network, f"PostDown = touch {tmp_path}/cleaned")
-    network.hubs[0].run("wg-quick", "up", str(network.hub_file))
+    network.hub.run("wg-quick", "up", str(network.hub_file))
     with hub(network) as run:
         run("leftovers")
         assert run("present") is False
@@ -335,8 +337,8 @@ def test_post_down_runs_for_a_link_of_wg_quick(network: Network, tmp_path: Path)
     ("route", "mtu"),
     [("", 1420), ("default dev eth0", 1320), ("default via 10.231.8.21 mtu 1380", 1300)],
 )
-def test_the_mtu_is_that_of_the_way_out(network: Network, route: str, mtu: int) -> None:
-    host = network.hubs[0]
+def test_the_mtu_is_that_of_the_way_out(network: TunnelEnds, route: str, mtu: int) -> None:
+    host = network.hub
     host.run("ip", "link", "set", "eth0", "mtu", "1400")
     if route:
         host.run("ip", "route", "add", *route.split())
@@ -352,13 +354,13 @@ def test_the_mtu_is_that_of_the_way_out(network: Network, route: str, mtu: int) 
 )
 @pytest.mark.parametrize("is_pinned", [True, False])
 def test_packets_leave_from_the_virtual_ip(
-    network: Network, virtual_ip: str, own: str, of_host: str, is_pinned: bool
+    network: TunnelEnds, virtual_ip: str, own: str, of_host: str, is_pinned: bool
 ) -> None:
     """Otherwise the kernel would choose the source, and a NAT in front of the peer would drop
     them.
     """
     host, address = network.remotes[0], virtual_ip.partition("/")[0]
-    for member, ip in ((network.hubs[0], own), (host, of_host)):
+    for member, ip in ((network.hub, own), (host, of_host)):
         if ":" in ip:
             member.run("ip", "address", "add", f"{ip}/64", "dev", "eth0", "nodad")
     network.bring_up_remotes(NOWHERE)
@@ -366,13 +368,13 @@ def test_packets_leave_from_the_virtual_ip(
     known = {network.remote_keys[0].public: at}
     service = {"kind": "address", "address": virtual_ip, "interface": "eth0"}
     with (
-        Runner(network.hubs[0], **service) as moves,
+        Runner(network.hub, **service) as moves,
         hub(network, endpoints=known, source=address if is_pinned else None) as run,
     ):
         moves("lease", LONG_LEASE)
         moves("start")
         if not is_pinned:
-            prefer(network.hubs[0], own, of_host)
+            prefer(network.hub, own, of_host)
         run("lease", LONG_LEASE)
         run("start")
         assert reaches(host)
@@ -390,7 +392,7 @@ def prefer(host: Host, source: str, target: str) -> None:
 
 
 @needs_wireguard
-def test_a_reload_drops_no_peer(network: Network) -> None:
+def test_a_reload_drops_no_peer(network: TunnelEnds) -> None:
     new_keys = new_pair()
     with hub(network) as run:
         run("lease", LONG_LEASE)
@@ -407,16 +409,16 @@ def test_a_reload_drops_no_peer(network: Network) -> None:
         replies = ping.end()
         assert replies[0] < reloaded_at < replies[-1]
         assert longest_gap(replies) < 2 * SLACK_SECONDS
-        assert new_keys.public in network.hubs[0].run("wg", "show", "wg0", "peers")
+        assert new_keys.public in network.hub.run("wg", "show", "wg0", "peers")
 
 
 @needs_wireguard
-def test_while_the_link_is_there_the_kernel_keeps_it_silent(network: Network) -> None:
+def test_while_the_link_is_there_the_kernel_keeps_it_silent(network: TunnelEnds) -> None:
     """A link that cannot be removed must not start sending because its table was deleted."""
     with hub(network) as run:
         run("start")
         run("after")
-        assert "nefia_wg0" in network.hubs[0].run("nft", "list", "tables")
+        assert "nefia_wg0" in network.hub.run("nft", "list", "tables")
 
 
 def test_a_fence_silences_and_does_not_wait_for_the_deletion(
@@ -451,7 +453,7 @@ def test_a_fence_silences_and_does_not_wait_for_the_deletion(
 
 
 @needs_wireguard
-def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
+def test_without_its_file_a_link_goes_all_the_same(network: TunnelEnds) -> None:
     """An earlier guard has left the link, and the file has been lost since."""
     with hub(network) as run, hub(network) as next_guard:
         run("start")
@@ -459,7 +461,7 @@ def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
         network.hub_file.unlink()
         next_guard("leftovers")
         assert run("present") is False
-        assert network.hubs[0].run("nft", "list", "tables") == ""
+        assert network.hub.run("nft", "list", "tables") == ""
 
 
 def no_netfilter() -> None:
@@ -483,7 +485,7 @@ def test_without_nftables_only_source_is_refused(
 
 @needs_wireguard
 def test_dns_is_set_and_reverted(
-    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    network: TunnelEnds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tool = tmp_path / "resolvconf"
     tool.write_text(f'#!/bin/sh\n{{ echo "$*"; [ $1 = -d ] || cat; }} >> {tmp_path}/said\n')

@@ -2,12 +2,10 @@
 
 import subprocess
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 
-from tests.kernel.unit_hub import UnitHub, needs_guest
-from tests.lab.cluster import Cluster
-from tests.lab.hosts import Hosts
+from tests.kernel.unit_machine import UnitMachine, needs_guest
+from tests.lab.site import Site
 from tests.waiting import at_leisure
 
 pytestmark = needs_guest
@@ -20,20 +18,15 @@ def why_not_without_capabilities() -> str:
     return subprocess.check_output(argv, text=True)
 
 
-def test_the_shipped_unit_gets_bbr_for_its_entries(tmp_path):
+def test_the_shipped_unit_gets_bbr_for_its_entries(workdir):
     if not Path("/sys/module/tcp_bbr").exists():  # An earlier test's daemon may have loaded it.
         assert "tcp_bbr" in why_not_without_capabilities()
-    with Hosts(2) as hosts, ExitStack() as stack:
-        nodes = [
-            UnitHub(tmp_path, f"node-{number}", f"{ip}:9700")
-            for number, ip in enumerate(hosts.addresses, 1)
-        ]
-        for node, host in zip(nodes, hosts.all, strict=True):
-            node.install(host, stack)
-        stack.enter_context(Cluster(nodes)).form()
+    with Site(workdir, UnitMachine, count=2) as site:
+        site.form()
+        first = site.machines[0].host
 
         def uses_both() -> bool:
-            return {"bbr", "cubic"} <= {*hosts.all[0].run("ss", "-Hti", "dport = :9700").split()}
+            return {"bbr", "cubic"} <= {*first.run("ss", "-Hti", "dport = :9700").split()}
 
         at_leisure(uses_both, "the entries have BBR, and the heartbeats CUBIC")
     assert why_not_without_capabilities() == "", "once BBR is loaded, every process may use it"

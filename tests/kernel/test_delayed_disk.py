@@ -11,7 +11,7 @@ from nefia.raft.effects import Write
 from nefia.storage.file_store import open_store
 from nefia.storage.interface import Mark
 from tests.end_to_end.stalled_disks import outlast
-from tests.kernel.unit_hub import needs_guest
+from tests.kernel.unit_machine import needs_guest
 from tests.storage.logs import marked
 from tests.waiting import eventually
 

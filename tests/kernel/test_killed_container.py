@@ -1,18 +1,20 @@
 """On the kernel's WireGuard, a tunnel's link outlives the container that has made it.
 
 The node has a PID namespace and a /run of its own, which end together as a container's do. It is
-the only node, to spare the emulated machine. tests/trials/containers.py has the failovers.
+the only node, to spare the emulated machine. tests/trials/test_podman.py has the failovers.
 """
 
 import shlex
 import shutil
 import socket
 
-from tests.end_to_end.office import IPV4, NefiaOffice, Office
-from tests.kernel.unit_hub import needs_guest
-from tests.lab.cluster import Cluster
+from tests.kernel.unit_machine import needs_guest
 from tests.lab.conversations import socket_on
-from tests.lab.tunnels import PORT
+from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.network import DUAL_STACK
+from tests.lab.office_hub import OfficeHub
+from tests.lab.site import Site
+from tests.lab.tunnels import IPV4, PORT
 from tests.lab.virtual_ip_watch import has_address
 from tests.waiting import at_leisure
 
@@ -26,19 +28,10 @@ COUNTER = f"""table inet sent {{ chain out {{ type filter hook postrouting prior
 }}; }}"""
 
 
-class OfficeWithOneContainer(NefiaOffice):
-    def open(self, stack):
-        Office.open(self, stack)
-        node = self.nodes[0]
-        node.program = lambda: in_container(node)
-        node.install(self.hosts[0], stack)
-        self.cluster = stack.enter_context(Cluster([node])).form()
-        at_leisure(node.runs_services, "the container serves")
-
-
-def in_container(node):
-    daemon = shlex.join(node.argv("daemon"))
-    return [*CONTAINER, f"mount -t tmpfs -o mode=755 tmpfs /run; NEFIA_CONTAINER=1 exec {daemon}"]
+class Contained(NamespaceMachine):
+    def program(self):
+        daemon = f"NEFIA_CONTAINER=1 exec {shlex.join(super().program())}"
+        return [*CONTAINER, f"mount -t tmpfs -o mode=755 tmpfs /run; {daemon}"]
 
 
 def has_link(host):
@@ -55,31 +48,31 @@ def tables_of_tenure(host):
     return [each for each in tables if "nefia" in each and "nefia_connections" not in each]
 
 
-def calls_laptop(host):
+def calls(host, laptop):
     """Give the link something to send, and return whether any packet has left the host."""
     with socket_on(host, "0.0.0.0", socket.SOCK_DGRAM) as sender:
-        sender.sendto(b"?", (IPV4.laptop(0), 9))
+        sender.sendto(b"?", (laptop.address(), 9))
     return "packets 0 " not in host.run("nft", "list", "table", "inet", "sent")
 
 
-def test_the_link_stays_silent_until_the_next_container_removes_it(tmp_path):
-    with OfficeWithOneContainer(tmp_path) as office:
-        node = office.nodes[0]
-        host = office.hosts[0]
-        office.connect(0)
+def test_the_link_stays_silent_until_the_next_container_removes_it(workdir):
+    with Site(workdir, Contained, count=1, network=DUAL_STACK) as site:
+        hub = OfficeHub(site).form()
+        [node] = site.machines
+        host = node.host
 
         node.kill()
         at_leisure(lambda: host.processes() == [host.pid], "the container has ended")
         at_leisure(lambda: not has_lease(host), "the lease has ended")
         assert has_link(host)
         host.run("nft", COUNTER)
-        assert not office.reaches_server(0)
-        assert not any(calls_laptop(host) for _ in range(3))
+        assert not hub.laptops[0].reaches(hub.server)
+        assert not any(calls(host, hub.laptops[0]) for _ in range(3))
 
         # Only the ended leases keep the link silent.
         for table in LEASE_TABLES:
             host.run("nft", f"add element {table} lease {{ 0 timeout 5m }}")
-        at_leisure(lambda: calls_laptop(host), "the link sends")
+        at_leisure(lambda: calls(host, hub.laptops[0]), "the link sends")
         for table in LEASE_TABLES:
             host.run("nft", f"flush set {table} lease")
 

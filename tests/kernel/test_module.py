@@ -11,7 +11,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.standby import load_module
 from nefia.services.guarded.hook_script import build_hook_script
-from tests.kernel.unit_hub import needs_guest
+from tests.kernel.unit_machine import needs_guest
 
 pytestmark = [needs_guest, pytest.mark.realtime]
 

@@ -12,7 +12,7 @@ import pytest
 
 from nefia.admin.client import AdminClient
 from tests import ROOT
-from tests.kernel.unit_hub import DAEMON, GUARD, needs_guest
+from tests.kernel.unit_machine import DAEMON, GUARD, needs_guest
 from tests.lab.daemon import EMULATED
 from tests.processes import lives, memory_kib
 from tests.waiting import at_leisure

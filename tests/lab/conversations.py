@@ -8,9 +8,8 @@ from __future__ import annotations
 import socket
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 from typing import Any
 
@@ -24,17 +23,17 @@ POLL_SECONDS = 0.2
 
 def socket_on(host: Host, ip: str, kind: int = socket.SOCK_STREAM, port: int = 0) -> socket.socket:
     """Return a socket of that host, which is bound to `ip`."""
-
-    def make() -> socket.socket:
-        host.move_thread_here()
-        return socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, kind)
-
-    with ThreadPoolExecutor(1) as thread:
-        made = thread.submit(make).result()
+    made = host.call(socket.socket, socket.AF_INET6 if ":" in ip else socket.AF_INET, kind)
     made.settimeout(LIMIT_SECONDS)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     made.bind((ip, port))
     return made
+
+
+def forget_round_trips(*hosts: Host) -> None:
+    """Otherwise a connection would inherit the round-trip times that an earlier one suffered."""
+    for host in hosts:
+        host.run("sysctl", "-qw", "net.ipv4.tcp_no_metrics_save=1")
 
 
 def tcp_pair(opener: socket.socket, listener: socket.socket) -> tuple[socket.socket, socket.socket]:
@@ -69,6 +68,7 @@ class Conversation:
         self.is_idle = idle
         self._arrivals: list[float] = []
         self._has_heard_end = threading.Event()
+        self._is_answered = threading.Event()
         self._is_checked = threading.Event()
         self._is_closed = threading.Event()
         for each in self._ends:
@@ -76,6 +76,8 @@ class Conversation:
         jobs = [self._speak, lambda: self._listen(speaker if echo else listener)]
         if echo and listener is not speaker:
             jobs.append(lambda: listener.sendall(_received(listener)))
+        if not echo:
+            jobs.append(self._await_answer)
         self._threads = [threading.Thread(target=self._repeat, args=[job]) for job in jobs]
         for each in self._threads:
             each.start()
@@ -85,7 +87,7 @@ class Conversation:
         return self.is_idle or bool(self._arrivals)
 
     def check(self) -> None:
-        """Send a mark from now on. The conversation has survived if that arrives."""
+        """Send a mark from now on. The conversation has survived if that comes back."""
         if self.is_idle:
             self._arrivals.append(time.monotonic())
         self._is_checked.set()
@@ -96,7 +98,7 @@ class Conversation:
 
     @property
     def survived(self) -> bool:
-        return self._has_heard_end.is_set() and self.error is None
+        return self._is_answered.is_set() and self.error is None
 
     @property
     def pause(self) -> float:
@@ -131,6 +133,41 @@ class Conversation:
             self._arrivals.append(time.monotonic())
         if b"!" in data:
             self._has_heard_end.set()
+            if end is self._ends[0]:
+                self._is_answered.set()
+            else:
+                end.sendall(b"!")
+
+    def _await_answer(self) -> None:
+        _received(self._ends[0])
+        self._is_answered.set()
+
+
+def tcp_patterns(
+    on_client: Callable[[], socket.socket], listener: socket.socket, size: int
+) -> Iterator[tuple[str, Conversation]]:
+    """Yield a stream and an idle connection for each direction, with their names."""
+
+    def opened() -> tuple[socket.socket, socket.socket]:
+        return tcp_pair(on_client(), listener)
+
+    yield "idle, client first", Conversation(*opened(), echo=True, idle=True)
+    yield "idle, server first", Conversation(*opened()[::-1], echo=True, idle=True)
+    yield "upload", Conversation(*opened(), size=size)
+    yield "download", Conversation(*opened()[::-1], size=size)
+
+
+@contextmanager
+def talking(named: Iterable[tuple[str, Conversation]]) -> Iterator[dict[str, Conversation]]:
+    """Yield the conversations once all are under way. Any that the block adds are closed too."""
+    found: dict[str, Conversation] = {}
+    try:
+        found.update(named)
+        until(lambda: all(each.is_under_way for each in found.values()), "all talk")
+        yield found
+    finally:
+        for each in found.values():
+            each.close()
 
 
 def lost_among(traffic: dict[str, Conversation], seconds: float = LIMIT_SECONDS) -> dict[str, str]:

@@ -77,15 +77,14 @@ class Devices:
             if Path("/sys/module/wireguard").exists():
                 self._ip(f"link add {each.interface} type wireguard" for each in batch)
             else:
-                self._shell(f"wireguard-go {each.interface}" for each in batch)
-            self._shell(f"wg setconf {it.interface} {_file(it, hub, directory)}" for it in batch)
+                self.host.shell(*(f"wireguard-go {each.interface}" for each in batch))
+            self.host.shell(
+                *(f"wg setconf {it.interface} {_file(it, hub, directory)}" for it in batch)
+            )
             self._ip(line for each in batch for line in _routing(each))
 
     def _ip(self, lines) -> None:
-        self._shell(["ip -batch - <<END", *lines, "END"])
-
-    def _shell(self, lines) -> None:
-        self.host.run("sh", "-ec", "\n".join(lines))
+        self.host.shell("ip -batch - <<END", *lines, "END")
 
     def handshake(self, device: Device) -> Handshake:
         return self.wire.by_port[device.port]

@@ -6,40 +6,41 @@ server 192.0.2.100 ───────────────────┘
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any
 
 from tests.lab.devices import Device, Devices
+from tests.lab.laptops import Tunnel
 from tests.lab.links import Link
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.node import Node
 from tests.lab.services import virtual_ip
 from tests.lab.site import Site
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
+from tests.lab.tunnels import IPV4, PORT, Family, write_tunnel
 from tests.waiting import at_leisure
 
-SERVER = "192.0.2.100"
+SERVER = IPV4.server
 
 
 class Hub:
     """Form the site with its `services`, and then `connect` devices."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, families: Sequence[Family] = (IPV4,)) -> None:
         self.site = site
         self.directory = site.directory
         self.router = site.add_router()
         self.server = site.add_host(100)
         self.groups: list[Devices] = []
-        self.keys = new_pair()
+        self.tunnel = Tunnel(self.directory, families, prefix=16)
+        self.keys = self.tunnel.keys
+        self.file = self.tunnel.file
         self._device_count = 0
-        own = {"PrivateKey": self.keys.private, "ListenPort": PORT}
-        self.file = write_tunnel(self.directory / "hub", own | {"Address": f"{HUB_IN_TUNNEL}/16"})
 
     def services(self, **settings: Any) -> list[dict[str, Any]]:
-        """Return the virtual IP and the tunnel, whose keys `settings` replace."""
-        tunnel = {"name": "wg0", "kind": "wireguard", "config": str(self.file)}
+        """Return the virtual IP and the tunnel, whose keys `settings` replace. None removes one."""
         gateway = {"source": VIRTUAL_IP, "gateway": True, "nat_source": VIRTUAL_IP}
-        return [virtual_ip(), tunnel | gateway | settings]
+        return [virtual_ip(), self.tunnel.service(**gateway | settings)]
 
     def connect(self, count: int, link: Link) -> Devices:
         """Admit so many new devices behind `link`, and wait until all nodes know where they are."""
@@ -54,7 +55,7 @@ class Hub:
         hub = {"PublicKey": self.keys.public, "Endpoint": f"{VIRTUAL_IP}:{PORT}"}
         group.bring_up(hub | {"AllowedIPs": SERVER}, self.directory)
         group.await_server()
-        at_leisure(self._are_endpoints_known, "all nodes know where the devices are", pause=0.5)
+        await_endpoints(self.site, [each.public_key for each in group.all])
         return group
 
     def _admit(self, devices: list[Device]) -> None:
@@ -78,14 +79,20 @@ class Hub:
             host.run("ip", "address", "add", f"{network}.{number}/24", "dev", name)
         group.host.run("ip", "route", "add", VIRTUAL_IP, "via", f"{network}.1")
 
-    def _are_endpoints_known(self) -> bool:
-        return all(peer["endpoint"] for node in self.site.machines for peer in _peers_of(node))
+
+def await_endpoints(site: Site, keys: Sequence[str], **which: str) -> None:
+    """The leader shows a peer's endpoint before it has committed it, so this asks every node."""
+
+    def knows_all(node: Node) -> bool:
+        return set(keys) <= {it["public_key"] for it in _peers_of(node, **which) if it["endpoint"]}
+
+    at_leisure(
+        lambda: all(map(knows_all, site.machines)), "all know where the peers are", pause=0.3
+    )
 
 
-def _peers_of(node: Node) -> list[dict[str, Any]]:
-    page = node.call("tunnel_list", consistency="local", limit=1000)
-    peers = page["peers"]
-    while page["cursor"]:
-        page = node.call("tunnel_list", consistency="local", limit=1000, cursor=page["cursor"])
-        peers += page["peers"]
-    return peers
+def _peers_of(node: Node, **which: str) -> list[dict[str, Any]]:
+    page = node.call("tunnel_list", consistency="local", limit=1000, **which)
+    if page["cursor"]:
+        return page["peers"] + _peers_of(node, **which | {"cursor": page["cursor"]})
+    return page["peers"]

@@ -10,7 +10,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from random import Random
 
@@ -69,10 +68,8 @@ class Link:
 
 def _tap(host: Host, name: str) -> int:
     def make() -> int:
-        host.move_thread_here()
         tap = os.open("/dev/net/tun", os.O_RDWR)
         fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", name.encode(), TAP_WITHOUT_HEADER))
         return tap
 
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(make).result()
+    return host.call(make)

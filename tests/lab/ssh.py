@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.lab.hosts import Host
@@ -31,26 +31,24 @@ OPTIONS = (
 )
 
 
-def start_sshd(office) -> None:
-    """`office` is anything with a `server` and a `directory`."""
-    key, settings = office.directory / "ssh-key", office.directory / "sshd_config"
+def start_sshd(server: Host, directory: Path, address: str = SERVER) -> None:
+    key = directory / "ssh-key"
+    settings = directory / "sshd_config"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
-    settings.write_text(SSHD.format(server=SERVER, key=key))
-    office.server.run("mkdir", "/run/sshd")
-    office.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
-    until(lambda: office.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
-
-
-def ssh(office, program: str, *options: str) -> AbstractContextManager[socket.socket]:
-    return ssh_from(office.laptops[0], office.directory, program, *options)
+    settings.write_text(SSHD.format(server=address, key=key))
+    server.run("mkdir", "/run/sshd")
+    server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
+    until(lambda: server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
 
 
 @contextmanager
-def ssh_from(host: Host, directory: Path, program: str, *options: str) -> Iterator[socket.socket]:
+def ssh_from(
+    host: Host, directory: Path, program: str, *options: str, address: str = SERVER
+) -> Iterator[socket.socket]:
     """Run `program` on the server, and yield the keyboard and screen of `host`."""
     keyboard, terminal = socket.socketpair()
     argv = ["ssh", "-q", "-F", "none", "-i", str(directory / "ssh-key"), *options]
-    argv += [*(f"-o{each}" for each in OPTIONS), SERVER, f"printf .; exec {program}"]
+    argv += [*(f"-o{each}" for each in OPTIONS), address, f"printf .; exec {program}"]
     with terminal:
         client = subprocess.Popen([*host.prefix, *argv], stdin=terminal, stdout=terminal)
     with keyboard:

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from tests.end_to_end.office import lost_among
 from tests.lab import faults
 from tests.lab.cloud import Provider
+from tests.lab.conversations import lost_among
 from tests.lab.hosts import needs
 from tests.lab.hub import Hub
 from tests.lab.links import Link

@@ -1,38 +1,53 @@
-"""A typical WireGuard network: three hubs and three remote hosts, one of them behind NAT.
-
-    hub 1..3  10.231.8.1-3, virtual IP 10.231.8.10 ┐
-    remote 1, 2  10.231.8.21-22 ───────────────────┼─ switch
-    NAT 10.231.8.30 ── 10.231.9.1 ── remote 3 ─────┘
-
-In the tunnel the hub is 10.77.0.1 and the remote hosts are 10.77.0.11-13. The remote hosts know
-only the virtual IP and the hub's public key.
-"""
+"""The keys, files and addresses of WireGuard tunnels, and pings through them."""
 
 from __future__ import annotations
 
 import re
 import signal
 import subprocess
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from hashlib import sha256
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 from attrs import frozen
 
-from tests.lab.hosts import TOOLS, Host, Switch, needs
-from tests.opened import Opened
+from tests.lab.hosts import TOOLS, Host, needs
 
-VIRTUAL_IP = "10.231.8.10"
 HUB_IN_TUNNEL = "10.77.0.1"
 PORT = 51820
 PING_SECONDS = 0.05
 MASQUERADE = """
 table ip nat {
-    chain out { type nat hook postrouting priority srcnat; oifname "outside" masquerade; }
+    chain out { type nat hook postrouting priority srcnat; oifname "eth0" masquerade; }
 }
 """
 needs_wireguard = needs(*TOOLS, "wg", "wg-quick", "wireguard-go")
+
+
+@frozen
+class Family:
+    """The beginnings of the addresses of one IP version."""
+
+    name: str
+    office: str
+    tunnel: str
+    prefix: int
+
+    @property
+    def virtual_ip(self) -> str:
+        return f"{self.office}10"
+
+    @property
+    def server(self) -> str:
+        return f"{self.office}100"
+
+
+IPV4 = Family("IPv4", "192.0.2.", "10.77.0.", 24)
+IPV6 = Family("IPv6", "2001:db8::", "fd77::", 64)
+FAMILIES = (IPV4, IPV6)
 
 
 @frozen
@@ -51,8 +66,21 @@ def new_pair() -> Pair:
     return Pair(private.strip(), public.strip())
 
 
-def write_tunnel(directory: Path, interface: dict[str, str], *peers: dict[str, str]) -> Path:
-    """Write a `wg0.conf` that only its owner can read."""
+def absent_peers(count: int) -> list[dict[str, str]]:
+    """Return peers in fd78::/64, whose private keys nobody knows."""
+    return [
+        {
+            "PublicKey": b64encode(sha256(b"%d" % n).digest()).decode(),
+            "AllowedIPs": f"fd78::{n + 1:x}",
+        }
+        for n in range(count)
+    ]
+
+
+def write_tunnel(
+    directory: Path, interface: dict[str, Any], *peers: dict[str, Any], name: str = "wg0"
+) -> Path:
+    """Write a tunnel's file, which only its owner can read."""
     directory.mkdir(parents=True, exist_ok=True)
     sections = [("[Interface]", interface), *(("[Peer]", peer) for peer in peers)]
     lines = (
@@ -60,7 +88,7 @@ def write_tunnel(directory: Path, interface: dict[str, str], *peers: dict[str, s
         for title, values in sections
         for line in (title, *(f"{key} = {value}" for key, value in values.items()))
     )
-    path = directory / "wg0.conf"
+    path = directory / f"{name}.conf"
     path.touch(mode=0o600)
     path.write_text("\n".join(lines) + "\n")
     return path
@@ -91,74 +119,3 @@ class Ping:
 def longest_gap(times: list[float]) -> float:
     """Return the longest time between two replies, in seconds."""
     return max((after - before for before, after in pairwise(times)), default=0)
-
-
-class Network(Opened):
-    """Hubs and remote hosts on one switch. The last remote host is behind a NAT."""
-
-    def __init__(self, directory: Path, hubs: int = 3, *, with_nat: bool = True) -> None:
-        self._directory = directory
-        self._hub_keys = new_pair()
-        self.remote_keys: list[Pair] = []
-        self._hub_count, self._with_nat = hubs, with_nat
-
-    def open(self, stack: ExitStack) -> None:
-        self._switch = stack.enter_context(Switch())
-        self.hubs = [self._host(stack, f"10.231.8.{1 + n}/24") for n in range(self._hub_count)]
-        self.remotes = [self._host(stack, f"10.231.8.{21 + n}/24") for n in range(2)]
-        if self._with_nat:
-            self.remotes.append(self._behind_nat(stack))
-        self.remote_keys = [new_pair() for _ in self.remotes]
-        self.hub_file = self._write_hub()
-
-    def laptop(self, stack: ExitStack) -> Host:
-        """Add a host that the hub's file does not list."""
-        return self._host(stack, "10.231.8.40/24")
-
-    def _host(self, stack: ExitStack, address: str) -> Host:
-        host = stack.enter_context(Host())
-        self._switch.plug_in(host, address)
-        return host
-
-    def _behind_nat(self, stack: ExitStack) -> Host:
-        nat, host = (stack.enter_context(Host()) for _ in range(2))
-        inner = stack.enter_context(Switch())
-        self._switch.plug_in(nat, "10.231.8.30/24", "outside")
-        inner.plug_in(nat, "10.231.9.1/24", "inside")
-        inner.plug_in(host, "10.231.9.2/24")
-        nat.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-        nat.run("nft", MASQUERADE)
-        host.run("ip", "route", "add", "default", "via", "10.231.9.1")
-        return host
-
-    def _write_hub(self) -> Path:
-        peers = (
-            {"PublicKey": keys.public, "AllowedIPs": f"10.77.0.{11 + number}/32"}
-            for number, keys in enumerate(self.remote_keys)
-        )
-        interface = {
-            "PrivateKey": self._hub_keys.private,
-            "ListenPort": str(PORT),
-            "Address": f"{HUB_IN_TUNNEL}/24",
-        }
-        return write_tunnel(self._directory / "hub", interface, *peers)
-
-    def bring_up_remotes(self, endpoint: str = VIRTUAL_IP) -> None:
-        for number, (host, keys) in enumerate(zip(self.remotes, self.remote_keys, strict=True)):
-            path = write_tunnel(
-                self._directory / f"remote-{number}",
-                {"PrivateKey": keys.private, "Address": f"10.77.0.{11 + number}/24"},
-                {
-                    "PublicKey": self._hub_keys.public,
-                    "AllowedIPs": "10.77.0.0/24",
-                    "Endpoint": f"{endpoint}:{PORT}",
-                    "PersistentKeepalive": "25",
-                },
-            )
-            host.run("wg-quick", "up", str(path))
-
-    def endpoints(self, hub: int) -> dict[str, str]:
-        """Return the endpoints that the hub knows, by public key."""
-        lines = self.hubs[hub].run("wg", "show", "wg0", "endpoints").splitlines()
-        known = dict(line.split("\t") for line in lines)
-        return {key: endpoint for key, endpoint in known.items() if endpoint != "(none)"}

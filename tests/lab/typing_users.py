@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
-from tests.lab.conversations import Conversation
+from tests.lab.conversations import Conversation, forget_round_trips
 from tests.lab.devices import Devices
 from tests.lab.hub import Hub
 from tests.lab.ssh import ssh_from, start_sshd
@@ -16,10 +16,8 @@ COPIED_SECONDS = 3.0
 
 
 def start_server(hub: Hub) -> None:
-    start_sshd(hub)
-    for host in (hub.server, *(each.host for each in hub.groups)):
-        # Otherwise a session would inherit the round-trip times that an earlier one has suffered.
-        host.run("sysctl", "-qw", "net.ipv4.tcp_no_metrics_save=1")
+    start_sshd(hub.server, hub.directory)
+    forget_round_trips(hub.server, *(each.host for each in hub.groups))
 
 
 @contextmanager

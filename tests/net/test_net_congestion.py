@@ -1,4 +1,4 @@
-"""Large messages on a narrow link. `tests.trials.narrow_link` has real daemons behind modems."""
+"""Large messages on a narrow link. tests/trials/test_narrow_link.py has real daemons."""
 
 from __future__ import annotations
 

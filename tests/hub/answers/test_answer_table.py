@@ -47,7 +47,7 @@ SYN_BYTES = 96
 """What WireGuard makes of a SYN."""
 
 
-class Site:
+class WatchedHub:
     """Its clock is moved by hand, and the questions' real ages add almost nothing."""
 
     def __init__(self, network: AccessNetwork) -> None:
@@ -145,7 +145,7 @@ def add_addresses(*addresses: str) -> str:
 @pytest.fixture
 def site():
     with AccessNetwork() as network:
-        yield Site(network)
+        yield WatchedHub(network)
 
 
 @pytest.mark.parametrize(

@@ -1,24 +1,14 @@
-"""A hub with addresses, tunnels and a command, beside other programs that use nftables.
-
-    python -m tests.trials.ruleset [--seconds 60] [--ranges 60000] [idle] [load]
-
-idle  The leader makes no commit.
-load  While another program loads a large set, the leader keeps its lease and its services. The
-      second time, the file begins with `flush ruleset`. This blocks nftables in every network
-      namespace, so run nothing else on the machine meanwhile.
-"""
+"""Checks of a hub with addresses, tunnels and `COMMAND`, beside other users of nftables."""
 
 from __future__ import annotations
 
-import argparse
 import random
 import sys
-import tempfile
 import time
 from ipaddress import IPv4Address
-from pathlib import Path
 
-from tests.end_to_end.vpn import Hub, Vpn
+from tests.lab.idle_clients import IdleClients
+from tests.lab.machines.base import Machine
 from tests.lab.tunnels import longest_gap
 from tests.waiting import at_leisure
 
@@ -38,17 +28,16 @@ TABLES = {
 }
 
 
-def commits(hub: Hub) -> int:
+def commits(hub: Machine) -> int:
     return int(hub.host.run(sys.executable, "-c", GENERATION))
 
 
-def idle(vpn: Vpn, seconds: float) -> None:
-    hub = vpn.active()
+def assert_no_commits(vpn: IdleClients, seconds: float) -> None:
+    hub = vpn.site.serving()
     before = commits(hub)
     time.sleep(seconds)
     made = commits(hub) - before
-    print(f"{made} commits in {seconds:g} s")
-    assert made == 0
+    assert made == 0, f"{made} commits in {seconds:g} s"
     assert hub.runs_services()
 
 
@@ -63,18 +52,22 @@ def blocklist(count: int) -> str:
     )
 
 
-def tables_of(hub: Hub) -> set[str]:
+def tables_of(hub: Machine) -> set[str]:
     return {line for line in hub.host.run("nft", "list tables").splitlines() if "nefia_" in line}
 
 
-def load(vpn: Vpn, ranges: int) -> None:
-    hub = vpn.active()
+def assert_outlasts_load(vpn: IdleClients, ranges: int = 60_000) -> None:
+    """While another program loads a large set, the leader keeps its lease and its services.
+
+    This blocks nftables in every network namespace, so nothing else may run on the machine.
+    """
+    hub = vpn.site.serving()
     term, began = hub.status()["term"], time.time()
     at_leisure(lambda: tables_of(hub) == TABLES, "the hub has its tables")
-    file = hub.state_dir / "blocklist.nft"
+    file = hub.directory / "blocklist.nft"
     for head in ("", "flush ruleset\n"):
         file.write_text(head + blocklist(ranges))
-        vpn.network.captured().clear()
+        vpn.capture.packets().clear()
         started = time.time()
         with hub.host.start("nft", "-f", str(file)) as loading:
             waited = longest_commit(hub, loading)
@@ -82,7 +75,7 @@ def load(vpn: Vpn, ranges: int) -> None:
         took = time.time() - started
         at_leisure(lambda: tables_of(hub) == TABLES, "its tables are back")
         time.sleep(1)
-        gap = longest_gap([started, *(each.at for each in vpn.network.captured()), time.time()])
+        gap = longest_gap([started, *(each.at for each in vpn.capture.packets()), time.time()])
         print(
             f"{ranges} ranges{' after a flush' * bool(head)} took {took:.1f} s, a commit waited "
             f"{waited:.1f} s, and the tunnels were silent for at most {gap:.2f} s"
@@ -95,7 +88,7 @@ def load(vpn: Vpn, ranges: int) -> None:
         assert each["detail"].get("lease_in_kernel", True), each
 
 
-def longest_commit(hub: Hub, loading) -> float:
+def longest_commit(hub: Machine, loading) -> float:
     """Return how long a small commit had to wait at most, which a renewal would have waited too."""
     longest, deadline = 0.0, time.monotonic() + LOAD_SECONDS
     while loading.poll() is None and (began := time.monotonic()) < deadline:
@@ -104,23 +97,3 @@ def longest_commit(hub: Hub, loading) -> float:
         longest = max(longest, time.monotonic() - began)
         time.sleep(0.1)
     return longest
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.trials.ruleset")
-    parser.add_argument("trials", nargs="*", default=["idle", "load"], metavar="idle|load")
-    parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--ranges", type=int, default=60_000)
-    options = parser.parse_args()
-    known = {
-        "idle": lambda vpn: idle(vpn, options.seconds),
-        "load": lambda vpn: load(vpn, options.ranges),
-    }
-    chosen = [known[name] for name in options.trials]
-    with tempfile.TemporaryDirectory() as name, Vpn(Path(name), more=[COMMAND]) as vpn:
-        for trial in chosen:
-            trial(vpn)
-
-
-if __name__ == "__main__":
-    main()

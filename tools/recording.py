@@ -1,6 +1,6 @@
 """Record the README's animation: an SSH session goes on while the hub's machine loses power.
 
-python -m tests.trials.recording [FILE]
+python -m tools.recording [FILE]
 
 It needs root, sshd, WireGuard and the font DejaVu Sans Mono. The daemons have their default
 timeouts. The panes show what the programs printed, at the time at which it arrived, so run this on
@@ -21,9 +21,13 @@ from pathlib import Path
 from benchmarks.connections import AGE_SECONDS
 from benchmarks.measure import TUNNEL_PROGRAMS, require_programs
 from tests import ROOT
-from tests.end_to_end.office import NefiaOffice, Node
-from tests.lab.ssh import SSH_PROGRAMS, ssh, start_sshd
-from tests.trials.film import GREEN, RED, Film, Pane
+from tests.lab.machines.base import Machine
+from tests.lab.machines.namespace import namespaces
+from tests.lab.network import DUAL_STACK
+from tests.lab.office_hub import OfficeHub
+from tests.lab.site import Site
+from tests.lab.ssh import SSH_PROGRAMS, start_sshd
+from tools.film import GREEN, RED, Film, Pane
 
 PROMPT = "server$ "
 COUNT = 75
@@ -46,7 +50,7 @@ def type_in(keyboard: socket.socket, command: str) -> None:
         time.sleep(KEY_SECONDS)
 
 
-def show_members(node: Node, pane: Pane) -> None:
+def show_members(node: Machine, pane: Pane) -> None:
     done = node.cli("members")
     assert done.returncode == 0, done.stderr
     pane.clear()
@@ -59,12 +63,12 @@ def longest_pause(pane: Pane, since: float) -> float:
     return max(later - earlier for earlier, later in pairwise(times) if later > since)
 
 
-def record(office: NefiaOffice, keyboard: socket.socket, film: Film) -> float:
+def record(site: Site, keyboard: socket.socket, film: Film) -> float:
     """Play the scene, and return how long the session paused."""
     session = film.pane("A laptop's SSH session to an office server, through the VPN", rows=6)
     cluster = film.pane("The hub's three machines", rows=5)
-    old = office.leader
-    standby = next(node for node in office.nodes if node is not old)
+    old = site.serving()
+    standby = site.others(old)[0]
     read_to_prompt(keyboard, session)
     show_members(standby, cluster)
     film.say(f"The VPN runs on {old.node_id}.")
@@ -74,8 +78,8 @@ def record(office: NefiaOffice, keyboard: socket.socket, film: Film) -> float:
         time.sleep(AGE_SECONDS)
         film.say(f"{old.node_id} loses power.", RED)
         failed_at = time.monotonic()
-        office.cause("power loss")
-        took_over = f"{old.node_id} has lost power. The VPN now runs on {office.leader.node_id}."
+        old.switch_off()
+        took_over = f"{old.node_id} has lost power. The VPN now runs on {site.serving().node_id}."
         film.say(took_over, GREEN)
         show_members(standby, cluster)
         output.result()
@@ -92,13 +96,16 @@ def main() -> None:
     file = parser.parse_args().file
     require_programs(TUNNEL_PROGRAMS | SSH_PROGRAMS)
     film = Film()
-    with tempfile.TemporaryDirectory() as directory, NefiaOffice(Path(directory)) as office:
-        start_sshd(office)
-        office.connect(0)
-        with ssh(office, shlex.join(["env", f"PS1={PROMPT}", "sh"]), "-tt") as keyboard:
-            office.await_endpoints(1)
-            office.await_copies(1)
-            pause = record(office, keyboard, film)
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        Site(Path(directory), namespaces(raft={}), network=DUAL_STACK) as site,
+    ):
+        hub = OfficeHub(site).form()
+        start_sshd(hub.server, hub.directory)
+        with hub.ssh(shlex.join(["env", f"PS1={PROMPT}", "sh"]), "-tt") as keyboard:
+            hub.await_endpoints()
+            hub.await_copies(1)
+            pause = record(site, keyboard, film)
     film.save(file)
     print(f"The session paused for {pause:.2f} s. {file} has {file.stat().st_size // 1000} kB.")
 

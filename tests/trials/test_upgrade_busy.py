@@ -1,0 +1,96 @@
+"""A rolling upgrade of a hub that has open connections, a running job and a Reactor rule."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import threading
+from pathlib import Path
+
+from nefia.state.codec import FEATURES
+from tests.lab import faults
+from tests.lab.cluster import all_tasks
+from tests.lab.conversations import lost_among
+from tests.lab.jobs import JOB
+from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.moves import Moves
+from tests.lab.network import DUAL_STACK, VIRTUAL_IP
+from tests.lab.office_hub import OfficeHub
+from tests.lab.services import command
+from tests.lab.site import Site
+from tests.lab.tunnels import IPV4, needs_wireguard
+from tests.releases import RELEASES
+from tests.releases.installed import program_of
+from tests.waiting import until
+
+pytestmark = needs_wireguard
+
+JOB_SECONDS = 3.0
+"""A job goes on for this long after its node's upgrade has begun."""
+RULE = {
+    "name": "all",
+    "match": {"type": "*"},
+    "do": [{"action": "enqueue", "queue": "events", "payload": {"type": "${type}", "id": "${id}"}}],
+}
+
+
+def worker(directory: Path) -> dict:
+    """Each node's worker is of that node's version, as it is after a package's upgrade."""
+    nefia = directory / "nefia"
+    nefia.write_text(f'#!/bin/sh\n. "{directory}/$NEFIA_NODE_ID.sh"\n')
+    nefia.chmod(0o755)
+    job = ["sh", "-c", "; ".join(JOB.strip().splitlines()), directory]
+    return command("worker", nefia, "queue", "work", "--queue=jobs", "--", *job, stop_timeout="10m")
+
+
+def install(site: Site, machine: NamespaceMachine, release: str | None) -> None:
+    machine.release = release
+    program = program_of(release, "nefia") if release else [sys.executable, "-m", "nefia"]
+    (site.directory / f"{machine}.sh").write_text(f'exec {shlex.join(program)} "$@"\n')
+
+
+def upgrade_beside_a_job(site: Site, machine: NamespaceMachine) -> None:
+    task_id = site.serving().call("queue_push", queue="jobs", payload=None)["task"]["id"]
+    starts = site.directory / f"{task_id}.begun"
+    until(starts.exists, "the job runs")
+    ending = threading.Timer(JOB_SECONDS, (site.directory / f"{task_id}.go").touch)
+    ending.start()
+    with faults.stop(machine):
+        ending.join()
+        install(site, machine, None)
+    leader = site.settle()
+    until(
+        lambda: leader.call("queue_get", id=task_id)["task"]["state"] == "done", "the job is done"
+    )
+    assert len(starts.read_text().split()) == 1, "the job has run again"
+
+
+def events(site: Site, kind: str) -> list[str]:
+    """Return the ids of the events of this type that the rule has handled."""
+    payloads = (task["payload"] for task in all_tasks(site.serving(), queue="events"))
+    return [each["id"] for each in payloads if each["type"] == kind]
+
+
+def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Path) -> None:
+    with Site(workdir, network=DUAL_STACK) as site:
+        for machine in site.machines:
+            install(site, machine, RELEASES[-1])
+        reactor = {"name": "reactor", "kind": "reactor", "listen": "0.0.0.0:9500", "rules": [RULE]}
+        hub = OfficeHub(site)
+        hub.form(*hub.services(nat_source=VIRTUAL_IP), reactor, worker(workdir))
+        hub.await_endpoints()
+        site.add_client(VIRTUAL_IP)
+        moves = Moves(site)
+        with hub.traffic(IPV4) as traffic:
+            for machine in moves.in_turn():
+                hub.await_copies(len(traffic))
+                upgrade_beside_a_job(site, machine)
+                site.serving().ok("event", "send", "--type", "test.step", "--id", machine.node_id)
+            until(lambda: site.serving().status()["feature_level"] == FEATURES, "the level rises")
+            hub.await_copies(len(traffic))
+            moves.switch_over()
+            assert lost_among(traffic) == {}
+        until(lambda: len(events(site, "nefia.failover")) >= 2, "the rule has heard of both moves")
+        assert len(events(site, "nefia.failover")) == 2
+        assert sorted(events(site, "test.step")) == ["node-1", "node-2", "node-3"]
+        assert not (workdir / "overlap").exists()
