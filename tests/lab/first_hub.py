@@ -56,7 +56,7 @@ def answer_setup(
     lines = shown.replace("Let's Encrypt", company.pebble.url).splitlines()
     dialogue = [f"{line} ".rsplit(": ", 1) for line in lines]
     told = _converse(machine, f"{command} {company.ca_options}", dialogue)
-    assert "warning" not in told, "setup has warned"
+    assert not re.search(r"warning\b", told), "setup has warned"
     return told
 
 
