@@ -26,10 +26,6 @@ from tests.waiting import SLOWDOWN
 
 T = TypeVar("T")
 TOOLS = ("ip", "nft", "ping", "nsenter", "unshare")
-DROPPING = {
-    "incoming": "type filter hook input priority 0; iif eth0 drop;",
-    "outgoing": "type filter hook output priority 0; oif eth0 drop;",
-}
 PRIVATE_RUN = "mount -t tmpfs tmpfs /run && ip link set lo up && echo ready && exec sleep infinity"
 CLONE_NEWNET = 0x40000000
 ADD_SECONDS = 20.0 * SLOWDOWN
@@ -166,27 +162,6 @@ class Switch(Host):
     def set_port(self, port: str, state: str) -> None:
         """`down` removes the carrier, as a pulled cable does. `up` restores it."""
         self.run("ip", "link", "set", port, state)
-
-
-class Hosts(Opened):
-    """`count` hosts on one switch, at 10.231.7.1 and up, which can be partitioned."""
-
-    def __init__(self, count: int) -> None:
-        self.addresses = [f"10.231.7.{number}" for number in range(1, count + 1)]
-
-    def open(self, stack: ExitStack) -> None:
-        switch = stack.enter_context(Switch())
-        self.all = [stack.enter_context(Host()) for _ in self.addresses]
-        for host, address in zip(self.all, self.addresses, strict=True):
-            switch.plug_in(host, f"{address}/24")
-
-    def cut(self, number: int, *directions: str) -> None:
-        """Silently drop the host's traffic, in the given directions or in both."""
-        chains = [f"chain {name} {{ {DROPPING[name]} }}" for name in directions or DROPPING]
-        self.all[number].run("nft", "\n".join(["table inet cut {", *chains, "}\n"]))
-
-    def heal(self, number: int) -> None:
-        self.all[number].run("nft", "delete", "table", "inet", "cut")
 
 
 def socket_on(

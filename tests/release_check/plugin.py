@@ -12,8 +12,9 @@ EXPECTED_SKIPS = (
     "needs the guest",
     "needs a systemd-networkd of its own",
     "the guest's daemons cannot have timeouts of their own",
+    "it takes ten minutes, and needs --form full",
 )
-"""These mean no lack: the test is only for the guest, or only for the host."""
+"""These mean no lack: the test is only for the guest, for the host, or for the full form."""
 
 
 def shard(text: str) -> slice:

@@ -17,10 +17,12 @@ from tests.release_check.needs import (
     OIDC_PROVIDER,
     SPIN,
     SUITE,
+    Need,
     debian,
     library,
 )
 from tests.release_check.stage import Stage, shards
+from tests.releases import RELEASES
 
 PLUGIN = "-p tests.release_check.plugin"
 PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
@@ -28,7 +30,6 @@ SIMULATED = "release and not realtime"
 SIDE_BY_SIDE = "release and realtime and not alone and not trial"
 OTHER_PYTHON = "tests.release_check.other_python"
 SIMULATE = "tests.simulation.run --first $SEED --kind"
-SCENARIOS = "tests.trials.machines"
 
 VERSION_SENSITIVE = (
     "tests/base tests/cli/test_cli_event.py::test_over_tls tests/net/test_net_acceptor.py "
@@ -96,6 +97,26 @@ TESTS = (
 )
 """These use every page, and all but `manual` use all test code."""
 
+
+def trial(
+    name: str, tests: str, needs: tuple[Need, ...] = (), *, sample: str = "", alone: bool = False
+) -> Stage:
+    """Return a stage that runs tests in tests/trials/, or in its short form those named `sample`.
+
+    `tests` are paths below that directory, followed by any options of pytest.
+    """
+    paths, dash, options = tests.partition(" -")
+    command = " ".join(["pytest", PLUGIN, *(f"tests/trials/{each}" for each in paths.split())])
+    command += f"{dash}{options} --verbose -s --form {{short|normal|full}} --seed $SEED"
+    if sample:
+        command += f" {{-k '{sample}'|}}"  # pytest follows only the last -k.
+    return Stage(name, [command], needs, alone)
+
+
+def scenarios(*names: str) -> str:
+    return " ".join(f"scenarios/test_{name}.py" for name in names)
+
+
 SIMULATIONS = (
     Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
     Stage("fuzz", ["tests.fuzz.run --seed $SEED --inputs {10000|500000|6000000}"]),
@@ -117,191 +138,115 @@ SIMULATIONS = (
         ],
     ),
     Stage("model", ["tests.model.run {late services:safety|}"], SPIN),
-    Stage(
-        "python-mixed",
-        ["tests.trials.mixed_pythons 3.11 3.14 --seed $SEED --stories {20|300|3000}"],
-        HISTORY,
-    ),
+    trial("python-mixed", "test_mixed_pythons.py", HISTORY),
 )
 
+SSH = (debian("openssh-server", "sshd"), debian("openssh-client", "ssh"))
+BROWSER = (*NETWORK, debian("chromium"))
 DAEMONS = (
-    Stage(
+    trial(
         "upgrades",
-        ["tests.trials.upgrade {--last rolling repair guard setup people rights|}"],
+        "test_upgrade.py test_upgrade_people.py test_upgrade_busy.py",
         NETWORK + HISTORY + LEMONLDAP,
+        sample=f"({RELEASES[-1]} and not replay) or people",
     ),
-    Stage(
-        "failovers",
-        [
-            "tests.trials.failovers --trials {1|4|100}",
-            "tests.trials.failovers --fast --trials {1|4|20} "
-            "--kinds kill freeze cut freeze_stubborn",
-            "tests.trials.failovers --mutants",
-        ],
-        NETWORK,
-    ),
-    Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
-    Stage("interruption", ["tests.trials.running_job --rounds {3|5|20}"], NETWORK),
-    Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
-    Stage(
+    trial("failovers", "test_failovers.py", NETWORK),
+    trial("addresses", "test_virtual_ips.py", NETWORK),
+    trial("interruption", "test_running_job.py", NETWORK),
+    trial("tunnels", "test_tunnel_peers.py", NETWORK),
+    trial(
         "paths-broken",
-        ["tests.trials.paths {the_name_server_has_stopped|}"],
+        "test_paths_broken.py",
         (*NETWORK, debian("iptables"), debian("conntrack")),
+        sample="the_name_server_has_stopped",
     ),
-    Stage("paths-mixed", ["tests.trials.paths.mixed --minutes {1|10|60} --seed $SEED"], NETWORK),
-    Stage(
+    trial("paths-mixed", "test_paths_mixed.py", NETWORK),
+    trial(
         "flows",
-        ["tests.trials.flows --trials {1|3|20} --sites nefia nefia-tunnel"],
+        "test_connections.py -k conntrackd",
         (*NETWORK, debian("conntrackd"), debian("conntrack")),
     ),
-    Stage(
-        "connections",
-        ["benchmarks.connections --trials {1|1|3} --sites nefia {|nefia-without-nat}"],
-        (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
-    ),
-    Stage(
-        "rest",
-        ["tests.trials.ssh_rest {--unacknowledged 30|--unacknowledged 30|}"],
-        (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
-    ),
-    Stage(
+    trial("connections", "test_connections.py -k a_hub", NETWORK + SSH, sample="translated"),
+    trial("rest", "test_ssh_rest.py", NETWORK + SSH),
+    trial(
         "browser",
-        [
-            "tests.trials.portal --rounds {1|6}",
-            "tests.trials.portal_help_desk",
-            "tests.trials.portal_machines",
-            "tests.trials.portal_passkeys",
-        ],
-        (
-            *NETWORK,
-            debian("chromium"),
-            debian("openssh-server", "sshd"),
-            debian("openssh-client", "ssh"),
-            *OIDC_PROVIDER,
-        ),
+        "test_portal.py test_portal_help_desk.py test_portal_machines.py test_portal_passkeys.py",
+        BROWSER + SSH + OIDC_PROVIDER,
     ),
-    Stage(
-        "acme",
-        ["tests.trials.acme {failovers|}"],
-        (*NETWORK, debian("pebble")),
-    ),
-    Stage(
-        "leavers", ["tests.trials.leavers {failover|}"], (*NETWORK, debian("chromium"), *LEMONLDAP)
-    ),
-    Stage(
-        "queue",
-        [
-            "tests.trials.crowd {--workers 20 --tasks 200 --failovers 1|}",
-            "tests.trials.workers",
-        ],
-        (*NETWORK, debian("jq")),
-    ),
-    Stage(
-        "reactor",
-        [
-            "tests.trials.reactor_load {--events 500 --failovers 1|}",
-            "tests.trials.webhooks outage --seconds {3|60|600} --events {10|100|300}",
-            "tests.trials.webhooks failovers --rounds {1|3|10}",
-            "tests.trials.noisy_sender {--seconds 20 --failovers 1 --state-limit 2MiB|}",
-        ],
-    ),
-    Stage(
+    trial("acme", "test_acme.py", (*NETWORK, debian("pebble")), sample="failovers"),
+    trial("leavers", "test_leavers.py", BROWSER + LEMONLDAP, sample="failover"),
+    trial("queue", "test_queue.py", (*NETWORK, debian("jq"))),
+    trial("reactor", "test_reactor.py test_noisy_sender.py"),
+    trial(
         "disks",
-        [
-            "tests.trials.disasters damage --seed $SEED --count {2|20|100}",
-            "tests.trials.disasters kill --seed $SEED --count {2|20|100}",
-            "tests.trials.corruption double --seed $SEED --count {2|20|200}",
-            "{|tests.trials.corruption snapshots}",
-        ],
-    ),
-    Stage(
-        "memory",
-        [
-            "tests.trials.memory resident {huge|huge tiny churn|}",
-            "tests.trials.memory small --seconds {20|60|120}",
-            "{|tests.trials.corruption memory}",
-        ],
+        "test_disasters.py test_corruption.py",
         NETWORK,
+        sample="disasters or corrupt_nodes",
     ),
-    Stage(
-        "disturbances",
-        [
-            "tests.trials.disturbances --seed $SEED --minutes {0.5|5|60}",
-            "tests.trials.disturbances --seed $SEED --minutes {0.5|3|15} --old 1",
-        ],
-        NETWORK + HISTORY,
-    ),
-    Stage("soak", ["tests.trials.soak --minutes {5.25|7|60} --every {15|20|60}"], NETWORK),
+    trial("memory", "test_memory.py -k '{huge or small|huge or tiny or churn or small|}'", NETWORK),
+    trial("disturbances", "test_disturbances.py", NETWORK + HISTORY),
+    trial("soak", "test_soak.py", NETWORK),
 )
 
 COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
-SSH = (debian("openssh-server", "sshd"), debian("openssh-client", "ssh-keygen"))
 PROXY = (debian("tinyproxy-bin", "tinyproxy"),)
+DOCKER = (*COMPANY, *HISTORY, debian("conntrack"), *SSH, *PROXY)
 DEBIAN = (
-    Stage("install", ["tests.trials.install"], AS_ROOT),
-    Stage("setup", ["tests.trials.first_hub"], COMPANY),
-    Stage(
-        "alerts-faults",
-        ["tests.trials.alerts lose_leader lose_two stall_disks look_for_secrets"],
-        COMPANY,
-    ),
-    Stage(
-        "alerts-delivery",
-        ["tests.trials.alerts go_through_proxy back_up_nightly"],
-        COMPANY + SSH + PROXY,
-    ),
-    Stage(
+    trial("install", "test_install.py", AS_ROOT),
+    trial("setup", "test_first_hub.py", COMPANY),
+    trial("alerts-faults", "test_alerts.py -k 'not (proxy or nightly)'", COMPANY),
+    trial("alerts-delivery", "test_alerts.py -k 'proxy or nightly'", COMPANY + SSH + PROXY),
+    trial(
         "containers",
-        ["tests.trials.containers"],
+        "test_podman.py",
         (*COMPANY, debian("podman"), debian("runc"), debian("iptables")),
     ),
     *(
-        Stage(
-            f"docker-{name}",
-            [f"tests.trials.under_docker {name}"],
-            (*COMPANY, *HISTORY, debian("conntrack"), *SSH, *PROXY),
-        )
+        trial(f"docker-{name}", f"test_docker.py -k {name.replace('-', '_')}", DOCKER)
         for name in ("life", "upgrade", "wg-easy", "harm", "nightly")
     ),
-    Stage("migration", ["tests.trials.from_wg_easy"], COMPANY),
-    Stage("installer-python", ["tests.trials.installer_python 3.14"], CONTAINERS),
+    trial("migration", "test_from_wg_easy.py", COMPANY),
+    trial("installer-python", "test_installer.py -k newest_python", COMPANY),
     *(
-        Stage(f"installer-{name}", [f"tests.trials.installer --release {name}"], COMPANY)
+        trial(f"installer-{name}", f"test_installer.py -k 'not newest' --debian {name}", COMPANY)
         for name in ("bookworm", "trixie")
     ),
     *(
-        Stage(f"package-{name}", [f"tests.trials.shipped --release {name}"], CONTAINERS + HISTORY)
+        trial(f"package-{name}", f"test_shipped.py --debian {name}", CONTAINERS + HISTORY)
         for name in ("bookworm", "trixie")
     ),
-    Stage(
+    trial(
         "units",
-        ["tests.trials.units --count {1|4|20} {planned all_stopped stuck without_gate|}"],
+        "units",
         CONTAINERS + FREEZER,
+        sample="switchover or all_of_nefia or guard_stuck or without_gate",
     ),
-    Stage("machines-push", [f"{SCENARIOS} writer {{|push files secrets}}"], CONTAINERS),
-    Stage(
+    trial(
+        "machines-push",
+        scenarios("writer", "push", "files", "secrets"),
+        CONTAINERS,
+        sample="test_writer",
+    ),
+    trial(
         "machines-members",
-        [f"{SCENARIOS} backup {{|addresses certificates clocks}}"],
+        scenarios("backup", "addresses", "certificates", "clocks"),
         (*CONTAINERS, debian("faketime")),
+        sample="test_backup",
     ),
-    Stage(
-        "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
+    trial(
+        "machines-services", scenarios("services", "tunnel", "units"), CONTAINERS, sample="a_reload"
     ),
-    Stage("machines-patching", [f"{SCENARIOS} patching"], CONTAINERS + SSH),
-    Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
-    Stage(
-        "guest",
-        ["tests.trials.good_guest", "tests.trials.good_guest --from 7d08af81"],
-        CONTAINERS + HISTORY,
-    ),
-    Stage("fleet", ["tests.trials.fleet"], CONTAINERS),
-    Stage("socket", ["tests.trials.worker_socket"], CONTAINERS),
-    Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),
-    Stage("attempts", ["tests.trials.attempts", "{|tests.trials.attempts --docker}"], CONTAINERS),
-    Stage("i386", [f"tests.trials.i386 {PLUGIN} --quiet {{-k kill_timer|}}"], NETWORK + IMAGES),
-    Stage(
+    trial("machines-patching", scenarios("patching"), CONTAINERS + SSH),
+    trial("firewalls", "test_firewalls.py", CONTAINERS, sample="ufw and not legacy"),
+    trial("guest", "test_good_guest.py", CONTAINERS + HISTORY, sample="fresh or 7d08af8"),
+    trial("fleet", "test_fleet.py", CONTAINERS),
+    trial("socket", "test_worker_socket.py", CONTAINERS),
+    trial("schedule", "test_scheduled_jobs.py", CONTAINERS),
+    trial("attempts", "test_attempts.py", CONTAINERS, sample="not docker"),
+    trial("i386", "test_i386.py", NETWORK + IMAGES, sample="kill_timer"),
+    trial(
         "arm64",
-        [f"tests.trials.arm64 {PLUGIN} --quiet"],
+        "test_arm64.py",
         (
             *IMAGES,
             debian("qemu-user-static", "qemu-aarch64-static"),
@@ -312,28 +257,12 @@ DEBIAN = (
 )
 
 ALONE = (
-    Stage(
-        "placement",
-        [
-            "tests.trials.eligibility --count {1|3|20} clients frozen one successor drain newest "
-            "preferred {|kills|kills flapping}",
-            "tests.trials.pauses_in_turn",
-        ],
-        NETWORK,
-        alone=True,
+    trial("placement", "test_eligibility.py test_pauses_in_turn.py", NETWORK, alone=True),
+    trial("narrow", "test_narrow_link.py", NETWORK, sample="all or upload", alone=True),
+    trial(
+        "overload", "test_overload.py", sample="many_requests or small_events or pings", alone=True
     ),
-    Stage(
-        "narrow",
-        [
-            "tests.trials.narrow_link {--narrow all|}",
-            "{|tests.trials.narrow_link --narrow all --delay-ms 10}",
-            "tests.trials.narrow_link --upload",
-        ],
-        NETWORK,
-        alone=True,
-    ),
-    Stage("overload", ["tests.trials.overload {many_requests small_events pings|}"], alone=True),
-    Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK, alone=True),
+    trial("ruleset", "test_ruleset.py", NETWORK, sample="idle", alone=True),
     Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY, alone=True),
 )
 """They stand together, since the runner must let all others end before each such stage."""

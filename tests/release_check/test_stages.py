@@ -5,24 +5,24 @@ import re
 import subprocess
 import sys
 from importlib.util import find_spec
+from itertools import pairwise
 
 import pytest
+from _pytest.mark.expression import Expression
 
 from tests import ROOT
+from tests.end_to_end import failover_mutants
 from tests.kernel.session import SESSION
 from tests.lab.patched import planted
 from tests.release_check.run import named
 from tests.release_check.source_tree import SourceTree
-from tests.release_check.stage import FORMS, NORMAL, SHORT
-from tests.release_check.stages import CONNECTIONS, KERNEL, ONLY_ON_THE_HOST, SCENARIOS, STAGES
+from tests.release_check.stage import FORMS, FULL, NORMAL, SHORT
+from tests.release_check.stages import CONNECTIONS, KERNEL, ONLY_ON_THE_HOST, STAGES
 from tests.simulation.run import SIMULATORS
-from tests.trials import failover_mutants, machines
 
 pytestmark = pytest.mark.slow
 
 COMMANDS = [command for stage in STAGES for command in stage.commands(NORMAL)]
-MEASUREMENTS = {"failover_time", "pause", "tls_matrix", "tunnel_outage"}
-"""These only print a table. Tests in tests/end_to_end/ assert the same behaviour."""
 
 
 def column(heading, number):
@@ -40,6 +40,14 @@ def collected(arguments):
     return {line for line in listed.stdout.splitlines() if "::" in line}
 
 
+def selected(tests, command):
+    """Return which of `tests` a command runs. Asking pytest for each stage would take minutes."""
+    paths = tuple(word for word in command if word.startswith("tests/"))
+    [*_, keywords] = ["", *(word for option, word in pairwise(command) if option == "-k")]
+    matches = Expression.compile(keywords or "test").evaluate
+    return {it for it in tests if it.startswith(paths) and matches(it.lower().__contains__)}
+
+
 @pytest.mark.parametrize("form", FORMS)
 def test_each_stage_has_commands_that_exist(form):
     for stage in STAGES:
@@ -53,10 +61,9 @@ def test_each_stage_has_commands_that_exist(form):
 
 
 def test_each_trial_has_a_stage():
-    paths = ROOT.glob("tests/trials/*.py")
-    trials = {path.stem for path in paths if f"-m tests.trials.{path.stem}" in path.read_text()}
-    staged = {command[0].removeprefix("tests.trials.") for command in COMMANDS}
-    assert trials - staged - {"lan_observer", "pictures", "recording"} == MEASUREMENTS
+    named = [word for command in COMMANDS for word in command if word.startswith("tests/trials/")]
+    files = [str(path.relative_to(ROOT)) for path in ROOT.glob("tests/trials/**/test_*.py")]
+    assert [file for file in files if not file.startswith(tuple(named))] == []
 
 
 @pytest.mark.release
@@ -74,7 +81,7 @@ def test_a_stage_depends_on_the_pages_and_the_test_code_that_it_uses():
     assert CONNECTIONS in used["kernel-copies"] - used["kernel-guard"]
     assert "docs/design/testing.md" in used["manual"] & used["tests-1"]
     for name in ("setup", "package-bookworm", "oracle", "docker-life", "fleet", "kernel-guard"):
-        assert not used[name] & {"docs/design/testing.md", "tests/trials/soak.py"}, name
+        assert not used[name] & {"docs/design/testing.md", "tests/trials/test_soak.py"}, name
 
 
 def test_the_workflow_gets_the_name_of_each_stage():
@@ -84,10 +91,17 @@ def test_the_workflow_gets_the_name_of_each_stage():
     assert json.loads(listed) == [stage.name for stage in STAGES]
 
 
-def test_each_scenario_runs_once():
-    names = [name for module, *names in COMMANDS if module == SCENARIOS for name in names]
-    staged = [scenario for name in names for scenario in machines.named(name)]
-    assert sorted(staged) == sorted(machines.all_scenarios())
+@pytest.mark.release
+def test_each_trial_runs_once_and_each_sample_is_of_its_stage():
+    trials = collected(["tests/trials"])
+    staged = []
+    for stage in STAGES:
+        [whole, *_] = stage.commands(FULL)
+        if "--form" in whole and "trixie" not in whole:
+            tests = selected(trials, whole)
+            assert set() < selected(trials, *stage.commands(SHORT)) <= tests, stage.name
+            staged += tests
+    assert sorted(staged) == sorted(trials)
 
 
 @pytest.mark.release
