@@ -6,31 +6,22 @@ note of an attempt must be older than the first note of the next attempt, on whi
 """
 
 import json
-import shutil
 import time
 from collections.abc import Iterator
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 
-from tests import ROOT
 from tests.lab import faults
 from tests.lab.machines.base import Machine
 from tests.lab.machines.container import INSIDE
-from tests.lab.machines.docker import DockerMachine, build_image
+from tests.lab.machines.docker import DockerMachine
 from tests.lab.machines.images import scratch
-from tests.lab.procedures import (
-    PUSH,
-    add_peers,
-    append,
-    own_config,
-)
+from tests.lab.procedures import PUSH, add_peers, append, own_config
 from tests.lab.site import Site
 from tests.ordinary_scripts import BACKGROUND, DETACHED, IN_GROUP, SCRIPTS
-from tests.trials.fleet_pages import (
-    formed,
-)
+from tests.trials import containers, docker_hub
+from tests.trials.fleet_pages import formed
 from tests.waiting import at_leisure
 
 WORK = """
@@ -133,13 +124,16 @@ class Jobs:
         return min(then[0] - first[-1] for first, then in pairwise(attempts))
 
 
-def start_container(machine: DockerMachine, image: Path, raft: dict[str, str]) -> None:
-    shutil.copy(ROOT / "compose.yaml", machine.checkout)
-    shutil.copy(image, machine.checkout / "nefia.tar")
-    machine.type("docker load -i nefia.tar && rm nefia.tar && docker compose up -d")
-    machine.config.write_text(own_config(machine, raft) + services())
-    machine.type("docker restart nefia")
-    machine.wait_ready()
+def form_in_containers(site: Site, raft: dict[str, str]) -> None:
+    with docker_hub.built() as image:
+        docker_hub.load(image, *site.machines)
+    for machine in site.machines:
+        containers.start(machine)
+        machine.config.write_text(own_config(machine, raft) + services())
+        machine.type("docker restart nefia")
+        machine.wait_ready()
+    site.machines[0].ok("cluster", "init")
+    add_peers(site)
 
 
 @pytest.fixture(scope="module", params=["units", "docker"])
@@ -152,11 +146,7 @@ def jobs(request, debian, timeouts) -> Iterator[Jobs]:
             yield Jobs(site, "/var/lib/jobs")
     else:
         with scratch() as directory, Site(directory, DockerMachine) as site:
-            image = build_image(ROOT, directory)
-            for machine in site.machines:
-                start_container(machine, image, timeouts)
-            site.machines[0].ok("cluster", "init")
-            add_peers(site)
+            form_in_containers(site, timeouts)
             yield Jobs(site, "/data/jobs", INSIDE)
 
 

@@ -10,19 +10,10 @@ from collections import Counter
 from functools import partial
 
 from tests.lab.machines.nspawn import NspawnMachine
-from tests.lab.procedures import (
-    PUSH,
-)
+from tests.lab.procedures import PUSH
 from tests.lab.site import Site
 from tests.manual.pages import blocks
-from tests.trials.fleet_pages import (
-    CRASHES,
-    PLANNED,
-    follow,
-    formed,
-    strike,
-    tasks_of,
-)
+from tests.trials.fleet_pages import CRASHES, PLANNED, follow, formed, strike, tasks_of
 from tests.waiting import at_leisure
 
 PAGE = "docs/guides/scheduled-jobs.md"

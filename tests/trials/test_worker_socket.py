@@ -13,12 +13,7 @@ from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.site import Site
 from tests.manual.pages import blocks, commands
-from tests.trials.fleet_pages import (
-    add_outsiders,
-    follow,
-    formed,
-    tasks_of,
-)
+from tests.trials.fleet_pages import add_outsiders, follow, formed, tasks_of
 from tests.waiting import at_leisure
 
 ACCOUNT, SECTION, RELOAD, _, SSHD, RELOAD_SSHD, KEYS, UNIT, WORK = blocks(

@@ -9,10 +9,7 @@ from nefia.config.parsing.writer import with_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import ManualHub
-from tests.lab.procedures import (
-    YAML,
-    follower,
-)
+from tests.lab.procedures import YAML, follower
 from tests.lab.site import Site
 from tests.lab.watches import changes_go_on, listening
 from tests.manual.pages import blocks
@@ -53,9 +50,7 @@ def test_all_nodes_can_change_their_addresses_at_once(site: Site, hub: ManualHub
     leader.type("nefia drill --yes")
 
 
-def test_a_clone_disturbs_nothing_and_a_removed_node_is_left_alone(
-    site: Site, hub: ManualHub, timeouts
-):
+def test_a_clone_disturbs_nothing_and_a_removed_node_is_left_alone(site: Site, hub: ManualHub):
     hub.form(PATIENT)  # A clone shows as `peer_lost` under any timeouts.
     leader = site.healthy()
     original = follower(site)

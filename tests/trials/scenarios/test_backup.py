@@ -7,10 +7,7 @@ import shutil
 from pyrage.x25519 import Identity
 
 from tests.lab.manual_hub import ManualHub
-from tests.lab.procedures import (
-    PUSH,
-    join,
-)
+from tests.lab.procedures import PUSH, join
 from tests.lab.site import Site
 from tests.lab.tunnels import reaches
 from tests.manual.pages import blocks, commands

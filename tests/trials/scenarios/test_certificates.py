@@ -8,11 +8,7 @@ from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, STATEMENTS
 from nefia.tls.own_ca import RENEWAL_SPREAD
 from tests.lab import faults
 from tests.lab.manual_hub import ManualHub
-from tests.lab.procedures import (
-    follower,
-    join,
-    status_of,
-)
+from tests.lab.procedures import follower, join, status_of
 from tests.lab.site import Site
 from tests.lab.watches import changes_go_on, listening
 from tests.trials.scenarios.steps import rotate_line

@@ -14,9 +14,7 @@ from tests import faked_time
 from tests.lab.daemon import PATIENT
 from tests.lab.manual_hub import ManualHub
 from tests.lab.observer import Check
-from tests.lab.procedures import (
-    status_of,
-)
+from tests.lab.procedures import status_of
 from tests.lab.site import Site
 from tests.waiting import at_leisure
 

@@ -5,12 +5,7 @@ from pyrage.x25519 import Identity
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import TUNNEL, ManualHub
-from tests.lab.procedures import (
-    PUSH,
-    edit,
-    join,
-    lead_with,
-)
+from tests.lab.procedures import PUSH, edit, join, lead_with
 from tests.lab.site import Site
 from tests.lab.tunnels import new_pair
 from tests.trials.scenarios.haproxy import (

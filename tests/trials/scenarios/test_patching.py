@@ -12,22 +12,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from statistics import median
-from types import SimpleNamespace
 
 from tests.lab.conversations import Conversation, lost_among
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
-from tests.lab.hub import SERVER
 from tests.lab.machines.images import with_packages
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import ManualHub
-from tests.lab.procedures import (
-    VIRTUAL_IP,
-    YAML,
-    first_config,
-    follower,
-    form_cluster,
-)
+from tests.lab.procedures import VIRTUAL_IP, YAML, first_config, follower, form_cluster
 from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS, ssh_from, start_sshd
 from tests.lab.tunnels import Ping, longest_gap
@@ -52,6 +44,7 @@ services:
     run: [/usr/bin/nefia, queue, work, --queue=jobs, --, flock, /run/job, touch, /run/job.done]
     stop_timeout: 10m
 """
+SERVER = "10.99.0.50"
 ROUNDS = 3
 JOB_SECONDS = 8
 """This is longer than the guard's delay and its stop budget together."""
@@ -78,11 +71,8 @@ def form_gateway(hub: ManualHub, release: str) -> None:
 
 
 def log_in(site: Site, hub: ManualHub) -> socket.socket:
-    server = site.add_host(50)
-    server.shell(f"ip address add {SERVER}/32 dev eth0")
-    site.at_boot(lambda machine: machine.host.shell(f"ip route add {SERVER} via 10.99.0.50"))
-    start_sshd(SimpleNamespace(directory=site.directory, server=server))
-    return site.add(ssh_from(hub.remote, site.directory, "cat"))
+    start_sshd(site.add_host(50), site.directory, SERVER)
+    return site.add(ssh_from(hub.remote, site.directory, "cat", address=SERVER))
 
 
 def pause_of(hub: ManualHub, keyboard: socket.socket, act: Callable[[], object]) -> float:

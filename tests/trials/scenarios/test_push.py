@@ -6,16 +6,7 @@ from tests.lab import faults
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import SERVICES, TUNNEL, ManualHub
-from tests.lab.procedures import (
-    PUSH,
-    YAML,
-    append,
-    edit,
-    follower,
-    join,
-    lead_with,
-    status_of,
-)
+from tests.lab.procedures import PUSH, YAML, append, edit, follower, join, lead_with, status_of
 from tests.lab.site import Site
 from tests.lab.tunnels import new_pair
 from tests.lab.watches import changes_go_on

@@ -8,19 +8,9 @@ from collections.abc import Iterable
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import SERVICES, TUNNEL, ManualHub
-from tests.lab.procedures import (
-    PUSH,
-    append,
-    edit,
-    join,
-    lead_with,
-)
+from tests.lab.procedures import PUSH, append, edit, join, lead_with
 from tests.lab.site import Site
-from tests.trials.scenarios.haproxy import (
-    HAPROXY,
-    await_page,
-    form_with_haproxy,
-)
+from tests.trials.scenarios.haproxy import HAPROXY, await_page, form_with_haproxy
 from tests.trials.scenarios.steps import rotate_line, tunnel_key
 from tests.waiting import at_leisure
 

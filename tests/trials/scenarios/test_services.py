@@ -5,11 +5,7 @@ import re
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import SERVICES, TUNNEL, ManualHub
-from tests.lab.procedures import (
-    VIRTUAL_IP,
-    YAML,
-    status_of,
-)
+from tests.lab.procedures import VIRTUAL_IP, YAML, status_of
 from tests.lab.site import Site
 from tests.lab.watches import listening
 from tests.trials.scenarios.steps import undisturbed

@@ -3,12 +3,7 @@
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import ManualHub
-from tests.lab.procedures import (
-    PUSH,
-    append,
-    edit,
-    lead_with,
-)
+from tests.lab.procedures import PUSH, append, edit, lead_with
 from tests.lab.site import Site
 from tests.trials.scenarios.steps import versions
 from tests.waiting import at_leisure

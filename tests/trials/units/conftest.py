@@ -10,11 +10,7 @@ from tests.lab.network import DUAL_STACK, VIRTUAL_IP
 from tests.lab.procedures import YAML, add_peers, own_config
 from tests.lab.site import Site
 from tests.lab.tunnels import PORT, new_pair, write_tunnel
-from tests.trials.units.services import (
-    FILES,
-    SERVICES,
-    is_active,
-)
+from tests.trials.units.services import FILES, SERVICES, is_active
 from tests.waiting import at_leisure
 
 INSTALL = """set -e

@@ -9,11 +9,7 @@ from tests.lab.hosts import Host
 from tests.lab.network import VIRTUAL_IP, VIRTUAL_IPV6
 from tests.lab.site import Site
 from tests.lab.sniffer import TUNNEL, Sightings, Sniffer
-from tests.trials.units.services import (
-    CGROUPS,
-    running,
-    settled,
-)
+from tests.trials.units.services import CGROUPS, running, settled
 from tests.waiting import at_leisure, repeating
 
 SAMPLE_SECONDS = 0.002

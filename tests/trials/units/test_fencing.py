@@ -22,12 +22,7 @@ from tests.lab.observer import Check
 from tests.lab.patched import Patch, planted
 from tests.lab.site import Site
 from tests.lab.sniffer import TUNNEL
-from tests.trials.units.services import (
-    CGROUPS,
-    STUBBORN,
-    running,
-    settled,
-)
+from tests.trials.units.services import CGROUPS, STUBBORN, running, settled
 from tests.trials.units.signs import Signs
 
 LIFETIME_SECONDS = 4.0
@@ -224,9 +219,7 @@ def allow_two_owners(site: Site) -> None:
         site.observer.waive(check, because="the test lets the old leader's addresses answer on")
 
 
-def test_after_a_flush_of_nftables_the_addresses_answer_only_until_they_expire(
-    site: Site, signs: Signs, sized
-):
+def test_after_a_flush_of_nftables_the_addresses_expire(site: Site, signs: Signs, sized):
     allow_two_owners(site)
 
     @contextmanager

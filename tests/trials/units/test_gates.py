@@ -5,13 +5,7 @@ import time
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.procedures import YAML, own_config
 from tests.lab.site import Site
-from tests.trials.units.services import (
-    SERVICES,
-    STUBBORN,
-    is_active,
-    runs,
-    settled,
-)
+from tests.trials.units.services import SERVICES, STUBBORN, is_active, runs, settled
 from tests.waiting import at_leisure
 
 KILLING_SYSTEMCTL = """#!/bin/sh
@@ -87,7 +81,7 @@ def test_a_removed_gate_comes_back_and_a_reset_or_masked_unit_is_refused(site: S
     at_leisure(lambda: "gate-was-reset" in follower.show("nginx", "Requires"), "it is refused")
     at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
     follower.run("systemctl", "stop", "nefia")
-    assert "gate-was-reset" in follower.type("! systemctl start nginx 2>&1")
+    assert "gate-was-reset" in follower.type("! systemctl start nginx")
     assert not runs(follower, "nginx")
     follower.run("systemctl", "start", "nefia")
     at_leisure(lambda: "resets ExecCondition=" in unfit_because(follower), "it says so")
@@ -126,7 +120,7 @@ def test_status_names_a_unit_that_stays_active_although_a_timer_should_run_it(si
         return checked.returncode != 0 and warning in " ".join(checked.stdout.split())
 
     at_leisure(warns, "the status warns")
-    assert warning in follower.type("nefia config check 2>&1")
+    assert warning in follower.type("nefia config check")
     follower.run("systemctl", "stop", "echo.timer")
     at_leisure(lambda: not warns(), "the warning ends")
     remains.unlink()
