@@ -12,10 +12,7 @@ import tempfile
 from pathlib import Path
 
 from tests import ROOT
-from tests.trials.portal_browser import (
-    Browser,
-    expect,
-)
+from tests.trials.portal_browser import Browser, expect
 from tests.trials.portal_company import SERVER, WEB, Company, company_at
 from tests.waiting import until
 

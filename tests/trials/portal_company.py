@@ -151,7 +151,7 @@ class Company:
     def form(self) -> None:
         self.site.form(*self.services)
         self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
-        self.client = self.site.add_client(VIRTUAL_IP, WEB)
+        self.site.add_client(VIRTUAL_IP)  # A recorded downtime does not wait for the portal.
 
     def hub(self) -> NamespaceMachine:
         """Wait until a node runs all services and the portal listens, and return that node."""

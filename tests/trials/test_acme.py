@@ -47,7 +47,7 @@ class AcmePortal:
         for node in others:
             node.join(first)
         site.cluster.wait_healthy()
-        site.add_client(VIRTUAL_IP, 443)
+        site.add_client(VIRTUAL_IP)
 
     def served(self) -> str | None:
         """Return the serial number of the certificate, if a visitor can verify it."""

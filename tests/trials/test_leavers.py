@@ -21,13 +21,7 @@ from tests import ROOT
 from tests.lab import faults
 from tests.lab.hosts import needs
 from tests.trials.lemonldap import PASSWORD, LemonLdap, start_nginx
-from tests.trials.portal_browser import (
-    Browser,
-    click,
-    expect,
-    needs_browser,
-    scan,
-)
+from tests.trials.portal_browser import Browser, click, expect, needs_browser, scan
 from tests.trials.portal_company import (
     CLIENT_SECRET,
     ISSUER,
@@ -100,7 +94,6 @@ def staff(tmp_path_factory, timeouts):
         put_behind_nginx(company)
         company.portal["openid"]["recheck"] = f"{RECHECK_SECONDS}s"
         company.form()
-        company.client.leave(because="nginx accepts a connection even while no portal runs")
         company.nefia("tunnel", "access", "allow", "staff", SERVER)
         with Browser(company) as browser, LemonLdap(company) as provider:
             yield Staff(browser, provider)

@@ -23,13 +23,7 @@ from tests.lab import faults
 from tests.lab.hosts import needs
 from tests.lab.tcp import connects
 from tests.lab.tunnels import HUB_IN_TUNNEL, reaches
-from tests.trials.portal_browser import (
-    Browser,
-    click,
-    expect,
-    needs_browser,
-    scan,
-)
+from tests.trials.portal_browser import Browser, click, expect, needs_browser, scan
 from tests.trials.portal_company import (
     CLIENT_SECRET,
     SERVER,

@@ -13,14 +13,7 @@ import pytest
 
 from tests.lab.tcp import connects
 from tests.processes import lives
-from tests.trials.portal_browser import (
-    VIEWPORTS,
-    Browser,
-    Desk,
-    click,
-    expect,
-    needs_browser,
-)
+from tests.trials.portal_browser import VIEWPORTS, Browser, Desk, click, expect, needs_browser
 from tests.trials.portal_company import (
     SERVER,
     SSH,

@@ -14,21 +14,8 @@ from tests.lab import faults
 from tests.lab.hosts import needs
 from tests.lab.machines.base import Machine
 from tests.lab.ssh import SSH_PROGRAMS, ssh_from, start_sshd
-from tests.trials.portal_browser import (
-    VIEWPORTS,
-    Browser,
-    Desk,
-    click,
-    expect,
-    needs_browser,
-)
-from tests.trials.portal_company import (
-    SERVER,
-    URL,
-    Company,
-    company_at,
-    link_in,
-)
+from tests.trials.portal_browser import VIEWPORTS, Browser, Desk, click, expect, needs_browser
+from tests.trials.portal_company import SERVER, URL, Company, company_at, link_in
 from tests.waiting import until
 
 pytestmark = [*needs_browser, needs(*SSH_PROGRAMS)]

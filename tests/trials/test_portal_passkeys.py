@@ -5,13 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab import faults
-from tests.trials.portal_browser import (
-    PHONE,
-    Browser,
-    click,
-    expect,
-    needs_browser,
-)
+from tests.trials.portal_browser import PHONE, Browser, click, expect, needs_browser
 from tests.trials.portal_company import NAME, Company, company_at
 
 pytestmark = needs_browser

@@ -9,14 +9,7 @@ from tests.lab import faults
 from tests.lab.hosts import needs
 from tests.lab.tunnels import needs_wireguard
 from tests.trials.lemonldap import LemonLdap
-from tests.trials.portal_company import (
-    NAME,
-    SERVER,
-    SSH,
-    WEB,
-    Company,
-    company_at,
-)
+from tests.trials.portal_company import NAME, SERVER, SSH, WEB, Company, company_at
 from tests.trials.portal_visitor import Visitor
 from tests.waiting import at_leisure
 
