@@ -11,14 +11,13 @@ from typing import Any
 
 import pytest
 
-from tests import ROOT
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.namespace import namespaces
 from tests.lab.observer import Observer
 from tests.lab.site import Site
 
-TRIALS = ROOT / "tests" / "trials"
+TRIALS = Path(__file__).parents[1] / "trials"
 FORMS = ("short", "normal", "full")
 
 
