@@ -6,7 +6,7 @@ from tests.end_to_end import eligibility
 from tests.end_to_end.eligibility import PREFERRED, WITNESS, Scene
 from tests.lab.hosts import TOOLS, needs
 
-pytestmark = [needs(*TOOLS, "curl"), pytest.mark.executes]
+pytestmark = needs(*TOOLS, "curl")
 
 
 @pytest.fixture
@@ -48,6 +48,7 @@ def test_a_drained_node_passes_on_the_newest_entries_and_runs_nothing(worst):
     worst(eligibility.drained_has_newest)
 
 
+@pytest.mark.executes
 def test_the_preferred_node_leads_again_after_a_restart(worst):
     assert worst(eligibility.preferred_returns, (PREFERRED, {}, {})) <= 30.0
 

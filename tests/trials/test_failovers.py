@@ -9,7 +9,7 @@ from tests.end_to_end.failovers import KINDS, staged
 from tests.lab.hosts import TOOLS, needs
 from tests.lab.profiles import FAST_PROFILE
 
-pytestmark = [needs(*TOOLS, "strace"), pytest.mark.executes]
+pytestmark = needs(*TOOLS, "strace")
 
 
 def fail_over(workdir, name, raft, count):
@@ -31,6 +31,7 @@ def test_no_overlap_with_the_fast_profile(workdir, sized, name):
     fail_over(workdir, name, FAST_PROFILE, sized(1, 4, 20))
 
 
+@pytest.mark.executes
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_causes_an_overlap(workdir, name):
     assert violation(workdir, MUTANTS[name]), "no two services have run at once"
