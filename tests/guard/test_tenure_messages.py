@@ -251,3 +251,20 @@ def test_keeping_ends_when_the_last_kept_service_is_gone():
     assert ("kept_services_end", {"term": 3, "reason": "no kept service is left"}) in told(machine)
     nothing_is_left(machine, 1.1)
     assert machine.is_idle
+
+
+def test_an_empty_census_does_not_end_a_tenure_whose_service_is_still_stopping():
+    machine = leading(hook=Plan(stop=(Run(("stop",)),)))
+    machine.end(0.0, 3, "planned")
+    nothing_is_left(machine, 0.0)
+    assert said(machine) == [Ending("planned", False, ())]
+    assert begin(machine, 0.0, term=4) == [Answered(9, "term 3 is not over yet")]
+
+
+def test_a_clean_up_is_not_killed_while_it_runs():
+    machine = leading(hook=HOOK)
+    machine.end(0.0, 3, "planned")
+    nothing_is_left(machine, 0.0)
+    assert only(Spawn, machine.take())
+    machine.seen(0.0, Census())
+    assert only(KillAll, machine.take()) == []

@@ -382,3 +382,10 @@ async def test_a_tenure_that_is_cancelled_has_lapsed_if_the_guards_lease_is_over
     with trio.move_on_after(seconds):
         await node.services.lead(TERM)
     assert node.guard.told[1:] == [(told, EXPIRED)]
+
+
+async def test_an_expired_lease_is_no_lapse_once_the_term_is_given_up(nursery):
+    node = await ServingNode(nursery, COMMAND).lead()
+    node.guard.lease_end = trio.current_time()
+    await node.step_down(may_resume=False)
+    assert [order for order, *_ in node.guard.told] == ["begin", "end"]

@@ -400,3 +400,41 @@ def test_only_the_leader_can_give_up() -> None:
     cluster, leader = led_by_a()
     cluster["b"].step(cluster.now, Resigned(sender="c", recipient="b", term=leader.term))
     assert cluster["b"].election.hears_leader
+
+
+def alive(sender: str, term: int) -> HeartbeatReply:
+    return HeartbeatReply(sender=sender, recipient="a", term=term, round=0)
+
+
+@pytest.mark.parametrize("terms_later", [-1, 0, 1])
+def test_only_an_answer_of_the_same_term_ends_a_lapse(terms_later: int) -> None:
+    cluster, raft = lapsed()
+    raft.step(cluster.now, alive("b", raft.term + terms_later))
+    assert cluster.leaders() == (["a"] if terms_later == 0 else [])
+
+
+def test_a_lapsed_leader_does_not_spoil_an_election_that_it_has_backed() -> None:
+    cluster, raft = lapsed()
+    request = PreVote(
+        sender="b",
+        recipient="a",
+        term=raft.term,
+        round=7,
+        last_log_index=raft.log.last_index,
+        last_log_term=raft.log.last_term,
+    )
+    raft.step(cluster.now, request)
+    assert not raft.leader, "a request does not show that b hears a"
+    raft.step(cluster.now, alive("c", raft.term))
+    assert not raft.leader
+
+
+def test_a_new_leader_may_resume_although_it_never_had_a_lease() -> None:
+    cluster = Lossy(members("abc"))
+    cluster.lost = (AppendEntries, Heartbeat)
+    raft = cluster.elect("a")
+    for voter in "bc":
+        raft.step(cluster.now, alive(voter, raft.term))
+    cluster.pass_time(0.6)
+    assert raft.lapse
+    assert not raft.lapse.awaited

@@ -172,3 +172,11 @@ def test_newest_configuration_with_a_node() -> None:
     log.compact(2)
     assert log.newest_configuration_with("n1") == 0
     assert log.newest_configuration_with("n2") == 2
+
+
+def test_the_terms_are_known_after_a_snapshot_and_a_truncation() -> None:
+    log = Log()
+    log.reset(SnapshotMeta(5, 2, EMPTY, 0))
+    log.append([Entry(6, 2, b""), Entry(7, 3, b""), Entry(8, 4, b"")])
+    log.truncate_from(8)
+    assert [log.term_at(index) for index in (6, 7, 8)] == [2, 3, None]

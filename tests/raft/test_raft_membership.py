@@ -12,6 +12,7 @@ from nefia.raft.configuration import Configuration, Member, is_single_server_cha
 from nefia.raft.core import Raft
 from nefia.raft.effects import ConfigurationChanged, Removed
 from nefia.raft.entries import Entry
+from nefia.raft.leader import DEPARTURE_TIMEOUTS
 from nefia.raft.messages import AppendEntries, PreVote, RequestVote, TimeoutNow, VoteReply
 from tests.raft.disk import Disk
 from tests.raft.raft_cluster import Cluster, members
@@ -330,3 +331,28 @@ def test_a_reported_removal_is_announced_once(index: int) -> None:
     for _ in range(3):
         cluster.perform("d")
     assert [each for each in cluster.notices["d"] if isinstance(each, Removed)] == [Removed(index)]
+
+
+def test_a_leader_that_removes_itself_stays_when_only_an_earlier_entry_commits() -> None:
+    cluster = Cluster(members("abc"))
+    raft = cluster.elect("a")
+    cluster.slow_disks |= {"b", "c"}
+    earlier = raft.propose(cluster.now, [b"x"])
+    cluster.pass_time(0.15)
+    raft.change(cluster.now, members("bc"))
+    for voter in "bc":
+        cluster.finish_write(voter)
+    cluster.deliver()
+    assert raft.commit_index == earlier
+    assert raft.leader
+
+
+def test_later_commits_do_not_prolong_the_wait_for_a_removed_node() -> None:
+    cluster = Cluster(members("abc"))
+    raft = cluster.elect("a")
+    cluster.crash("c")
+    raft.change(cluster.now, members("ab"))
+    for _ in range(DEPARTURE_TIMEOUTS + 1):
+        raft.propose(cluster.now, [b"x"])
+        cluster.pass_time(cluster.options.heartbeat_timeout)
+    assert "c" not in raft.leader.progress

@@ -113,6 +113,17 @@ def test_with_a_gap_a_node_does_not_stand_for_election() -> None:
     assert not cluster.said("a", PreVote)
 
 
+def test_with_a_gap_a_node_counts_for_the_lease_while_it_is_repaired() -> None:
+    cluster = Cluster(members("abc"))
+    raft = leading(cluster, "a")
+    cluster.crash("c")
+    restarted(cluster, "b", 2, gap_behind(cluster["b"], 2))
+    cluster.slow_disks.add("b")
+    cluster.pass_time(0.3)
+    assert raft.leader.repairs.repairing == {"b"}
+    assert raft.leader.repairs.leaves_majority({"a", "b"})
+
+
 def test_a_leader_fills_the_gap_of_a_follower_that_was_caught_up() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")

@@ -9,6 +9,7 @@ import pytest
 from nefia.raft.effects import Superseded
 from nefia.raft.messages import AppendReply
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, first_of_next_epoch
+from nefia.raft.validation import MAX_NUMBER
 from tests.raft.raft_cluster import Cluster, members
 
 
@@ -80,3 +81,23 @@ def test_answers_from_before_a_pause_add_nothing_to_the_time_after_it(cluster: C
     raft.learn_term(paused_at + 0.3, "b", raft.term + 1)
     raft.step(paused_at + 0.3, second)
     assert raft.lease_end == -math.inf
+
+
+def test_its_votes_count_its_tenure_from_when_it_was_superseded(cluster: Cluster) -> None:
+    raft = cluster["a"]
+    cluster.now += 0.3
+    raft.learn_term(cluster.now, "b", raft.term + 1)
+    assert raft.contact_at == cluster.now
+
+
+def test_a_follower_stays_with_its_leader(cluster: Cluster) -> None:
+    raft = cluster["b"]
+    raft.learn_term(cluster.now, "c", raft.term + 1)
+    assert raft.leader_id == "a"
+
+
+def test_a_term_that_cannot_be_stored_is_ignored() -> None:
+    cluster = Cluster(members("abc"), terms=dict.fromkeys("abc", MAX_NUMBER - 1))
+    raft = cluster.elect("a")
+    raft.learn_term(cluster.now, "b", MAX_NUMBER + 1)
+    assert raft.leader

@@ -11,13 +11,15 @@ from nefia.hub.connections.connection import ESTABLISHED, Connection, Devices
 VIRTUAL_IP, NODE, SERVER = "192.0.2.10", "192.0.2.1", "192.0.2.100"
 
 
+def peers(**networks: str) -> dict[str, WireguardPeer]:
+    return {
+        key: WireguardPeer(public_key=key, name=key, allowed_ips=(ip_interface(network),))
+        for key, network in networks.items()
+    }
+
+
 def devices(**networks: str) -> Devices:
-    return Devices.of(
-        {
-            key: WireguardPeer(public_key=key, name=key, allowed_ips=(ip_interface(network),))
-            for key, network in networks.items()
-        }
-    )
+    return Devices.of(peers(**networks))
 
 
 DEVICES = devices(a="10.77.0.1/32", b="10.77.0.2/32", c="10.77.0.3/32")

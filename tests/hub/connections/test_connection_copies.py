@@ -16,7 +16,14 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import OutcomeUnknown, PeerUnreachable
 from nefia.guard.linux.netlink import Address, packed
 from nefia.hub.connections import conntrack
-from nefia.hub.connections.connection import ASSURED, ESTABLISHED, HUB_LABEL, Connection, Devices
+from nefia.hub.connections.connection import (
+    ASSURED,
+    CLOSE_WAIT,
+    ESTABLISHED,
+    HUB_LABEL,
+    Connection,
+    Devices,
+)
 from nefia.hub.connections.copy import BATCH_SIZE, COPY_CONNECTIONS, Batch, Copy, Receipt
 from nefia.hub.connections.feed import Feed
 from nefia.hub.connections.ledger import MAX_FILLED, Caps, Ledger, Refusal
@@ -272,3 +279,38 @@ async def test_a_ledger_that_has_lost_events_completes_no_copy(autojump_clock):
         await pair.feed.flush(probe=False)
         assert not pair.copy.connections
         nursery.cancel_scope.cancel()
+
+
+def give(copy: Copy, connection: Connection, *, term: int = 2, number: int = 0) -> Receipt:
+    """Give one connection to a copy that has room for one."""
+    batch = Batch("wg0", term, 0, number, [connection], [], is_complete=True)
+    return copy.take(batch, 1, lambda _: b"insertion")
+
+
+@pytest.mark.parametrize(("original_bytes", "reply_bytes"), [(12, 12), (13, 12)])
+def test_a_copy_takes_no_path_of_a_wrong_length(original_bytes: int, reply_bytes: int):
+    whole = tcp(1, 1)
+    cut = Connection(whole.original[:original_bytes], whole.reply[:reply_bytes])
+    assert give(Copy(), cut).held == 0
+
+
+def test_a_full_copy_still_takes_the_changes_of_its_connections():
+    copy = Copy()
+    give(copy, tcp(1, 1))
+    closing = tcp(1, 1, CLOSE_WAIT)
+    give(copy, closing, number=1)
+    assert [*copy.connections.values()] == [closing]
+
+
+def test_the_late_start_of_an_older_stream_does_not_replace_the_copy():
+    copy = Copy()
+    give(copy, tcp(1, 1), term=2)
+    assert not give(copy, tcp(1, 2), term=1).is_taken
+    assert [*copy.connections.values()] == [tcp(1, 1)]
+
+
+def test_a_former_leader_prepares_the_insertion_of_a_connection_that_it_had():
+    own = tcp(1, 1)
+    copy = Copy(1, {own.original: own})
+    give(copy, own)
+    assert copy.insertions == {own.original: b"insertion"}

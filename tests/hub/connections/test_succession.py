@@ -2,25 +2,42 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, call
+
 import pytest
 import trio
+from msgspec.structs import replace
 
-from nefia.hub.connections.copy import Batch
+from nefia.base.clock import TrioNodeClock
+from nefia.base.errors import Conflict
+from nefia.config.schema.services import WireguardConfig
+from nefia.hub.connections import conntrack
+from nefia.hub.connections.copy import COPY_CONNECTIONS, Batch
+from nefia.hub.connections.replication import Replication
 from nefia.hub.connections.succession import Succession
-from tests.hub.connections.samples import DEVICES, VIRTUAL_IP, tcp
+from tests.hub.connections.samples import DEVICES, VIRTUAL_IP, peers, tcp
 from tests.hub.connections.stub_node import Node
 
 SERVED_TERM = 5
 CONNECTION = tcp(1, 40_000)
+NO_TASKS = SimpleNamespace(start_soon=lambda *_: None)
+"""A nursery that starts nothing, since a serving tunnel's task would read the real kernel."""
 
 
-def former_leader(node: Node, nursery: trio.Nursery) -> Succession:
-    """Return a tunnel that had one connection when it stopped."""
+def leader(node: Node, nursery: trio.Nursery) -> Succession:
+    """Return a tunnel that serves one connection."""
     succession = Succession("wg0", node, nursery)
     succession.serve(SERVED_TERM, [VIRTUAL_IP], lambda: True)
     ledger = succession._serving.ledger
     ledger.devices = DEVICES
     ledger.add(CONNECTION)
+    return succession
+
+
+def former_leader(node: Node, nursery: trio.Nursery) -> Succession:
+    succession = leader(node, nursery)
     succession.end()
     return succession
 
@@ -44,3 +61,77 @@ async def test_a_former_leader_inserts_the_copy_of_its_successor(nursery):
     succession.insert_copy(SERVED_TERM + 2)
     await succession.admit({})
     assert len(node.inserted) == 1
+
+
+async def test_a_second_election_before_the_start_still_checks_the_inherited_entries(nursery):
+    node = Node()
+    succession = former_leader(node, nursery)
+    succession.insert_copy(SERVED_TERM + 2)
+    succession.insert_copy(SERVED_TERM + 3)
+    await succession.admit({})
+    assert node.inserted == [conntrack.insertion(CONNECTION, conntrack.timeouts())]
+    assert node.deleted == [CONNECTION.original]
+
+
+async def test_inherited_entries_are_checked_although_the_peers_are_the_same(nursery):
+    node = Node()
+    succession = Succession("wg0", node, nursery)
+    nobody = {}
+    await succession.admit(nobody)
+    succession.take(Batch("wg0", 1, 0, 0, [replace(CONNECTION, opener="a")], [], is_complete=True))
+    succession.insert_copy(2)
+    await succession.admit(nobody)
+    assert node.deleted == [CONNECTION.original]
+
+
+async def test_before_a_hook_has_added_its_peers_only_a_reassigned_address_loses_entries(nursery):
+    node = Node()
+    succession = former_leader(node, nursery)
+    await succession.admit({}, are_all=False)
+    assert node.deleted == []
+    await succession.admit(peers(b="10.77.0.1/32"), are_all=False)
+    assert node.deleted == [CONNECTION.original]
+
+
+async def test_a_device_that_is_removed_while_the_tunnel_runs_loses_its_entries():
+    node = Node()
+    succession = leader(node, NO_TASKS)
+    await succession.admit(peers(a="10.77.0.1/32"))
+    assert node.deleted == []
+    await succession.admit({})
+    assert node.deleted == [CONNECTION.original]
+
+
+@pytest.mark.parametrize(("term", "goes_on"), [(SERVED_TERM, True), (SERVED_TERM + 1, False)])
+async def test_only_a_later_term_ends_the_serving(term, goes_on):
+    elected = leader(Node(), NO_TASKS)
+    elected.insert_copy(term)
+    assert elected.is_serving is goes_on
+    fed = leader(Node(), NO_TASKS)
+    fed.take(Batch("wg0", term, 0, 0, [], [], is_complete=True))
+    assert fed.is_serving is goes_on
+
+
+async def test_the_last_changes_are_sent_only_within_a_planned_stop():
+    succession = leader(Node(), NO_TASKS)
+    flush = succession._serving.flush = AsyncMock()
+    await succession.finish_stop()
+    await succession.prepare_stop(0)
+    assert not succession.is_serving
+    await succession.finish_stop()
+    succession.end()
+    await succession.finish_stop()
+    assert flush.await_args_list == [call(probe=True), call(probe=False)]
+
+
+@pytest.mark.parametrize(("leads", "term"), [(True, SERVED_TERM), (False, SERVED_TERM + 1)])
+async def test_a_batch_is_refused_by_a_leader_and_in_a_later_term(leads, term):
+    """A node that takes a batch deletes its kernel's entries, as those of an earlier tenure."""
+    handlers = {}
+    calls = SimpleNamespace(serve=handlers.__setitem__)
+    node = SimpleNamespace(node_id="a", leads=leads, term=term, calls=calls, leader_tasks=[])
+    replication = Replication(node, TrioNodeClock(), NO_TASKS)
+    tunnel = WireguardConfig(name="wg0", config=Path("wg0.conf"), gateway=True, nat=False)
+    replication.configure([tunnel])
+    with pytest.raises(Conflict):
+        handlers[COPY_CONNECTIONS]("b", Batch("wg0", SERVED_TERM, 0, 0, [], [], is_complete=True))
