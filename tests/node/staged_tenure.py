@@ -152,7 +152,8 @@ class ServingNode(StagedNode):
             history=SimpleNamespace(record_with_retry=self._record),
             watchers=SimpleNamespace(publish=lambda *event: None),
             failovers=SimpleNamespace(
-                services_up=lambda: self.uptime.append("up"), services_down=self.uptime.append
+                services_up=lambda: self.uptime.append("up"),
+                services_down=lambda since, has_failed: self.uptime.append(since),
             ),
         )
         self.services = TenureManager(
