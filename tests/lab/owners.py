@@ -7,8 +7,10 @@ kernel lists: a frozen machine keeps its address, and is fenced if it stays sile
 
 from __future__ import annotations
 
+import select
 import socket
 import struct
+import time
 from collections import deque
 from contextlib import ExitStack, suppress
 from ipaddress import ip_address
@@ -20,6 +22,10 @@ from tests.waiting import SLOWDOWN, repeating
 
 ROUND_SECONDS = 0.01 * SLOWDOWN
 """A shorter overlap may go unseen."""
+MOVE_SECONDS = 2.0 * SLOWDOWN
+CALM_ROUND_SECONDS = 0.2 * SLOWDOWN
+"""Each question wakes the owner's daemon. So the rounds are slower from `MOVE_SECONDS` after an
+announcement until the next one."""
 QUESTIONS_PER_ROUND = 2
 """If there are more addresses, they take turns."""
 SAME_QUESTION_SECONDS = 0.001 * SLOWDOWN
@@ -41,6 +47,7 @@ class Owners(Opened):
         """When two machines first answered together, by the address and their MAC addresses."""
         self.addresses: deque[bytes] = deque()
         self._switch = switch
+        self._announced_at = 0.0
         self._last_answer: dict[bytes, tuple[str, float]] = {}
 
     def open(self, stack: ExitStack) -> None:
@@ -58,6 +65,8 @@ class Owners(Opened):
         stack.enter_context(repeating(self._round, ROUND_SECONDS))
 
     def _round(self) -> None:
+        if time.monotonic() > self._announced_at + MOVE_SECONDS:
+            select.select([self._frames], [], [], CALM_ROUND_SECONDS)
         for _ in range(min(QUESTIONS_PER_ROUND, len(self.addresses))):
             self.addresses.rotate()
             self._ask(self.addresses[0])
@@ -89,8 +98,10 @@ class Owners(Opened):
             is_announcement = kind == socket.PACKET_MULTICAST
         else:
             return
-        if is_announcement and ip not in self.addresses:
-            self.addresses.append(ip)
+        if is_announcement:
+            self._announced_at = time.monotonic()
+            if ip not in self.addresses:
+                self.addresses.append(ip)
         if kind == socket.PACKET_HOST and ip in self.addresses:
             seconds, microseconds = struct.unpack("ll", stamp)
             self._note_answer(ip, mac, seconds + microseconds / 1e6)
