@@ -31,11 +31,13 @@ OPTIONS = (
 )
 
 
-def start_sshd(server: Host, directory: Path, address: str = SERVER) -> None:
+def start_sshd(
+    server: Host, directory: Path, address: str = SERVER, more_settings: str = ""
+) -> None:
     key = directory / "ssh-key"
     settings = directory / "sshd_config"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
-    settings.write_text(SSHD.format(server=address, key=key))
+    settings.write_text(SSHD.format(server=address, key=key) + more_settings)
     server.run("mkdir", "/run/sshd")
     server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
     until(lambda: server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
