@@ -6,6 +6,7 @@ from tests.lab.hosts import Host, Switch
 from tests.lab.laptops import Tunnel
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP
+from tests.lab.observer import Check
 from tests.lab.services import virtual_ip
 from tests.lab.site import Site
 from tests.lab.tcp import listen
@@ -53,6 +54,8 @@ def test_the_hub_leaves_a_pulled_cable_unless_all_have_one(workdir):
         assert tenure() == before
         client.await_service()
 
+        because = "the record begins when a service stops, 4 s after the cable has lost its carrier"
+        site.observer.waive(Check.WRONG_DOWNTIME, because=because)
         office.set_port(ports[leader], "down")
         site.serving(but=leader)
         client.await_service()

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.guard.plan_runner import Runner
+from tests.lab import tunnels
 from tests.lab.hosts import Host, Switch
 from tests.lab.laptops import Tunnel
-from tests.lab.tunnels import HUB_IN_TUNNEL
 
 LONG_LEASE = "60"
 """In seconds. Unlike a guard, the runner does not renew the lease while it starts a tunnel."""
@@ -57,7 +57,7 @@ def reaches(host: Host, seconds: float = SOON_SECONDS) -> bool:
     """Return whether the hub soon answers through the tunnel."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
-        if ", 0% packet loss" in host.run("ping", "-nc1", "-W0.2", HUB_IN_TUNNEL, check=False):
+        if tunnels.reaches(host):
             return True
     return False
 
