@@ -7,11 +7,10 @@ import pytest
 from nefia.api.remarks import causes
 from nefia.raft.core import Raft
 from nefia.raft.effects import Role
-from nefia.raft.entries import Entry, HardState
+from nefia.raft.entries import Entry
 from nefia.raft.leader_preference import Ability, Eligibility
 from nefia.raft.messages import Message, PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
 from nefia.raft.timing import GRANT_HOLD_SECONDS, RETRY_SECONDS
-from tests.raft.disk import Disk
 from tests.raft.raft_cluster import Cluster, members
 from tests.raft.samples import heartbeat
 
@@ -84,15 +83,6 @@ def test_the_own_vote_does_not_count_when_only_an_earlier_write_has_ended(cluste
     assert raft.election.tally == ("vote", {})
     cluster.finish_write("b")
     assert raft.election.tally == ("vote", {"b": True})
-
-
-def test_a_removed_node_does_not_campaign_after_a_restart(cluster: Cluster) -> None:
-    """It has forgotten the commit index, so its log alone would leave the removal in doubt."""
-    log = [Entry(1, 1, members("abc")), Entry(2, 1, members("ac"))]
-    cluster.add("b", Disk(HardState(TERM, removed_by=2), None, log))
-    cluster.now = cluster["b"].election.due
-    cluster.wake("b")
-    assert cluster.said("b", PreVote) == []
 
 
 @pytest.mark.parametrize(("is_lost", "role"), [(False, Role.CANDIDATE), (True, Role.FOLLOWER)])

@@ -179,4 +179,5 @@ def test_the_terms_are_known_after_a_snapshot_and_a_truncation() -> None:
     log.reset(SnapshotMeta(5, 2, EMPTY, 0))
     log.append([Entry(6, 2, b""), Entry(7, 3, b""), Entry(8, 4, b"")])
     log.truncate_from(8)
-    assert [log.term_at(index) for index in (6, 7, 8)] == [2, 3, None]
+    assert log.newest_at_most(8, term=4) == (7, 3)
+    assert log.newest_at_most(8, term=2) == (6, 2)
