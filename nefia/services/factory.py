@@ -41,6 +41,8 @@ class Site:
     raft_addresses: Callable[[], Iterable[str]]
     """Returns those of this node and of all members."""
     has_guard: bool
+    guarded: Callable[[ServiceConfig], GuardedService]
+    """Returns the object through which the guard runs a service."""
 
 
 class Extension(Protocol):
@@ -93,7 +95,9 @@ class ServiceFactory:
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
-        site = Site(node, clock, nursery, raft_addresses, has_guard=guard is not None)
+        site = Site(
+            node, clock, nursery, raft_addresses, has_guard=guard is not None, guarded=self._guarded
+        )
         self._extensions = [make(site) for make in extensions]
         for each in self._extensions:
             each.configure(self._configs)
@@ -172,17 +176,17 @@ class ServiceFactory:
         on_replaced()
         await self._tenures.supervisor.refresh()
 
-    def _make(self, config: ServiceConfig) -> Service:
-        def guarded() -> GuardedService:
-            assert self._guard is not None
-            return self._guard.service(config)
+    def _guarded(self, config: ServiceConfig) -> GuardedService:
+        assert self._guard is not None
+        return self._guard.service(config)
 
+    def _make(self, config: ServiceConfig) -> Service:
         parts = Parts(
             node=self._node,
             clock=self._clock,
             network=self._network,
             nursery=self._nursery,
-            guarded=guarded,
+            guarded=lambda: self._guarded(config),
             is_started=lambda: self._tenures.supervisor.is_started(config.name),
             configured=lambda: self._configs,
         )

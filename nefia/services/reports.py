@@ -61,7 +61,8 @@ class Reports:
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
         failure = history.ServiceFailure if is_new else history.RepeatedFailure
         self._record(failure(each.name, each.error))
-        on_failure = each.service.config.on_failure if each.is_vital else RETRY
+        may_move = each.is_vital or each.companion_of is not None
+        on_failure = each.service.config.on_failure if may_move else RETRY
         if on_failure == AUTO and self._node.replica.feature_level < ATTEMPTS_LEVEL:
             return  # A leader of an earlier version would transfer the services back.
         if on_failure == AUTO and self._supervisor().would_block_others(each):

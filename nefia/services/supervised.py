@@ -45,6 +45,8 @@ class Supervised:
     """It runs on although its tenure has lapsed, and no new one has begun."""
     is_in_planned_stop: bool = False
     """It is stopping, and not because it has failed."""
+    companion_of: Supervised | None = None
+    """The service to which a feature has added this one, as a tunnel gets its name server."""
 
     @property
     def name(self) -> str:
@@ -56,7 +58,11 @@ class Supervised:
 
     @property
     def is_vital(self) -> bool:
-        return self.service.config.is_vital
+        return self.service.config.is_vital and self.companion_of is None
+
+    @property
+    def awaits_its_service(self) -> bool:
+        return self.companion_of is not None and self.companion_of.state is not ServiceState.RUNNING
 
     @property
     def is_worker(self) -> bool:

@@ -5,6 +5,9 @@ vital comes last, wherever it is listed. The list of services may change at any 
 that leave it are stopped before the new ones start.
 A service that the guard keeps through a lapse stays running, and the next `run` goes on with it.
 
+A *companion* is not in nefia.yaml: a feature adds it to another service. It starts as soon as that
+service runs, and holds up no other. It is not vital, but its failures move the services too.
+
 A queue worker's planned stop lasts as long as its jobs. So it takes place in the worker's own task,
 while `run` goes on looking after all other services.
 """
@@ -137,6 +140,10 @@ class Supervisor:
         return [each for each in self.all if each.is_vital]
 
     @property
+    def companions(self) -> list[Supervised]:
+        return [each for each in self.all if each.companion_of]
+
+    @property
     def all_run(self) -> bool:
         return all(each.is_as_wanted for each in self.vital)
 
@@ -148,6 +155,8 @@ class Supervisor:
     @property
     def has_no_failure(self) -> bool:
         """Like `all_serve`, but a service that was added or restarted counts until it fails."""
+        if any(it.failures >= AUTO_FAILURES and not it.is_as_wanted for it in self.companions):
+            return False
         return all(self._serves(e) or (self._all_have_run and not e.failures) for e in self.vital)
 
     def _serves(self, each: Supervised) -> bool:
@@ -169,7 +178,8 @@ class Supervisor:
     def want(self, stopped: Container[str]) -> None:
         """Keep exactly the services in `stopped` stopped, as operators have asked."""
         for each in self.all:
-            if each.is_wanted == (each.name in stopped):
+            is_stopped = each.name in stopped or (each.companion_of or each).name in stopped
+            if each.is_wanted == is_stopped:
                 each.is_wanted = not each.is_wanted
                 each.restart.set()
 
@@ -292,13 +302,31 @@ class Supervisor:
                     each.restart = before[config.name].restart
                 started.append(each)
             self.all.append(each)
-        for each in reversed(removed.values()):
+            self.all += [removed.pop(it.name) for it in before.values() if it.companion_of is each]
+        self._list_changed(started, [*removed.values()])
+
+    def add_companion(self, service: Service, of: str, stopped: Container[str]) -> None:
+        """It stays until `remove_companion`, or until the service `of` is replaced."""
+        main = self.find(of)
+        each = Supervised(service, since=self._clock.now(), companion_of=main)
+        self.all.insert(self.all.index(main) + 1, each)
+        self.want(stopped)
+        self._list_changed([each], [])
+
+    def remove_companion(self, each: Supervised) -> None:
+        self.all = [other for other in self.all if other is not each]
+        self._list_changed([], [each])
+
+    def _list_changed(self, started: Sequence[Supervised], removed: Sequence[Supervised]) -> None:
+        for each in reversed(removed):
             if each.scope is not None:
                 each.scope.cancel()
             if each.state is not ServiceState.STOPPED and not self._is_name_taken(each):
                 self._removed.append(each)
         if started or removed:
-            _log.info("services_changed", new=[e.name for e in started], old=[*removed])
+            _log.info(
+                "services_changed", new=[e.name for e in started], old=[e.name for e in removed]
+            )
         if self._term:
             self._schedule(started)
         self._until_replaced.cancel()
@@ -381,6 +409,8 @@ class Supervisor:
             each.has_failed = False
             each.is_in_planned_stop = False
             each.scope, each.unblocks_next, each.has_run = None, trio.Event(), False
+            if each.companion_of:
+                each.unblocks_next.set()
             if each.is_wanted:
                 self._enter(each, ServiceState.WAITING, self._term)
 
@@ -455,7 +485,7 @@ class Supervisor:
                 state = ServiceState.STOPPED
             elif self.is_paused(each):
                 state = ServiceState.STOPPED
-            elif self._follows_removed_worker(each):
+            elif self._follows_removed_worker(each) or each.awaits_its_service:
                 state = ServiceState.WAITING
             elif obstacle := self._health.obstacle(each.service.config):
                 each.error = obstacle

@@ -249,9 +249,13 @@ class PlacementRecords:
         own = self.health.own
         placement = self.health.placement
         is_recorded = own.may_lead and own.services == placement.services
-        removed = sorted(placement.stopped - {*own.services})
+        removed = [it for it in sorted(placement.stopped - {*own.services}) if not self._has(it)]
         if is_recorded and removed:
             await self.write(*(Remember(STOPPED, name, "") for name in removed))
+
+    def _has(self, service: str) -> bool:
+        """A service that a feature adds, such as a hub's name server, is in no recorded list."""
+        return any(each.name == service for each in self.services().status())
 
     # Failed checks.
 
@@ -358,7 +362,7 @@ class PlacementRecords:
             self.has_yielded = False
         for name, attempts in health.placement.attempts.items():
             is_removed = name not in (*health.placement.services, *health.own.services)
-            if is_removed:
+            if is_removed and not self._has(name):
                 await self.write(Attempts().stored_for(name))
             elif self._has_worked_for_long(name):
                 # Nothing shows that those nodes are repaired, so they must not preempt this one.
