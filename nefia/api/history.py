@@ -493,6 +493,13 @@ class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed"):
     service: Public[str]
 
 
+class TunnelDnsChanged(Happening, tag="tunnel_dns_changed"):
+    group, says = "tunnel", "the DNS of {service} is {change}"
+    service: Public[str]
+    change: Public[str]
+    """`switched on`, `changed` or `switched off`."""
+
+
 class InvitationChanged(Happening, tag="peer_invitation"):
     group, says = "tunnel", "the invitation of {peer} to {service} is {change}"
     service: Public[str]

@@ -17,6 +17,8 @@ class NameServers(Struct):
     """The name servers and search domains."""
     warnings: tuple[str, ...] = ()
     """Each name server that the access rules drop, with the rule that would open it."""
+    hub: str | None = None
+    """The hub's address, if it answers DNS itself."""
 
 
 class PortalNameServers(WithSecret[NameServers]):

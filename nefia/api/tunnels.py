@@ -181,6 +181,8 @@ class Peer(Traffic, kw_only=True):
     alternates_between: tuple[str, ...] = ()
     """The endpoints between which it has kept changing in the last five minutes. Several devices
     then probably use its file."""
+    dns_name: str | None = None
+    """Its name in the hub's DNS. Null unless that is on, and the peer is active."""
 
 
 class Difference(Struct):

@@ -23,6 +23,7 @@ from nefia.hub.actions.assigning import Assigning
 from nefia.hub.actions.audit import Audit
 from nefia.hub.actions.connection_log import ConnectionLogActions
 from nefia.hub.actions.default_dns import DefaultDns
+from nefia.hub.actions.dns import DnsActions
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
@@ -45,6 +46,7 @@ from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.answers.watches import Watches
 from nefia.hub.connections.replication import Replication
 from nefia.hub.diverted_ports import DivertedPorts
+from nefia.hub.dns.resolvers import Resolvers
 from nefia.hub.gateway import notices
 from nefia.hub.gateway.exposure import Exposure
 from nefia.hub.gateway.keeper import Gateways
@@ -80,6 +82,7 @@ def owners(context: Context) -> list[object]:
         Audit(gate, rules),
         ConnectionLogActions(gate),
         DefaultDns(gate),
+        DnsActions(hubs),
         RestoreActions(hubs),
         grants,
         people := PersonAdmin(gate),
@@ -119,12 +122,14 @@ class HubServices:
         site.node.returning_members.observers.append(self._reclaim_peers)
         self._uplinks: dict[str, Uplinks] = {}
         self._diverted = DivertedPorts(site.node, site.clock)
+        self._resolvers = Resolvers(site.node, site.clock, site.guarded)
         site.node.conditions.add_source(self._remarks)
         site.node.failovers.count_devices_with(self._attendance)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
         site.nursery.start_soon(self._replication.run)
         site.nursery.start_soon(self._recall_peers)
+        site.nursery.start_soon(self._resolvers.run)
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
@@ -169,6 +174,7 @@ class HubServices:
         self._replication.configure(services)
         self._exposure.configure(services)
         self._diverted.services = services
+        self._resolvers.note_reload()
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
         names = tunnel_names(services)
@@ -180,6 +186,7 @@ class HubServices:
         yield from self._foreign_links.conditions(services)
         yield from port_check.conditions(self._site.node, services, self._diverted)
         yield from forwarding_check.conditions(services)
+        yield from self._resolvers.conditions(services)
 
     async def _close_uplinks(self) -> None:
         try:

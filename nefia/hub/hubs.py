@@ -24,6 +24,7 @@ from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from nefia.hub.link.forwarding import is_gateway
 from nefia.hub.peers import peer_settings
+from nefia.hub.peers.dns_names import single_addresses
 from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
@@ -34,7 +35,7 @@ from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
 from nefia.services.tenure import TenureManager
 from nefia.state.commands import RecordFiles
-from nefia.state.records import IssuedFile, Person
+from nefia.state.records import IssuedFile, PeerState, Person
 
 THREAD_SECONDS = 10.0
 FILES_AT_ONCE = 500
@@ -141,6 +142,9 @@ class Hubs:
         )
         if directory := self._directories.get(tunnel.config.name):
             shown.outdated = self.files(tunnel, directory).outdated(peer)
+            is_admitted = peer.state is PeerState.ACTIVE and not tunnel.is_left_out(peer.public_key)
+            if is_admitted and (names := directory.dns_names):
+                shown.dns_name = names.of_device(peer.name, single_addresses(peer.allowed_ips))
         if tunnel.is_up:
             now = self.node.history.clock.now()
             shown.alternates_between = tunnel.shared_files.endpoints(peer.public_key, now)
@@ -148,7 +152,8 @@ class Hubs:
 
     def files(self, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
         records = self.node.machine.tunnels.of(IssuedFile).records
-        return IssuedFiles(directory, _endpoint_of(tunnel, directory), records)
+        level = self.node.replica.feature_level
+        return IssuedFiles(directory, _endpoint_of(tunnel, directory), records, level)
 
     async def record_files(
         self,

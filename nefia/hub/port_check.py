@@ -48,7 +48,7 @@ async def _ask(node: Node, config: WireguardConfig | PortalConfig, diverted: Div
     services = node.services
     if not isinstance(services, TenureManager) or services.supervisor.is_started(config.name):
         return ""
-    if _members_share_a_machine(node):
+    if members_share_a_machine(node):
         return ""
     if lost := [each for each in diverted.found if each.service == config.name]:
         return str(max(lost, key=lambda each: each.port))
@@ -58,7 +58,7 @@ async def _ask(node: Node, config: WireguardConfig | PortalConfig, diverted: Div
     return ports.why_tunnel_cannot_listen(config, tunnel.last_file if tunnel else None)
 
 
-def _members_share_a_machine(node: Node) -> bool:
+def members_share_a_machine(node: Node) -> bool:
     """In a cluster for trying things out, it is the leader that has the port."""
     members = node.configuration.members
     if len(members) < 2:

@@ -22,7 +22,9 @@ async def name_servers(visit: Visit) -> Response:
             return visit.site.redirect("/invitations/outdated", notice)
     stored = await visit.site.ask(PortalNameServers(visit.secret))
     form = visit.form or Form(dns=", ".join(stored.dns))
-    return visit.page("name_servers", wrong=wrong, form=form, warnings=stored.warnings)
+    return visit.page(
+        "name_servers", wrong=wrong, form=form, warnings=stored.warnings, hub=stored.hub
+    )
 
 
 async def _save(visit: Visit) -> NameServers:

@@ -66,6 +66,7 @@ from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.approvals import Approvals
 from nefia.state.tunnels.connection_log import room_bytes
+from nefia.state.tunnels.dns import set_dns
 from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
@@ -206,6 +207,7 @@ class Machine:
             commands.RevokeAccess: self.tunnels.access.change,
             commands.EndAccess: self.tunnels.access.change,
             commands.SetAccess: self.tunnels.access.set,
+            commands.SetTunnelDns: lambda command, _: set_dns(tunnels, command),
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.StoreSecret: lambda command, _: store_secret(tunnels, command),
             commands.Reseal: lambda command, _: reseal(tunnels, command),

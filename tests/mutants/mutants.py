@@ -10,6 +10,7 @@ from __future__ import annotations
 from tests.mutants.access_mutants import ACCESS_MUTANTS
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.datagram_mutants import DATAGRAM_MUTANTS
+from tests.mutants.dns_mutants import DNS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.kept_mutants import KEPT_MUTANTS
@@ -522,6 +523,7 @@ MUTANTS = (
     *FENCING_MUTANTS,
     *PAUSE_MUTANTS,
     *ROLL_CALL_MUTANTS,
+    *DNS_MUTANTS,
     *DATAGRAM_MUTANTS,
     *KEPT_MUTANTS,
     *LAPSE_MUTANTS,

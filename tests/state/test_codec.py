@@ -178,6 +178,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.ShortenLifetimes("wg0", ("k=",), 7),
     c.RecordLifetime(wire_records.LIFETIME),
     c.SetAccess("wg0", wire_records.POLICY, wire_records.POLICY.digest, "2e", "1f"),
+    c.SetTunnelDns("wg0", wire_records.DNS),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

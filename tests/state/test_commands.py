@@ -111,6 +111,7 @@ GOOD: list[Command] = [
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes("wg0", ("A" * 43 + "=",), 1),
     commands.ShortenLifetimes("wg0", ("A" * 43 + "=",), 1),
+    commands.SetTunnelDns("wg0", None),
     commands.SetAccess("wg0", POLICY, POLICY.digest),
     commands.RecordLifetime(LIFETIME),
     commands.MovePerson(Identity("https://a", "1"), Identity("https://b", "1"), "Anna"),

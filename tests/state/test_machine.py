@@ -328,6 +328,7 @@ STRANGE: list[Command] = [
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes(NO_TEXT, (NO_TEXT,), HUGE),
     commands.ShortenLifetimes(NO_TEXT, (NO_TEXT,), HUGE),
+    commands.SetTunnelDns(NO_TEXT, None),
     commands.SetAccess(NO_TEXT, POLICY, NO_TEXT),
     commands.RecordLifetime(LIFETIME),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),

@@ -25,6 +25,7 @@ from nefia.state.records import (
     LoggedConnection,
     LogRetention,
     Memory,
+    NamedAddresses,
     NamedNetworks,
     Outcome,
     Passkey,
@@ -47,6 +48,7 @@ from nefia.state.records import (
     TimeOutcome,
     TunnelAccess,
     TunnelDefaults,
+    TunnelDns,
     TunnelOutcome,
     TunnelPeer,
     UncheckedPerson,
@@ -99,6 +101,14 @@ PROFILE = PeerProfile("wg0", PEER.public_key, "Anna", "staff", CLIENT, 9, IDENTI
 GRANT = Grant("0" * 64, GrantKind.SIGN_IN, "wg0", "Anna", 7, 8, IDENTITY, ("staff",))
 DEFAULTS = TunnelDefaults("wg0", ClientSettings(dns=()), 7, 8, 9)
 ACCESS = TunnelAccess("wg0", "group:staff", (AccessRule("staff", "10.1.0.0/16", "443/tcp"),))
+DNS = TunnelDns(
+    service="wg0",
+    address="10.77.0.1",
+    domain="vpn.internal",
+    upstreams=("10.1.0.53",),
+    forwards=(NamedAddresses("ad.example.com", ("10.1.0.5",)),),
+    servers=(NamedAddresses("files", ("10.1.0.20", "fd00::20")),),
+)
 POLICY = AccessPolicy(
     default="none",
     rules=(*ACCESS.rules, AccessRule("staff", "any", excluded=("payroll",))),
@@ -156,4 +166,6 @@ RECORDS: tuple[Record, ...] = (
     LIFETIME,
     TunnelAccess.of("wg1", POLICY),
     UnusedNames("wg2", POLICY.names),
+    DNS,
+    IssuedFile("wg1", "A" * 43 + "=", b"1234", "", ("10.77.0.1",)),
 )

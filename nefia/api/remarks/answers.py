@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
+from nefia.api.remarks.dns import UpstreamsFail
 from nefia.api.remarks.remark import Notice, StatusWarning
 
 _NEXT_STEP = "nefia tunnel test shows the step that fails"
@@ -114,7 +115,7 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     is_partial = True
     needs_traffic = True
     subject_fields = ("service", "address")
-    follows_from = (NetworkSilent.code(),)
+    follows_from = (NetworkSilent.code(), UpstreamsFail.code())
     remedy = (
         "Check that the name server runs, and that the leader reaches it. `nefia tunnel test` "
         "shows the step that fails."

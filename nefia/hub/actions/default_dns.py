@@ -8,6 +8,7 @@ from nefia.api.tunnels import ClientParams, TunnelSetDefaults
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.peers.peer_directory import PeerDirectory
 
 
 class DefaultDns:
@@ -18,7 +19,8 @@ class DefaultDns:
     async def show(self, request: api.PortalNameServers) -> api.NameServers:
         async with self._gate.visit(request, admin=True) as visit:
             warnings = await name_servers.of_tunnel(visit.hubs, visit.grant.service)
-            return api.NameServers(visit.directory.defaults.client.dns or (), warnings)
+            in_files = visit.directory.defaults.client.dns or ()
+            return api.NameServers(in_files, warnings, _hub_in(visit.directory))
 
     @performs(api.PortalSetNameServers)
     async def change(self, request: api.PortalSetNameServers) -> api.NameServers:
@@ -30,4 +32,10 @@ class DefaultDns:
                 asked = TunnelSetDefaults(service, unset=("dns",))
             result = await PeerAdmin(visit.hubs, visit.hubs.context.commit).set_defaults(asked)
             warnings = await name_servers.of_tunnel(visit.hubs, service)
-            return api.NameServers(result.defaults.client.dns or (), warnings)
+            return api.NameServers(
+                result.defaults.client.dns or (), warnings, _hub_in(visit.directory)
+            )
+
+
+def _hub_in(directory: PeerDirectory) -> str | None:
+    return directory.dns.address if directory.dns else None

@@ -8,6 +8,8 @@ from __future__ import annotations
 from contextlib import suppress
 from itertools import islice
 
+from attrs import evolve
+
 from nefia.api.probes import DroppedNameServers
 from nefia.base.errors import NefiaError
 from nefia.config.tunnel.client_file import ClientFile
@@ -20,35 +22,41 @@ from nefia.state.records import Grant
 async def reach_of(hubs: Hubs, service: str) -> Reach:
     tunnel, directory = await hubs.find(service)
     level = hubs.node.replica.feature_level
-    return Reach(directory, await hubs.in_thread(lambda: hub_of(tunnel, directory, level)))
+    hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, level))
+    return Reach(directory, hub, files=hubs.files(tunnel, directory))
 
 
 async def survey_of(hubs: Hubs, service: str) -> Survey:
     reach = await reach_of(hubs, service)
     tunnel = hubs.tunnel(reach.hub.service)
-    return Survey(reach.directory, reach.hub, tunnel.member_ports())
+    return Survey(reach.directory, reach.hub, tunnel.member_ports(), reach.files)
 
 
 async def of_files(hubs: Hubs, service: str, device: str) -> DroppedNameServers:
     """Check the name servers and the routes of one device, or else of all. Raises NefiaError."""
     survey = await survey_of(hubs, service)
     directory = survey.directory
+    reach = Reach(directory, survey.hub, files=survey.files)
     policy = hubs.node.machine.tunnels.access.policy_of(directory.service)
 
     def find() -> DroppedNameServers:
         peers = [directory.require(device)] if device else directory.peers
         return DroppedNameServers(
-            warnings=[*Reach(directory, survey.hub).dropped_name_servers(peers)],
+            warnings=[*reach.dropped_name_servers(peers)],
             routes=tuple(islice(survey.closed_routes(policy, peers), MAX_WARNINGS)),
         )
 
     return await hubs.in_thread(find)
 
 
-async def of_device(hubs: Hubs, service: str, device: str) -> tuple[str, ...]:
+async def of_device(
+    hubs: Hubs, service: str, device: str, *, only_next: bool = False
+) -> tuple[str, ...]:
     if service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
             reach = await reach_of(hubs, service)
+            if only_next:
+                reach = evolve(reach, files=None)
             return await hubs.in_thread(
                 lambda: tuple(reach.dropped_name_servers([reach.directory.require(device)]))
             )
@@ -58,7 +66,7 @@ async def of_device(hubs: Hubs, service: str, device: str) -> tuple[str, ...]:
 async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str, ...]:
     """`group` is the one that the invited device will have."""
     if invitation.replaces:
-        return await of_device(hubs, invitation.service, invitation.replaces)
+        return await of_device(hubs, invitation.service, invitation.replaces, only_next=True)
     if invitation.service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
             reach = await reach_of(hubs, invitation.service)
@@ -71,9 +79,10 @@ async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str,
 
 
 async def of_tunnel(hubs: Hubs, service: str) -> tuple[str, ...]:
+    """Check the files that the devices would get now."""
     if service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
-            reach = await reach_of(hubs, service)
+            reach = evolve(await reach_of(hubs, service), files=None)
             return await hubs.in_thread(
                 lambda: tuple(reach.dropped_name_servers(reach.directory.peers))
             )

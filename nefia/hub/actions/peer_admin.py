@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Literal, TypeAlias
 
 from attrs import evolve
@@ -246,6 +247,10 @@ class PeerAdmin:
         what: Verb | None,
     ) -> PeerResult:
         """Commit and apply a command. `what` is the verb for the history, if it gets an event."""
+        if directory.dns and isinstance(command, AddTunnelPeer):
+            await self._hubs.in_thread(
+                partial(directory.require_free_dns_name, command.name, command.public_key)
+            )
         before = tunnel.store.registry()
         outcome = await self._commit(command, request_id)
         assert isinstance(outcome, TunnelOutcome)

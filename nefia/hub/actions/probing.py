@@ -9,6 +9,7 @@ import structlog
 from nefia.admin.actions.action import performs
 from nefia.api import probes as api
 from nefia.api.remarks import answers
+from nefia.api.remarks.dns import UpstreamsFail
 from nefia.api.tunnels import Hub
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, ServiceFailed
@@ -37,6 +38,7 @@ OUTAGE_CODES = {
         answers.NameServerSilent,
         answers.HandshakesUnanswered,
         answers.DevicesSilent,
+        UpstreamsFail,
     )
 }
 

@@ -24,7 +24,7 @@ from nefia.hub.link.route_lookup import Way, link_state, way_to
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.node.replication.replica import Replica
 from nefia.services.checks.eligibility import Condition
-from nefia.state.records import ClientSettings
+from nefia.state.records import ClientSettings, TunnelDns
 
 Network: TypeAlias = IPv4Network | IPv6Network
 
@@ -35,12 +35,18 @@ FEATURE_LEVEL = 5
 """An older member does not check, and would seem better during a fault that it shares."""
 
 
-def given_networks(clients: Iterable[ClientSettings]) -> list[Network]:
+def given_networks(
+    clients: Iterable[ClientSettings], dns: TunnelDns | None = None
+) -> list[Network]:
     """Return the first `MAX_NETWORKS` of the clients' routes and private name servers."""
     texts: list[str] = []
     for client in dict.fromkeys(clients):
         texts += client.routes or ()
         texts += (each for each in client.dns or () if is_within(each, PRIVATE_NETWORKS))
+    if dns:  # The hub's own address exists only on the leader. It stands for the upstreams.
+        texts = [each for each in texts if each != dns.address]
+        upstreams = (ip for ips in dns.upstreams_by_domain.values() for ip in ips)
+        texts += (each for each in upstreams if is_within(each, PRIVATE_NETWORKS))
     return [*map(ip_network, [*dict.fromkeys(texts)][:MAX_NETWORKS])]
 
 
@@ -107,7 +113,7 @@ class Uplinks:
         self._service, self._replica, self._clock = service, replica, clock
         self._ways, self._thread = Ways(), trio.CapacityLimiter(1)
         self._watch = RouteWatch("lo")  # A standby has no link of the tunnel.
-        self._seen: tuple[object, object] = (None, None)
+        self._seen: tuple[object, object, object] = (None, None, None)
         self._given: list[Network] = []
         self._lost: list[str] = []
         self.exits: set[Exit] = set()
@@ -123,21 +129,23 @@ class Uplinks:
     async def _ask(self, of_leader: Collection[str]) -> str:
         if self._replica.feature_level < FEATURE_LEVEL:
             return ""
-        profiles = self._replica.applier.machine.tunnels.profiles
+        tunnels = self._replica.applier.machine.tunnels
+        profiles = tunnels.profiles
+        dns = tunnels.of(TunnelDns).records.get(self._service)
         tables = profiles.defaults.records, profiles.table.records
 
         def look() -> tuple[list[Network], list[str], set[Exit]]:
             own = (
                 it.client for each in tables for it in each.values() if it.service == self._service
             )
-            given = given_networks(own)
+            given = given_networks(own, dns)
             return given, self._ways.losses(given, of_leader), self._ways.exits()
 
         has_changed = bool(self._given) and self._watch.take_change()
         if not any(tables):
             self._given, self._lost, self.exits = [], [], set()
-        elif has_changed or self._lost or any(map(operator.is_not, tables, self._seen)):
-            self._seen = (None, None)
+        elif has_changed or self._lost or any(map(operator.is_not, (*tables, dns), self._seen)):
+            self._seen = (None, None, None)
             # If the kernel does not answer, the last result stands.
             with (
                 suppress(OSError),
@@ -146,7 +154,7 @@ class Uplinks:
                 self._given, self._lost, self.exits = await trio.to_thread.run_sync(
                     look, abandon_on_cancel=True, limiter=self._thread
                 )
-                self._seen = tables
+                self._seen = (*tables, dns)
         return f"it cannot route from {self._service} to {self._lost[0]}" if self._lost else ""
 
     def close(self) -> None:

@@ -17,7 +17,14 @@ from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
 from nefia.hub.peers import claims
 from nefia.hub.peers.review import Review
-from nefia.state.records import PeerProfile, PeerState, TunnelAccess, TunnelDefaults, TunnelPeer
+from nefia.state.records import (
+    PeerProfile,
+    PeerState,
+    TunnelAccess,
+    TunnelDefaults,
+    TunnelDns,
+    TunnelPeer,
+)
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
 
@@ -47,6 +54,8 @@ class PeerRegistry:
     access: Mapping[str, TunnelAccess] = field(default=MappingProxyType({}), eq=id)
     """The access rules of the tunnels that have some, by service."""
     people: rule.PersonRecords = field(default=MappingProxyType({}), eq=id)
+    dns: Mapping[str, TunnelDns] = field(default=MappingProxyType({}), eq=id)
+    """The settings of the tunnels that answer DNS, by service."""
 
     def terms(self, peer: TunnelPeer) -> rule.Terms:
         profile = self.profiles.get((peer.service, peer.public_key))

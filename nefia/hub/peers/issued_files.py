@@ -11,14 +11,17 @@ from functools import lru_cache
 from zlib import crc32
 
 from attrs import frozen
+from msgspec.structs import replace
 
+from nefia.base.text import ip_of
 from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS
-from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import IssuedFile, PeerState
 from nefia.state.tunnels.validation import is_host
 
 CHECKSUM_BYTES = 4
+NAME_SERVERS_LEVEL = 8
 
 
 @frozen
@@ -26,6 +29,7 @@ class IssuedFiles:
     directory: PeerDirectory
     endpoint: str | None
     records: Mapping[tuple[str, str], IssuedFile]
+    feature_level: int
 
     def outdated(self, peer: KnownPeer) -> tuple[str, ...]:
         """Return the names of the lines that a new file would have otherwise."""
@@ -35,24 +39,52 @@ class IssuedFiles:
         now, then = enumerate(self._checksums(peer).items()), issued.checksums
         return tuple([line for n, (line, it) in now if not then.startswith(it, n * CHECKSUM_BYTES)])
 
+    def name_servers(self, peer: KnownPeer) -> tuple[str, ...] | None:
+        """Return the name servers in the file that the peer has, or None if nobody can tell."""
+        issued = self.records.get((self.directory.service, peer.public_key))
+        if issued and issued.name_servers is not None:
+            return issued.name_servers
+        if peer.source == FILE or "DNS" in self.outdated(peer):
+            return None
+        return self._next_name_servers(peer)
+
+    def _next_name_servers(self, peer: KnownPeer) -> tuple[str, ...]:
+        own = peer.client.dns
+        return _addresses_in(self.directory.defaults.client.dns if own is None else own)
+
     def unknown(
         self, keys: Iterable[str], origin: str = "", *, again: bool = False
     ) -> list[IssuedFile]:
-        """Return present records for those of the cluster's peers that have none, or `again`."""
+        """Return present records for those of the cluster's peers that have none, or `again`.
+
+        A record of an older version gains its name servers, unless they have changed already.
+        """
         directory, service = self.directory, self.directory.service
-        wanted = [(service, key) for key in keys if again or (service, key) not in self.records]
+        wanted = [(service, key) for key in keys if again or self._is_incomplete(key)]
         peers = filter(None, map(directory.registry.peers.get, wanted))
-        return [
-            self._record(peer, origin)
+        made = [
+            self._record(peer, origin, again=again)
             for peer in map(directory.of_record, peers)
             if peer.state is not PeerState.REMOVED and directory.public_key
         ]
+        return [each for each in made if each != self.records.get((service, each.public_key))]
 
-    def _record(self, peer: KnownPeer, origin: str) -> IssuedFile:
+    def _is_incomplete(self, key: str) -> bool:
+        issued = self.records.get((self.directory.service, key))
+        if issued is None:
+            return True
+        return issued.name_servers is None and self.feature_level >= NAME_SERVERS_LEVEL
+
+    def _record(self, peer: KnownPeer, origin: str, *, again: bool) -> IssuedFile:
         place = self.directory.service, peer.public_key
-        if place in self.records:
-            origin = self.records[place].origin
-        return IssuedFile(*place, b"".join(self._checksums(peer).values()), origin)
+        old = self.records.get(place)
+        if old and not again:
+            return replace(old, name_servers=self.name_servers(peer))
+        checksums = b"".join(self._checksums(peer).values())
+        new = IssuedFile(*place, checksums, old.origin if old else origin)
+        if self.feature_level < NAME_SERVERS_LEVEL:
+            return new
+        return replace(new, name_servers=self._next_name_servers(peer))
 
     def _checksums(self, peer: KnownPeer) -> dict[str, bytes]:
         """The order and the values are stored, so they must not change."""
@@ -70,6 +102,11 @@ class IssuedFiles:
             "AllowedIPs": _checksum(*self.directory.file.networks, *routes or ()),
             "PersistentKeepalive": _checksum(KEEPALIVE_SECONDS if keepalive is None else keepalive),
         }
+
+
+@lru_cache(maxsize=64)
+def _addresses_in(dns: tuple[str, ...] | None) -> tuple[str, ...]:
+    return tuple(filter(ip_of, dns or ()))
 
 
 @lru_cache(maxsize=64)

@@ -18,7 +18,7 @@ from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState
 from nefia.state.tunnels.rule import PersonRecords, Terms
 
 FILE, CLUSTER = "file", "cluster"
-PEER_BYTES, NETWORK_BYTES, CHARACTER_BYTES = 896, 48, 12
+PEER_BYTES, NETWORK_BYTES, CHARACTER_BYTES = 1056, 48, 12
 """Upper bounds on the size of a peer, a network and a character of a plain setting in JSON."""
 
 

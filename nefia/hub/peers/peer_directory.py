@@ -27,6 +27,7 @@ from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.census import Census
+from nefia.hub.peers.dns_names import Names, label_of
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_search import PeerSearch
 from nefia.state.commands import (
@@ -37,7 +38,7 @@ from nefia.state.commands import (
     RemoveTunnelPeerV4,
     RotateTunnelKey,
 )
-from nefia.state.records import PeerState, TunnelDefaults, TunnelPeer
+from nefia.state.records import PeerState, TunnelDefaults, TunnelDns, TunnelPeer
 from nefia.state.tunnels.validation import (
     MAX_ALLOWED_IPS,
     Span,
@@ -186,8 +187,38 @@ class PeerDirectory:
     def groups(self) -> set[str]:
         return {peer.group for peer in self.peers if peer.state is not PeerState.REMOVED} - {""}
 
+    @property
+    def dns(self) -> TunnelDns | None:
+        return self.registry.dns.get(self.service)
+
+    @cached_property
+    def dns_names(self) -> Names | None:
+        return Names(self.dns, self.held_names()) if self.dns else None
+
+    def held_names(self) -> Iterator[str]:
+        """Yield the names that no new peer could have. A disabled peer holds on to its name."""
+        now = self.registry.time_ms
+        yield from (it.name for key, it in self.file.by_key.items() if key not in self.records)
+        yield from (it.name for it in self.records.values() if it.state(now) is PeerState.ACTIVE)
+
+    def require_free_dns_name(self, name: str, key: str) -> None:
+        """Raise Conflict if this peer's new name would come to that of a server or another peer."""
+        former = self.records.get(key) or self.file.by_key.get(key)
+        names = self.dns_names
+        if names is None or (former and label_of(former.name) == label_of(name)):
+            return
+        # For the very name of another peer, the state has a better refusal.
+        if names.is_taken(name) and name not in self.held_names():
+            raise Conflict(
+                f"{name} would be {names.dns.full_name(label_of(name))}, which is taken",
+                hint="choose another name",
+                reason="name_taken",
+            )
+
     def has_name(self, name: str) -> bool:
         """Tell whether a new peer could not have this name. Raises Conflict."""
+        if self.dns_names and self.dns_names.is_taken(name):
+            return True
         name, taken = self.spelled(name), (PeerState.ACTIVE, PeerState.DISABLED)
         named, now = [peer for peer in self.peers if peer.name == name], self.registry.time_ms
         # A device that has expired only with its person keeps its name.

@@ -24,6 +24,7 @@ from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.access import verdict
 from nefia.hub.access.member_ports import MemberPorts, is_member_port
 from nefia.hub.access.targets import DNS_PORT
+from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import ClientSettings, PeerState, TunnelAccess
@@ -41,6 +42,8 @@ class Reach:
     hub: Hub
     _access: TunnelAccess | None = field()
     """By default the rules that are in force."""
+    files: IssuedFiles | None = field(default=None, kw_only=True)
+    """Without them, only the devices' next files are judged."""
 
     @_access.default
     def _stored(self) -> TunnelAccess | None:
@@ -86,20 +89,51 @@ class Reach:
         words = [*options, *service, *names, address]
         return f"To allow it, run: {shlex.join(['nefia', 'tunnel', 'access', 'allow', *words])}"
 
+    def name_servers_in_use(self, peer: KnownPeer) -> tuple[str, ...] | None:
+        """Return those of the file that the peer has, or None if they are not known."""
+        return self.files.name_servers(peer) if self.files else None
+
     def dropped_name_servers(self, peers: Iterable[KnownPeer]) -> Iterator[str]:
-        """Yield a warning for each name server that the files of these peers name in vain."""
+        """Warn of each name server that these peers' files name in vain, or their next ones."""
         if self._access is None:
             return
-        alike: defaultdict[tuple[str, ClientSettings], list[str]] = defaultdict(list)
+        alike = defaultdict(list)
         for peer in peers:
             if peer.state is PeerState.ACTIVE:
-                alike[peer.group, peer.client].append(peer.name)
-        affected: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-        for (group, client), names in alike.items():
+                alike[peer.group, peer.client, self.name_servers_in_use(peer)].append(peer.name)
+        affected: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
+        for (group, client, in_use), names in alike.items():
+            present = ClientFile.of(self.hub, ClientSettings(dns=in_use or ()), client)
+            for server in self._dropped_servers(group, present):
+                affected["file", group, server] += names
             for server in self._dropped_servers(group, ClientFile.of(self.hub, client)):
-                affected[group, server] += names
-        for (group, server), names in sorted(affected.items())[:MAX_WARNINGS]:
-            yield self._warning(group, server, _files_of(names))
+                if server not in present.dns:
+                    affected["next file", group, server] += names
+        for (noun, group, server), names in sorted(affected.items())[:MAX_WARNINGS]:
+            yield self._warning(group, server, _files_of(noun, names))
+
+    def groups_without_hub_dns(self) -> Iterator[str]:
+        """Yield the groups that have rules, but may not ask the hub's own name server."""
+        dns = self.directory.dns
+        if dns is None or self._access is None:
+            return
+        for group in sorted(self._access.groups):
+            is_open = all(self.allows(group, dns.address, each) for each in DNS_PORTS)
+            if not is_open and not self.is_nothing(group):
+                yield group
+
+    def closed_hub_dns(self) -> Iterator[str]:
+        """Warn of those groups, as far as `dropped_name_servers` has no reason to."""
+        dns = self.directory.dns
+        if dns is None:
+            return
+        with_devices = {each.group for each in self.directory.census.active}
+        for group in self.groups_without_hub_dns():
+            if self.allows(group, dns.address, DNS_PORTS[0]):
+                remedy = self.remedy(group, dns.address, DNS_PORTS[1])
+                yield f"The group {group} gets no large DNS answers, which need TCP. {remedy}"
+            elif group not in with_devices:
+                yield self._warning(group, dns.address, "New files name")
 
     def dropped_for_new_device(self, group: str, file: ClientFile) -> Iterator[str]:
         """Like `dropped_name_servers`, for a file that is about to be handed out."""
@@ -135,11 +169,11 @@ class Reach:
         return {span_of(ip): it.group for it in active for ip in it.allowed_ips if is_host(ip)}
 
 
-def _files_of(names: list[str]) -> str:
+def _files_of(noun: str, names: list[str]) -> str:
     if len(names) == 1:
-        return f"The file of {names[0]} names"
+        return f"The {noun} of {names[0]} names"
     shown = ", ".join(sorted(names)[:MAX_NAMED_DEVICES])
     more = len(names) - MAX_NAMED_DEVICES
-    return (
-        f"The files of {shown} and {more} more name" if more > 0 else f"The files of {shown} name"
-    )
+    if more > 0:
+        shown += f" and {more} more"
+    return f"The {noun}s of {shown} name"

@@ -16,7 +16,7 @@ from nefia.hub.link.endpoints import EndpointStore
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.node.replication.replica import Replica
 from nefia.state.commands import RecordSightings, RecordSightingsV7, Remember
-from nefia.state.records import PeerSighting, unless_refused
+from nefia.state.records import PeerSighting, TunnelDns, unless_refused
 
 
 class TunnelStore(EndpointStore, Protocol):
@@ -86,7 +86,8 @@ class ReplicaTunnelStore:
         profiles = tunnels.profiles
         settings = profiles.table.records, profiles.defaults.records, tunnels.access.table.records
         next_ms, people = tunnels.next_expiry_ms(now), tunnels.people.records
-        return PeerRegistry(peers, now, next_ms, members, disabled, *settings, people)
+        dns = tunnels.of(TunnelDns).records
+        return PeerRegistry(peers, now, next_ms, members, disabled, *settings, people, dns)
 
     async def applied(self) -> None:
         await self.replica.applier.applied.wait()

@@ -21,15 +21,16 @@ from nefia.api.tunnels import Hub
 from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.access import advice, edits, questions
-from nefia.hub.access.blocks import ALL_PORTS, Block
+from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import Wording
 from nefia.hub.peers.census import Census
-from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.issued_files import IssuedFiles
+from nefia.hub.peers.known_peer import CLUSTER, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.peers.reach import MAX_WARNINGS, Reach
+from nefia.hub.peers.reach import DNS_PORTS, MAX_WARNINGS, Reach
 from nefia.state.records import AccessPolicy, PeerState, TunnelAccess, flatten
 
 PAGE_NETWORKS = 4_000
@@ -41,6 +42,7 @@ class Survey:
     directory: PeerDirectory
     hub: Hub
     member_ports: MemberPorts
+    files: IssuedFiles | None = None
 
     @property
     def census(self) -> Census:
@@ -108,8 +110,27 @@ class Survey:
             differences=[each.shown(wording) for each in first],
             more_differences=len(found) - len(first),
             groups=[*map(self.census.members, dict.fromkeys(each.group for each in first))],
-            warnings=self.warnings(after, before),
+            warnings=[*self.warnings(after, before), *self._unknown_name_servers(first, wording)],
         )
+
+    def _unknown_name_servers(
+        self, differences: Iterable[questions.Difference], wording: Wording
+    ) -> Iterator[str]:
+        """Warn if a group loses port 53 somewhere, and nobody knows what some of its files name."""
+        files = self.files
+        if files is None:
+            return
+        closed: defaultdict[str, list[str]] = defaultdict(list)
+        for each in differences:
+            if each.change == "loses" and each.block.ports.overlaps(ports_of(DNS_PORTS[0])):
+                closed[each.group].append(each.shown(wording).what.text)
+        for group, places in islice(closed.items(), MAX_WARNINGS):
+            peers = (it for it in self.census.active if it.group == group and it.source == CLUSTER)
+            if names := [each.name for each in peers if files.name_servers(each) is None]:
+                yield (
+                    f"The outdated files of {listed(names)} may name a name server that this "
+                    f"closes: {listed(places)}. Give those devices new files first."
+                )
 
     def warnings(self, policy: AccessPolicy, before: AccessPolicy | None = None) -> list[str]:
         """After a change, the exceptions of the groups that it has left alone are not repeated."""
@@ -120,12 +141,14 @@ class Survey:
             old = flatten(before)
             new = flatten(policy)
             groups = [each for each in groups if old.rules_of(each) != new.rules_of(each)]
-        reach = Reach(self.directory, self.hub, TunnelAccess.of(self.directory.service, policy))
+        access = TunnelAccess.of(self.directory.service, policy)
+        reach = Reach(self.directory, self.hub, access, files=self.files)
         kinds = (
             advice.failing_expectations(self.terrain, policy),
             chain(*(advice.futile_exceptions(self.terrain, policy, each) for each in groups)),
             advice.unknown_groups(policy, self.census.group_sizes),
             reach.dropped_name_servers(self.census.active),
+            reach.closed_hub_dns(),
             self.closed_routes(policy, self.census.active),
         )
         return [warning for kind in kinds for warning in islice(kind, MAX_WARNINGS)]

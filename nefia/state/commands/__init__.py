@@ -22,6 +22,7 @@ from nefia.state.commands.command import Command as Command
 from nefia.state.commands.command import CommandPart
 from nefia.state.commands.command import validate as validate
 from nefia.state.commands.connection_log import *  # noqa: F403
+from nefia.state.commands.dns import *  # noqa: F403
 from nefia.state.commands.grants import *  # noqa: F403
 from nefia.state.commands.passkeys import *  # noqa: F403
 from nefia.state.commands.people import *  # noqa: F403

@@ -13,6 +13,7 @@ from nefia.state.records.access_policy import *  # noqa: F403
 from nefia.state.records.approvals import *  # noqa: F403
 from nefia.state.records.cluster import *  # noqa: F403
 from nefia.state.records.connection_log import *  # noqa: F403
+from nefia.state.records.dns import *  # noqa: F403
 from nefia.state.records.grants import *  # noqa: F403
 from nefia.state.records.issued_files import *  # noqa: F403
 from nefia.state.records.outcomes import *  # noqa: F403

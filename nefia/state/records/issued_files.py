@@ -6,7 +6,7 @@ from typing import Annotated
 
 from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord
-from nefia.state.tunnels.validation import check_public_key
+from nefia.state.tunnels.validation import check_client, check_public_key
 from nefia.state.validation import between, not_empty, printable
 
 MAX_CHECKSUMS_BYTES = 64
@@ -25,9 +25,12 @@ class IssuedFile(TunnelRecord, frozen=True):
     """One for each setting (`hub.peers.issued_files`)."""
     origin: Annotated[str, Since(6)] = ""
     """The member on which the key was added, as in `Grant`."""
+    name_servers: Annotated[tuple[str, ...] | None, Since(8)] = None
+    """The addresses in its `DNS`. None if the record is from before feature level 8."""
 
     def check(self) -> None:
         printable("origin", self.origin)
         not_empty("service", self.service)
         check_public_key(self.public_key)
+        check_client((), self.name_servers or (), None, None)
         between("checksums", len(self.checksums), 0, MAX_CHECKSUMS_BYTES)

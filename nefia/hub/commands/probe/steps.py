@@ -27,6 +27,7 @@ from nefia.hub.commands.probe.report import (
     Target,
     sentence,
 )
+from nefia.hub.dns import messages
 from nefia.hub.peers.lost_keys import is_lost_key
 
 USUAL_MTU = 1420
@@ -34,6 +35,10 @@ SMALLER_MTUS = (1380, 1340, 1280, 1200, 1000, 576)
 """The sizes that are tried after a full-sized packet was lost."""
 USUAL_PORT = 443
 MAX_NAME_SERVERS = 3
+ABOUT_HUB_DNS = (
+    "That is the hub. nefia tunnel dns show says whether its name server runs, and whether the "
+    "upstreams answer. If so, let the leader's firewall admit port 53 from the tunnel."
+)
 """A resolver asks no more (resolv.conf(5))."""
 EXAMPLE_NAME = "example.com"
 AFTER_FAILURE = "An earlier step has failed."
@@ -239,14 +244,18 @@ class _Path:
             remedy = f"{SEE_WAY_BACK} If the address is wrong, run: {change}"
             if isinstance(error, ConnectionRefusedError):
                 remedy = f"Check that a name server listens there. {remedy}"
+            if server in self._probe.hub_addresses:
+                remedy = ABOUT_HUB_DNS
             return self._unanswered("dns", subject, server, "53/udp", error, remedy)
         self._reached.append(server)
-        if found.code not in (packets.NO_ERROR, packets.NO_SUCH_NAME):
-            code = packets.RESPONSE_CODES.get(found.code, found.code)
+        if found.code not in (messages.NO_ERROR, messages.NO_SUCH_NAME):
+            code = messages.RESPONSE_CODES.get(found.code, found.code)
             remedy = (
                 "Check that it accepts queries from the hub and from the tunnel's network, and "
                 "that it reaches its own upstream servers."
             )
+            if server in self._probe.hub_addresses:
+                remedy = ABOUT_HUB_DNS
             return Step("dns", FAILED, f"{subject} answers {code} for {name}.", remedy)
         if not found.addresses:
             detail = f"{subject} answers that {name} has no address."
@@ -258,11 +267,11 @@ class _Path:
             self._address = next(routed, found.addresses[0])
         return Step("dns", OK, f"{subject} resolves {name} to {found.addresses[0]}.")
 
-    def _resolve(self, server: str, name: str) -> packets.Resolved:
+    def _resolve(self, server: str, name: str) -> messages.Resolved:
         """As a resolver does, try a name without a dot in the search domains first."""
         domains = [each for each in self._file.dns if not ip_of(each) and each[0] != "~"]
         searched = [] if "." in name else [f"{name}.{each}" for each in domains]
-        found = packets.Resolved(packets.NO_SUCH_NAME, ())
+        found = messages.Resolved(messages.NO_SUCH_NAME, ())
         for candidate in (*searched, name):
             for version in self._versions:
                 found = packets.resolve(server, candidate, version)

@@ -57,6 +57,11 @@ def _routes(_: click.Context, __: click.Option, texts: tuple[str, ...]) -> tuple
 )
 @list_option("--dns", "LIST", server_or_domain, "The devices' name servers and search domains.")
 @click.option(
+    "--dns-upstream",
+    metavar="ADDRESSES",
+    help="Let the hub answer the devices' DNS, and ask these name servers. Default: none.",
+)
+@click.option(
     "--no-nat",
     is_flag=True,
     help="Let your network see each device's own address. Its router then needs a route.",

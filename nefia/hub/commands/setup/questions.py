@@ -11,11 +11,13 @@ from typing import TypeVar
 import click
 from attrs import define
 
+from nefia.api.dns import MAX_ADDRESSES, parse_ip
 from nefia.base.errors import InvalidArgument
-from nefia.base.text import format_address, parse_address, quoted
+from nefia.base.text import format_address, ip_of, parse_address, quoted
 from nefia.cli.output import note
 from nefia.config.tunnel.client_routes import is_within
 from nefia.hub.commands import tunnel_init
+from nefia.hub.commands.new_tunnel import DEFAULT_ADDRESSES
 from nefia.hub.commands.setup import network
 from nefia.hub.commands.tunnel.options import parse_routes
 from nefia.hub.commands.tunnel_init import FIRST_NAME, FIRST_PORT
@@ -42,6 +44,7 @@ class Answers:
     name: str | None
     route: tuple[str, ...] | None
     dns: tuple[str, ...] | None
+    dns_upstream: str | None
     no_nat: bool
     acme: bool
     acme_directory: str | None
@@ -114,6 +117,17 @@ class Answers:
             question = "The networks that devices reach, or all, or none"
             self.route = self._get("route", question, parse_routes, proposed)
         return self.route
+
+    def settle_upstreams(self, *, is_new: bool) -> None:
+        """Leave the addresses in `dns_upstream`, with commas. Only a new hub is offered DNS."""
+        names_servers = any(map(ip_of, self.dns or ()))
+        if self.dns_upstream is None and (self.dns is not None or not (is_new and self.may_ask)):
+            return
+        question = "The name servers that the hub asks for its devices, or none"
+        parse = _parse_first_upstreams if is_new else _parse_upstreams
+        self.dns_upstream = self._get("dns_upstream", question, parse, "none")
+        if self.dns_upstream and names_servers:
+            raise click.UsageError("With --dns-upstream, --dns takes only search domains.")
 
     def portal_arguments(self) -> list[str]:
         url = f"https://{format_address(self._name(), 443).removesuffix(':443')}"
@@ -204,6 +218,27 @@ def _parse_host(text: str) -> str:
         return parse_address(format_address(text.lower().rstrip("."), FIRST_PORT))[0]
     except ValueError:
         raise ValueError(f"{quoted(text)} is no host name; leave out https:// and a port") from None
+
+
+def _parse_upstreams(text: str) -> str:
+    words = [] if text.lower() == "none" else text.replace(",", " ").split()
+    if len(words) > MAX_ADDRESSES:
+        raise ValueError(f"give at most {MAX_ADDRESSES} addresses")
+    try:
+        return ",".join(map(parse_ip, words))
+    except InvalidArgument as error:
+        raise ValueError(error.message) from None
+
+
+def _parse_first_upstreams(text: str) -> str:
+    """Nothing is written yet, so this is the time to find out that dnsmasq could not run."""
+    from nefia.hub.dns import dnsmasq
+
+    upstreams = _parse_upstreams(text)
+    address = DEFAULT_ADDRESSES[0].partition("/")[0]
+    if upstreams and (why := dnsmasq.why_not_installed() or dnsmasq.why_port_is_taken(address)):
+        raise ValueError(f"the hub cannot answer DNS here: {why}")
+    return upstreams
 
 
 def _parse_file(text: str) -> Path:

@@ -16,6 +16,7 @@ import click
 
 from nefia.admin.why import services_down
 from nefia.api.cluster import GetMembers
+from nefia.api.dns import DnsShow
 from nefia.api.status import Status
 from nefia.api.tunnels import needs_upgrade
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
@@ -104,6 +105,7 @@ def _configure(setup: Setup, path: Path, old: Config | None, answers: Answers) -
     tunnel, portal = _service(old, WireguardConfig), _service(old, PortalConfig)
     section = None if old and old.cluster.enabled else answers.cluster_section()
     steps = {} if tunnel else {"tunnel init": answers.tunnel_options()}
+    answers.settle_upstreams(is_new=not tunnel)
     steps |= {} if portal else {"portal init": answers.portal_arguments()}
     if not (section or steps):
         return
@@ -141,6 +143,8 @@ def _bring_up(setup: Setup, config: Config, answers: Answers) -> None:
         _run(setup, "tunnel log keep", LOG_RETENTION)
         note(f"The hub logs who connects, for {LOG_RETENTION}. nefia tunnel log off ends that.")
     _set_up_devices(setup, tunnel, answers)
+    if answers.dns_upstream:
+        _set_up_dns(setup, tunnel, answers)
     members = {each.id for each in setup.call(GetMembers()).members}
     further = further_nodes(members, answers.invite)
     invitations = {each: _run(setup, "cluster invite", each) for each in further}
@@ -189,6 +193,19 @@ def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> 
         if failed:
             hint = "correct what is named above, or leave out --from to go on without them"
             raise Conflict("not all of wg-easy's clients were imported", hint=hint)
+
+
+def _set_up_dns(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> None:
+    """No device depends on the upstream yet, so one that does not answer only gets a warning."""
+    present = setup.call(DnsShow(tunnel.name)).dns
+    if present is None:
+        options = [f"--service={tunnel.name}", f"--upstream={answers.dns_upstream}", "--force"]
+        if not answers.may_ask:
+            options.append("--allow=")
+        with redirect_stdout(sys.stderr):
+            _invoke(setup, ["tunnel", "dns", "on", *options])
+    elif ",".join(present.upstreams) != answers.dns_upstream:
+        note("warning: --dns-upstream is set already, and stays. nefia tunnel dns on changes it.")
 
 
 def further_nodes(members: set[str], asked: Sequence[str] | None) -> list[str]:

@@ -24,6 +24,10 @@ from nefia.hub.commands.tunnel.requests import describe_hub
 
 CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
 CHALLENGE_PORT = 80
+ROUTES_ARE_IN_FILES = (
+    "A network that you add later needs a new file on each device, unless its routes cover that "
+    "network already. To plan for that, see docs/guides/tunnel-peers.md before you invite anybody."
+)
 ROUTES_ARE_NO_LIMIT = (
     "Without access rules, a device that edits its file reaches all that the leader does, even its "
     "containers. To limit that, see docs/guides/access-rules.md."
@@ -75,6 +79,8 @@ def show_summary(
     lines += ["\nSign in within an hour, and invite the first device:", f"  {link}"]
     if tunnel.gateway:
         lines.append(f"\n{ROUTES_ARE_NO_LIMIT}")
+    if not ClientFile.of(hub).is_full_tunnel:
+        lines.append(f"\n{ROUTES_ARE_IN_FILES}")
     lines.append("\nKeep these lines secret. Back up the keys with nefia backup FILE.")
     show({"forward": forward, "join": commands, "sign_in_url": link, "warnings": warnings}, *lines)
     for warning in warnings:

@@ -117,12 +117,13 @@ def list_peers(setup: Setup, /, **filters: Any) -> None:
     # A column that is empty for all peers is left out.
     labels = [
         name
-        for name in ("owner", "group", "outdated")
+        for name in ("dns_name", "owner", "group", "outdated")
         if any(getattr(each, name) for each in peers)
     ]
     rows = ((_cells(peer, labels), (peer.source, peer.public_key)) for peer in peers)
     columns = "ALLOWED-IPS STATE EXPIRES-AT ENDPOINT LATEST-HANDSHAKE RECEIVED SENT"
-    show_records(f"NAME {' '.join(labels).upper()} {columns}", "SOURCE PUBLIC-KEY", rows)
+    titles = " ".join(labels).upper().replace("_", "-")
+    show_records(f"NAME {titles} {columns}", "SOURCE PUBLIC-KEY", rows)
     if not answer.result.hub.up:
         note("Traffic is not shown, because the node that answered does not run the hub.")
 

@@ -53,6 +53,7 @@ def show_peer(setup: Setup, name: str, service: str) -> None:
 def _described(peer: api.Peer) -> str:
     facts = {
         "addresses": ", ".join(peer.allowed_ips),
+        "DNS name": peer.dns_name,
         **plain_settings(peer),
         "person": peer.person,
         "expired" if peer.state == "expired" else "expires": peer.expires_at or NEVER,

@@ -1,0 +1,220 @@
+"""The actions that switch a hub's name server on and off, change it and show it.
+
+The settings and the default for new files are two commits. Their order keeps new files from naming
+a hub that does not answer, and a repeated request completes an interrupted one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import trio
+from msgspec.structs import replace
+
+from nefia.admin.actions.action import performs
+from nefia.api import dns as api
+from nefia.api.history import TunnelDnsChanged
+from nefia.api.tunnels import ClientParams, TunnelSetDefaults
+from nefia.base.clock import sleep
+from nefia.base.errors import Conflict, NefiaError, NewerFormat
+from nefia.base.text import ip_of, listed
+from nefia.config.tunnel.client_routes import LOCAL_NETWORKS, is_within
+from nefia.hub.actions.name_servers import reach_of
+from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.dns import settings
+from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, readiness, resolver_of
+from nefia.hub.dns.service import DnsService
+from nefia.hub.dns.upstreams import upstreams_of
+from nefia.hub.hubs import Hubs
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.peers.reach import Reach
+from nefia.services.interface import ServiceState
+from nefia.state.commands import SetTunnelDns
+from nefia.state.records import PeerState, TunnelDns
+
+CHECK_SECONDS = 10.0
+APPLY_SECONDS = 5.0
+POLL_SECONDS = 0.05
+
+
+class DnsActions:
+    def __init__(self, hubs: Hubs) -> None:
+        self._hubs = hubs
+        self._node = hubs.node
+        self._changing = trio.Lock()
+
+    @performs(api.DnsShow)
+    async def show(self, request: api.DnsShow) -> api.HubDns:
+        await self._hubs.context.machine(request)
+        return await self._view(request.service)
+
+    @performs(api.DnsOn)
+    async def switch_on(self, request: api.DnsOn) -> api.DnsResult:
+        async with self._changing:
+            await self._node.replica.read()
+            if self._node.replica.feature_level < SetTunnelDns.level:
+                raise NewerFormat(
+                    "a member runs nefia 0.6 or older, which cannot answer DNS",
+                    changed=False,
+                    hint="upgrade all members first",
+                )
+            reach = await reach_of(self._hubs, request.service)
+            directory = reach.directory
+            new = settings.switched_on(directory, reach.hub, request)
+            warnings = await self._check_nodes(directory.dns, new, force=request.force)
+            changed = await self._store(directory, new, request.request_id)
+            in_files = directory.defaults.client.dns or ()
+            if directory.dns is None or new.address not in in_files:
+                domains = [each for each in in_files if not ip_of(each)]
+                changed |= await self._set_default(new.service, [new.address, *domains])
+            return api.DnsResult(await self._view(new.service, warnings), changed)
+
+    @performs(api.DnsName)
+    async def name(self, request: api.DnsName) -> api.DnsResult:
+        async with self._changing, self._hubs.adding:
+            _, directory = await self._hubs.find_as_leader(request.service)
+            new = await self._hubs.in_thread(lambda: settings.with_server(directory, request))
+            changed = await self._store(directory, new, request.request_id)
+        return api.DnsResult(await self._view(new.service), changed)
+
+    @performs(api.DnsOff)
+    async def switch_off(self, request: api.DnsOff) -> api.DnsResult:
+        async with self._changing:
+            _, directory = await self._hubs.find_as_leader(request.service)
+            old = directory.dns
+            in_files = directory.defaults.client.dns or ()
+            if old and old.address in in_files:
+                servers = [each for each in old.upstreams if not is_within(each, LOCAL_NETWORKS)]
+                kept = [each for each in in_files if each not in (old.address, old.domain)]
+                await self._set_default(old.service, [*dict.fromkeys([*servers, *kept])])
+            changed = await self._store(directory, None, request.request_id)
+            return api.DnsResult(await self._view(directory.service), changed)
+
+    async def _check_nodes(
+        self, old: TunnelDns | None, new: TunnelDns, *, force: bool
+    ) -> list[str]:
+        """Return warnings, or raise Conflict. A fault that exists already prevents no change."""
+        found = await self._ask_nodes(new)
+        added = {it.address for it in upstreams_of(new) if not old or it not in upstreams_of(old)}
+        obstacles = [
+            f"on {node}, {it.obstacle}" for node, it in found.items() if it and it.obstacle
+        ]
+        if obstacles and not old:
+            hint = "correct that, and run this again"
+            raise Conflict(f"the hub cannot answer DNS: {'; and '.join(obstacles)}", hint=hint)
+        warnings = [f"The hub cannot answer DNS: {each}." for each in obstacles]
+        for node, each in found.items():
+            if each is None:
+                warnings.append(f"{node} does not answer, and was not checked.")
+                continue
+            for address, why in each.failed_upstreams.items():
+                if node == self._node.node_id and address in added and not force:
+                    hint = "check the address, and that it accepts queries from all nodes"
+                    raise Conflict(f"{address} {why}", hint=f"{hint}; --force takes it anyway")
+                warnings.append(f"From {node}, the upstream {address} {why}.")
+        walled = [node for node, each in found.items() if each and each.has_firewall]
+        if walled and not old:
+            link = self._hubs.tunnel(new.service).config.interface
+            warnings.append(
+                f"The firewall of {listed(walled)} has to admit port 53 from {link}, as with: ufw "
+                f"allow in on {link} to any port 53. docs/guides/dns.md has the other firewalls."
+            )
+        return warnings
+
+    async def _ask_nodes(self, dns: TunnelDns) -> dict[str, Readiness | None]:
+        """Ask all members but the witnesses. One that does not answer has None."""
+        node = self._node
+        found: dict[str, Readiness | None] = {}
+
+        async def ask(member: str) -> None:
+            try:
+                asked = replace(dns, servers=())
+                found[member] = await node.calls.ask(member, CHECK_DNS, asked, CHECK_SECONDS)
+            except NefiaError:
+                found[member] = None
+
+        async with trio.open_nursery() as nursery:
+            for member in node.configuration.ids:
+                if member != node.node_id and not node.takeover.is_witness(member):
+                    nursery.start_soon(ask, member)
+            found[node.node_id] = await readiness(node, dns)
+        return dict(sorted(found.items()))
+
+    async def _store(self, before: PeerDirectory, new: TunnelDns | None, request_id: str) -> bool:
+        """Commit the settings, and wait a moment for their effect. Return whether they are new."""
+        if new == before.dns:
+            return False
+        service = before.service
+        await self._hubs.context.commit(SetTunnelDns(service, new), request_id)
+        change = "changed" if new and before.dns else "switched on" if new else "switched off"
+        await self._hubs.record(TunnelDnsChanged(service, change))
+        clock = self._node.history.clock
+        with clock.deadline_scope(clock.now() + APPLY_SECONDS):
+            while self._in_force(service) != new:
+                await sleep(clock, POLL_SECONDS)
+        return True
+
+    def _in_force(self, tunnel: str) -> TunnelDns | None:
+        resolver = resolver_of(self._node, tunnel)
+        if resolver is None or resolver.state is not ServiceState.RUNNING:
+            return None
+        assert isinstance(resolver.service, DnsService)
+        return resolver.service.dns
+
+    async def _set_default(self, service: str, dns: Sequence[str]) -> bool:
+        request = TunnelSetDefaults(service, ClientParams(dns=tuple(dns)))
+        try:
+            result = await PeerAdmin(self._hubs, self._hubs.context.commit).set_defaults(request)
+        except NefiaError as error:
+            raise error.with_unknown_outcome() from None
+        return result.changed
+
+    async def _view(self, service: str, warnings: Sequence[str] = ()) -> api.HubDns:
+        reach = await reach_of(self._hubs, service)
+        view = await self._hubs.in_thread(lambda: _stored_view(reach))
+        if view.dns and self._node.leads:
+            resolver = resolver_of(self._node, view.service)
+            if resolver is None:
+                view.error = "it has not been started yet"
+            elif resolver.state is not ServiceState.RUNNING:
+                view.error = resolver.error or f"{resolver.name} is {resolver.state.value}"
+            elif not warnings:
+                remarks = resolver.service.status().remarks
+                warnings = [each.message for each in remarks if each.level == "warning"]
+        view.warnings = (*warnings, *view.warnings)
+        return view
+
+
+def _stored_view(reach: Reach) -> api.HubDns:
+    directory = reach.directory
+    dns = directory.dns
+    own = {str(each.ip) for each in directory.hub.addresses}
+    devices = [each for each in directory.peers if each.state is not PeerState.REMOVED]
+    named = [*map(reach.name_servers_in_use, devices)]
+    return api.HubDns(
+        service=directory.service,
+        dns=settings.shown(dns) if dns else None,
+        new_files=directory.defaults.client.dns or (),
+        devices=len(devices),
+        files=sum(not own.isdisjoint(each or ()) for each in named),
+        unknown_files=named.count(None),
+        closed_groups=tuple(reach.groups_without_hub_dns()),
+        warnings=tuple(_pitfalls(directory, dns)) if dns else (),
+    )
+
+
+def _pitfalls(directory: PeerDirectory, dns: TunnelDns) -> Iterator[str]:
+    in_files = [each.lower().rstrip(".") for each in directory.defaults.client.dns or ()]
+    if not any(str(each.ip) in in_files for each in directory.hub.addresses):
+        yield "New files do not name the hub. To change that, run: nefia tunnel dns on"
+    if dns.domain in in_files:
+        yield (
+            f"{dns.domain} is a search domain, so whoever names a device can capture a short name "
+            "such as payroll. nefia tunnel defaults --dns sets the search domains."
+        )
+    with_own = (each for each in directory.census.active if each.client.dns is not None)
+    if others := [each.name for each in with_own if dns.address not in (each.client.dns or ())]:
+        yield (
+            f"These devices have name servers of their own, also in new files: {listed(others)}. "
+            "To change that, run: nefia tunnel set DEVICE --unset dns"
+        )

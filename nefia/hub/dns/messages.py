@@ -1,0 +1,77 @@
+"""Makes the queries with which nefia tests a name server, and reads their answers."""
+
+from __future__ import annotations
+
+import os
+import struct
+from ipaddress import ip_address
+from typing import NamedTuple
+
+DNS_PORT = 53
+
+NO_ERROR = 0
+NO_SUCH_NAME = 3
+REFUSED = 5
+RESPONSE_CODES = {1: "FORMERR", 2: "SERVFAIL", NO_SUCH_NAME: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
+
+ADDRESS_TYPES = {4: 1, 6: 28}
+NAME_SERVERS = 2
+"""The types of records that nefia asks for."""
+
+_DNS_HEADER = struct.Struct("!2sHHHHH")  # RFC 1035, 4.1.1
+_DNS_RECORD = struct.Struct("!HHIH")
+_RECURSION_DESIRED = 0x0100
+_IS_RESPONSE = 0x8000
+_ADDRESS_BYTES = {4: 4, 6: 16}
+_CLASS_INTERNET = 1
+_POINTER = 0xC0
+
+
+class Resolved(NamedTuple):
+    code: int
+    """The name server's response code."""
+    addresses: tuple[str, ...]
+
+
+def query(name: str, record_type: int) -> bytes:
+    """The name "" is the root."""
+    labels = [label.encode() for label in name.split(".") if label]
+    question = b"".join(bytes([len(label)]) + label for label in labels) + b"\0"
+    question += struct.pack("!HH", record_type, _CLASS_INTERNET)
+    return _DNS_HEADER.pack(os.urandom(2), _RECURSION_DESIRED, 1, 0, 0, 0) + question
+
+
+def id_of(message: bytes) -> bytes:
+    return message[:2]
+
+
+def parse_answer(packet: bytes, query_id: bytes, version: int) -> Resolved | None:
+    """Return None unless the packet answers the query. What follows a malformed part is ignored."""
+    if len(packet) < _DNS_HEADER.size:
+        return None
+    answer_id, flags, questions, answers, _, _ = _DNS_HEADER.unpack_from(packet)
+    if answer_id != query_id or not flags & _IS_RESPONSE:
+        return None
+    addresses = []
+    at = _DNS_HEADER.size
+    for _ in range(questions):
+        at = _after_name(packet, at) + struct.calcsize("!HH")
+    for _ in range(answers):
+        at = _after_name(packet, at)
+        if at + _DNS_RECORD.size > len(packet):
+            break
+        kind, _, _, size = _DNS_RECORD.unpack_from(packet, at)
+        at += _DNS_RECORD.size
+        data = packet[at : at + size]
+        at += size
+        if kind == ADDRESS_TYPES[version] and len(data) == _ADDRESS_BYTES[version]:
+            addresses.append(str(ip_address(data)))
+    return Resolved(flags & 0xF, tuple(addresses))
+
+
+def _after_name(packet: bytes, at: int) -> int:
+    while at < len(packet) and packet[at]:
+        if packet[at] >= _POINTER:
+            return at + 2
+        at += 1 + packet[at]
+    return at + 1

@@ -1,0 +1,141 @@
+"""Gives each tunnel of a node its `DnsService` while DNS is on, and checks that it could run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.tunnel.references import tunnel_names
+from nefia.guard.linux import nftables as nft
+from nefia.hub import port_check
+from nefia.hub.dns import dnsmasq, upstreams
+from nefia.hub.dns.service import DnsService, service_name
+from nefia.hub.gateway import firewalld
+from nefia.hub.hubs import tunnels_of
+from nefia.net.call import Call
+from nefia.node.node import Node
+from nefia.services.checks.eligibility import Condition
+from nefia.services.interface import GuardedService, ServiceState
+from nefia.services.supervised import Supervised
+from nefia.services.tenure import TenureManager
+from nefia.state.records import TunnelDns
+
+STATE_POLL_SECONDS = 0.2
+"""The pause between reads of the replicated state, which may change a thousand times a second."""
+
+
+class Readiness(msgspec.Struct, frozen=True):
+    """How a name server with certain settings would do on one node."""
+
+    obstacle: str
+    """Why it would not start, or ""."""
+    failed_upstreams: dict[str, str]
+    """By address."""
+    has_firewall: bool
+    """A firewall drops what it was not told to admit."""
+
+
+CHECK_DNS = Call(
+    240, TunnelDns, Readiness, level=TunnelDns.stored.level, max_bytes=16_384, witness_may_ask=False
+)
+
+
+class Resolvers:
+    """Start `run` in a nursery."""
+
+    def __init__(
+        self, node: Node, clock: NodeClock, guarded: Callable[[ServiceConfig], GuardedService]
+    ) -> None:
+        self._node = node
+        self._clock = clock
+        self._guarded = guarded
+        self._until_reload = trio.CancelScope()
+        node.calls.serve(CHECK_DNS, self._answer)
+
+    async def _answer(self, peer: str, dns: TunnelDns) -> Readiness:
+        dns.check()
+        return await readiness(self._node, dns)
+
+    def note_reload(self) -> None:
+        self._until_reload.cancel()
+
+    async def run(self) -> None:
+        while True:
+            with trio.CancelScope() as self._until_reload:
+                while tunnels_of(self._node):
+                    self._follow_state()
+                    await self._node.replica.applier.applied.wait()
+                    await sleep(self._clock, STATE_POLL_SECONDS)
+                await trio.sleep_forever()
+
+    def _follow_state(self) -> None:
+        services = self._node.services
+        assert isinstance(services, TenureManager)
+        for name, tunnel in tunnels_of(self._node).items():
+            dns = self._settings(name)
+            present = resolver_of(self._node, name)
+            if dns and not present:
+                service = DnsService(tunnel, dns, self._guarded, self._clock)
+                stopped = self._node.member_health.placement.stopped
+                services.supervisor.add_companion(service, name, stopped)
+            elif present and not dns:
+                services.supervisor.remove_companion(present)
+
+    def _settings(self, tunnel: str) -> TunnelDns | None:
+        return self._node.replica.applier.machine.tunnels.of(TunnelDns).records.get(tunnel)
+
+    def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+        for name in tunnel_names(services):
+            yield Condition(
+                check="dns",
+                service=name,
+                ask=partial(self._why_cannot_run, name),
+                interval=port_check.INTERVAL_SECONDS,
+                failures=port_check.FAILURES,
+                successes=port_check.SUCCESSES,
+            )
+
+    async def _why_cannot_run(self, tunnel: str) -> str:
+        await trio.lowlevel.checkpoint()
+        dns = self._settings(tunnel)
+        why = await _obstacle(self._node, dns) if dns else ""
+        return why and f"it cannot answer DNS: {why}"
+
+
+def resolver_of(node: Node, tunnel: str) -> Supervised | None:
+    services = node.services
+    supervised = services.supervisor.all if isinstance(services, TenureManager) else []
+    return next((each for each in supervised if each.name == service_name(tunnel)), None)
+
+
+async def readiness(node: Node, dns: TunnelDns) -> Readiness:
+    failed = await upstreams.failures(node.history.clock, upstreams.upstreams_of(dns))
+    return Readiness(
+        obstacle=await _obstacle(node, dns),
+        failed_upstreams={each.address: why for each, why in failed.items()},
+        has_firewall=await trio.to_thread.run_sync(_has_firewall, abandon_on_cancel=True),
+    )
+
+
+async def _obstacle(node: Node, dns: TunnelDns) -> str:
+    if why := await trio.to_thread.run_sync(dnsmasq.why_not_installed, abandon_on_cancel=True):
+        return why
+    # Nothing is awaited from here on, so no start on this node can meet the probe.
+    own = resolver_of(node, dns.service)
+    has_port = own is not None and own.state not in (ServiceState.STOPPED, ServiceState.WAITING)
+    if has_port or port_check.members_share_a_machine(node):
+        return ""
+    return dnsmasq.why_port_is_taken(dns.address)
+
+
+def _has_firewall() -> bool:
+    with suppress(OSError):
+        has_firewalld = firewalld.CHAIN in nft.base_chains(nft.FORWARD)
+        return has_firewalld or bool(nft.base_chains(nft.INPUT, only_dropping=True))
+    return False

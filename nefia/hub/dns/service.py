@@ -1,0 +1,213 @@
+"""The service that runs dnsmasq beside a tunnel, and keeps its files up to date."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from nefia.api.services import ServiceDetail
+from nefia.base.clock import NodeClock, sleep, tick
+from nefia.base.errors import ServiceFailed
+from nefia.config.schema.services import CommandConfig, ServiceConfig
+from nefia.hub.dns import dnsmasq, upstreams
+from nefia.hub.link.device import link_exists
+from nefia.hub.peers.dns_names import HUB, Names
+from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
+from nefia.hub.service import Tunnel
+from nefia.services.interface import GuardedService, Tenure
+from nefia.state.records import TunnelDns
+
+STOP_SECONDS = 0.2
+"""It has nothing to save, and a switchover waits for it."""
+READY_POLL_SECONDS = 0.02
+FOLLOW_SECONDS = 0.25
+CHECK_SECONDS = 1.0
+CHECK_FAILURES = 2
+UPSTREAM_SECONDS = 10.0
+
+
+def service_name(tunnel: str) -> str:
+    """No name in nefia.yaml has a colon."""
+    return f"{tunnel}:dns"
+
+
+class DnsService:
+    """A `Service` that wraps the guard's command. It starts only once its tunnel has run.
+
+    It outlasts a restart of the tunnel, since dnsmasq binds to the new link by itself.
+    """
+
+    def __init__(
+        self,
+        tunnel: Tunnel,
+        dns: TunnelDns,
+        guarded: Callable[[ServiceConfig], GuardedService],
+        clock: NodeClock,
+    ) -> None:
+        self._tunnel = tunnel
+        self._clock = clock
+        self._directory = dnsmasq.DIRECTORY / tunnel.config.interface
+        self.config = CommandConfig(
+            name=service_name(tunnel.config.name),
+            run=dnsmasq.command(tunnel.config.interface, self._directory),
+            stop_timeout=STOP_SECONDS,
+        )
+        self._inner = guarded(self.config)
+        self.dns = dns
+        """The settings that the files have."""
+        self._admission: object = None
+        """The tunnel's admission that the files have."""
+        self._files: dict[str, str] = {}
+        self._pid = 0
+        self._failed_upstreams: dict[upstreams.Upstream, str] = {}
+
+    async def start(self, tenure: Tenure) -> None:
+        dnsmasq.remove(self._directory)
+        self._files = {}
+        try:
+            await self._write_files()
+        except OSError as error:
+            raise ServiceFailed(f"its files cannot be written: {error}") from None
+        # dnsmasq would share a UDP port with another dnsmasq, and get only some of the queries.
+        if why := dnsmasq.why_port_is_taken(self._address):
+            raise ServiceFailed(why)
+        await self._inner.start(tenure)
+        if failure := await _first(self._inner.failed, self._await_ready):
+            raise failure
+
+    async def _await_ready(self) -> None:
+        while True:
+            await sleep(self._clock, READY_POLL_SECONDS)
+            with suppress(OSError, ValueError):
+                # The file belongs to dnsmasq's account, so it is not trusted later on.
+                self._pid = int((self._directory / dnsmasq.PID).read_text())
+                if await self._answers():
+                    return
+
+    async def failed(self) -> ServiceFailed:
+        waits = self._inner.failed, self._follow_changes, self._check, self._watch_upstreams
+        failure = await _first(*waits)
+        assert failure is not None
+        return failure
+
+    async def _follow_changes(self) -> ServiceFailed:
+        """Each change of the settings or of the devices gives the tunnel a new admission."""
+        while True:
+            await tick(self._clock, FOLLOW_SECONDS)
+            _, admission = self._tunnel.in_force
+            try:
+                if admission is not self._admission and await self._write_files():
+                    os.kill(self._pid, signal.SIGHUP)
+            except OSError as error:
+                return ServiceFailed(f"its names cannot be updated: {error}")
+
+    async def _write_files(self) -> bool:
+        """Return whether they have changed. Raises OSError."""
+        tunnel = self._tunnel
+        hub, admission = tunnel.in_force
+        file = FilePeers(hub, tunnel.overrides)
+        directory = PeerDirectory(tunnel.config.name, file, tunnel.store.registry())
+        dns = directory.dns or self.dns  # After `off`, the service is about to be removed.
+
+        def generate() -> dict[str, str]:
+            names = Names(dns, directory.held_names())
+            return {
+                dnsmasq.HOSTS: dnsmasq.hosts_file(names, hub.addresses, admission.peers.values()),
+                dnsmasq.SERVERS: dnsmasq.servers_file(dns, hub.addresses),
+            }
+
+        files = await trio.to_thread.run_sync(generate, abandon_on_cancel=True)
+        has_changed = files != self._files
+        if has_changed:
+            dnsmasq.write(self._directory, files)  # /run is in memory.
+        self.dns = dns
+        self._admission = admission
+        self._files = files
+        return has_changed
+
+    async def _check(self) -> ServiceFailed:
+        """Return once dnsmasq is silent although the tunnel is up, as when it hangs.
+
+        A flooded dnsmasq loses queries too, but keeps the kernel busy. It is left alone, or one
+        device could move the hub.
+        """
+        failures = 0
+        while failures < CHECK_FAILURES:
+            await tick(self._clock, CHECK_SECONDS)
+            has_link = self._tunnel.is_up and link_exists(self._tunnel.config.interface)
+            before = _kernel_ticks(self._pid)
+            if has_link and not await self._answers() and _kernel_ticks(self._pid) == before:
+                failures += 1
+            else:
+                failures = 0
+        return ServiceFailed(f"dnsmasq does not answer at {self._address}")
+
+    @property
+    def _address(self) -> str:
+        """The tunnel's file may have got another address since `on`."""
+        own = [str(each.ip) for each in self._tunnel.in_force[0].addresses]
+        return own[0] if own and self.dns.address not in own else self.dns.address
+
+    async def _answers(self) -> bool:
+        try:
+            await upstreams.ask(self._clock, self._address, self.dns.full_name(HUB))
+        except OSError:
+            return False
+        return True
+
+    async def _watch_upstreams(self) -> None:
+        while True:
+            asked = upstreams.upstreams_of(self.dns)
+            self._failed_upstreams = await upstreams.failures(self._clock, asked)
+            await tick(self._clock, UPSTREAM_SECONDS)
+
+    async def stop(self, reason: str) -> None:
+        await self._inner.stop(reason)
+        dnsmasq.remove(self._directory)
+
+    def fence(self) -> None:
+        self._inner.fence()
+
+    def adopt(self, config: ServiceConfig) -> bool:
+        raise AssertionError("a companion is not in nefia.yaml")
+
+    async def refresh(self) -> bool:
+        return True
+
+    async def reload(self) -> str | None:
+        """This empties the cache."""
+        try:
+            os.kill(self._pid, signal.SIGHUP)
+        except OSError as error:
+            raise ServiceFailed(f"dnsmasq takes no signal: {error.strerror}") from None
+        return None
+
+    def status(self) -> ServiceDetail:
+        warnings = upstreams.warnings(self.dns, self._failed_upstreams)
+        return self._inner.status().with_remarks(*warnings)
+
+
+def _kernel_ticks(pid: int) -> int:
+    """Return the `stime` of proc_pid_stat(5), or 0 if the process is gone."""
+    with suppress(OSError):
+        return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[12])
+    return 0
+
+
+async def _first(*waits: Callable[[], Awaitable[ServiceFailed | None]]) -> ServiceFailed | None:
+    """Return the result of the wait that ends first."""
+    results = []
+
+    async def run(wait: Callable[[], Awaitable[ServiceFailed | None]]) -> None:
+        results.append(await wait())
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for wait in waits:
+            nursery.start_soon(run, wait)
+    return results[0]

@@ -1,0 +1,98 @@
+"""Works out the settings that a request asks for, and refuses those that would break names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from nefia.api import dns as api
+from nefia.api.tunnels import Hub
+from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
+from nefia.config.tunnel.client_routes import endpoint_host
+from nefia.hub.dns.dnsmasq import own_domains
+from nefia.hub.dns.upstreams import upstreams_of
+from nefia.hub.peers.dns_names import is_in_domain, is_nefias
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.state.records import NamedAddresses, TunnelDns
+
+FIRST_COMMAND = "nefia tunnel dns on --upstream ADDRESS"
+
+
+def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelDns:
+    """Raises InvalidArgument, InvalidConfiguration and TooLarge."""
+    own = [str(it.ip) for it in sorted(directory.hub.addresses, key=lambda it: it.version)]
+    if not own:
+        hint = "write an Address into its file"
+        raise InvalidConfiguration(f"the hub has no address in {hub.service}", hint=hint)
+    old = directory.dns or TunnelDns(hub.service, own[0], api.DEFAULT_DOMAIN, ())
+    new = replace(
+        old,
+        address=old.address if old.address in own else own[0],
+        domain=asked.domain or old.domain,
+        upstreams=asked.upstreams or old.upstreams,
+        forwards=_changed(old.forwards, asked.forwards),
+    )
+    if not new.upstreams:
+        hint = f"run {FIRST_COMMAND}, with the office's name server or a public one"
+        raise InvalidArgument("the hub needs a name server to ask for other names", hint=hint)
+    _require_harmless_domain(new.domain, hub)
+    never_forwarded = own_domains(new, directory.hub.addresses)
+    for domain, address in upstreams_of(new):
+        if address in own:
+            raise InvalidArgument(f"{address} is the hub itself", hint="give another upstream")
+        if any(is_in_domain(domain, each) for each in never_forwarded):
+            raise InvalidArgument(f"the hub answers for {domain} itself, and never forwards it")
+    new.check()
+    return new
+
+
+def _require_harmless_domain(domain: str, hub: Hub) -> None:
+    """The hub denies every name in its domain that it does not have."""
+    hint = f"choose a domain that nothing else uses, such as {api.DEFAULT_DOMAIN}"
+    if "." not in domain:
+        raise InvalidArgument(f"{domain} is a top-level domain", hint=hint)
+    if is_in_domain(domain, "local"):
+        raise InvalidArgument("many devices ask no name server for .local", hint=hint)
+    for host in (endpoint_host(hub), hub.portal_host or ""):
+        if is_in_domain(host.lower().rstrip("."), domain):
+            raise InvalidArgument(f"devices would no longer find {host} in {domain}", hint=hint)
+
+
+def with_server(directory: PeerDirectory, asked: api.DnsName) -> TunnelDns:
+    """Raises Conflict and TooLarge."""
+    names = directory.dns_names
+    if names is None:
+        raise Conflict(f"{directory.service} does not answer DNS", hint=f"run {FIRST_COMMAND}")
+    old = names.dns
+    full_name = old.full_name(asked.name)
+    label, _, domain = full_name.partition(".")
+    stored = {old.full_name(each.name): each.name for each in old.servers}
+    name = stored.get(full_name, label if domain == old.domain else full_name)
+    if asked.addresses and full_name not in stored:
+        if is_nefias(name):
+            raise Conflict(f"nefia gives {full_name} away itself", hint="choose another name")
+        if names.has_device(name):
+            hint = "choose another name, or first run nefia tunnel rename"
+            raise Conflict(f"{full_name} is the name of a device", hint=hint)
+    new = replace(old, servers=_changed(old.servers, {name: asked.addresses}))
+    new.check()
+    return new
+
+
+def _changed(
+    old: Iterable[NamedAddresses], changes: Mapping[str, tuple[str, ...]]
+) -> tuple[NamedAddresses, ...]:
+    """A name without addresses is deleted."""
+    merged = {each.name: each.addresses for each in old} | dict(changes)
+    return tuple(sorted(NamedAddresses(name, ips) for name, ips in merged.items() if ips))
+
+
+def shown(dns: TunnelDns) -> api.DnsSettings:
+    return api.DnsSettings(
+        address=dns.address,
+        domain=dns.domain,
+        upstreams=dns.upstreams,
+        forwards={each.name: each.addresses for each in dns.forwards},
+        names={dns.full_name(each.name): each.addresses for each in dns.servers},
+    )

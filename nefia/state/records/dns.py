@@ -1,0 +1,64 @@
+"""The record of a hub's name server."""
+
+from __future__ import annotations
+
+import re
+
+from nefia.api import dns as api
+from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.state.records.record import Restore, Stored, TunnelRecord, Value
+from nefia.state.validation import between, not_empty
+
+_IP = re.compile(r"[0-9a-f.:]{2,39}")
+
+
+class NamedAddresses(Value, frozen=True, order=True):
+    """A server with its addresses, or a domain with its upstreams."""
+
+    name: str
+    addresses: tuple[str, ...]
+
+    def check(self) -> None:
+        """These texts go into dnsmasq's files, where none may end its line or its field."""
+        between("addresses", len(self.addresses), 1, api.MAX_ADDRESSES)
+        if api.parse_name(self.name) != self.name or not all(map(_IP.fullmatch, self.addresses)):
+            raise InvalidArgument("A DNS name or an address is not in its usual form.")
+
+
+class TunnelDns(TunnelRecord, frozen=True):
+    """The hub of the tunnel `service` answers DNS.
+
+    A restore never switches it off, since the files that name the hub would lose all names.
+    """
+
+    stored = Stored(
+        "tunnel_dns", type_byte=18, level=8, key=("service",), restore=Restore.PREFER_SAVED
+    )
+
+    service: str
+    address: str
+    """The hub's address in the tunnel, as files name it."""
+    domain: str
+    upstreams: tuple[str, ...]
+    forwards: tuple[NamedAddresses, ...] = ()
+    servers: tuple[NamedAddresses, ...] = ()
+    """A name without a dot is in `domain`, and follows a change of it."""
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        if len(self.forwards) > api.MAX_FORWARDED_DOMAINS:
+            raise TooLarge(f"{api.MAX_FORWARDED_DOMAINS} domains may have their own upstreams.")
+        if len(self.servers) > api.MAX_SERVER_NAMES:
+            raise TooLarge(f"A hub may have {api.MAX_SERVER_NAMES} names for servers.")
+        NamedAddresses(self.domain, (self.address,)).check()
+        NamedAddresses(self.domain, self.upstreams).check()
+        for each in (*self.forwards, *self.servers):
+            each.check()
+
+    @property
+    def upstreams_by_domain(self) -> dict[str, tuple[str, ...]]:
+        """The domain "" stands for all other names."""
+        return {"": self.upstreams} | {each.name: each.addresses for each in self.forwards}
+
+    def full_name(self, name: str) -> str:
+        return name if "." in name else f"{name}.{self.domain}"

@@ -1,0 +1,138 @@
+"""The settings of the hub's DNS, and the name servers of the files in use."""
+
+from __future__ import annotations
+
+import pytest
+
+from nefia.base.errors import Conflict, InvalidArgument
+from nefia.hub.actions import dns
+from nefia.hub.dns.resolvers import Readiness
+from nefia.hub.peers import issued_files
+from tests.hub.actions.office import Office, new_key, refused
+from tests.hub.actions.restoring import restore, restore_alone, save, without_kernel  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+HUB = "10.77.0.1"
+OLD = "10.1.0.53"
+NEW = "10.1.0.54"
+
+
+@pytest.fixture(autouse=True)
+def without_dnsmasq(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def is_ready(*_) -> Readiness:
+        return Readiness(obstacle="", failed_upstreams={}, has_firewall=False)
+
+    monkeypatch.setattr(dns, "readiness", is_ready)
+    monkeypatch.setattr(dns, "APPLY_SECONDS", 0)
+
+
+async def add(office: Office, name: str, **settings) -> dict:
+    return (await office.tunnel("add", name=name, public_key=new_key(), **settings))["peer"]
+
+
+async def test_files_name_the_hub_while_it_is_on_and_keep_their_search_domains(office):
+    await office.tunnel("defaults", client={"dns": [OLD, "corp.example.com"]})
+    await add(office, "before")
+
+    result = await office.tunnel("dns_on", upstreams=[OLD])
+    await add(office, "after")
+    await office.tunnel("dns_on", upstreams=[NEW])
+
+    assert result["hub"]["new_files"] == [HUB, "corp.example.com"]
+    assert (await office.peer("before"))["outdated"] == ["DNS"]
+    assert (await office.peer("after"))["outdated"] == []
+    assert not (await office.tunnel("dns_on"))["changed"]
+    off = (await office.tunnel("dns_off"))["hub"]
+    assert off["new_files"] == [NEW, "corp.example.com"]
+    assert off["files"] == 1
+    assert (await office.peer("after"))["dns_name"] is None
+
+
+async def test_settings_that_would_break_names_are_refused(office):
+    for wrong in (
+        {"upstreams": []},
+        {"upstreams": [HUB]},
+        {"upstreams": ["10.1.0.53#5353"]},
+        {"upstreams": ["fd00::1%\nserver=10.6.6.6"]},
+        {"domain": "com"},
+        {"domain": "vpn.local"},
+        {"domain": "example.com"},  # The portal is in it.
+        {"domain": "a.internal/\nserver=10.6.6.6"},
+        {"forwards": {"x.vpn.internal": [NEW]}},
+        {"forwards": {"5.0.77.10.in-addr.arpa": [NEW]}},
+    ):
+        with pytest.raises(InvalidArgument):
+            await office.tunnel("dns_on", **{"upstreams": [OLD]} | wrong)
+    assert (await office.tunnel("dns"))["dns"] is None
+
+
+async def test_nobody_takes_a_name_that_is_in_use(office):
+    await office.tunnel("dns_on", upstreams=[OLD])
+    await office.tunnel("dns_name", name="payroll.vpn.internal", addresses=["10.1.0.20"])
+    assert (await add(office, "Anna.PC"))["dns_name"] == "anna-pc.vpn.internal"
+    await add(office, "other")
+
+    for name in ("anna_pc", "Payroll", "PRINTER"):
+        with refused("name_taken"):
+            await add(office, name)
+        with refused("name_taken"):
+            await office.tunnel("rename", name="other", new_name=name)
+        with pytest.raises(Conflict):
+            await office.invite(name)
+    for name in ("anna-pc", "hub"):
+        with pytest.raises(Conflict):
+            await office.tunnel("dns_name", name=name, addresses=["10.1.0.20"])
+    renamed = await office.tunnel("rename", name="Anna.PC", new_name="anna-pc")
+    assert renamed["peer"]["dns_name"] == "anna-pc.vpn.internal"
+
+
+async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):
+    office = three
+    while_off = save(office)
+    await office.tunnel("dns_on", upstreams=[OLD])
+    while_on = save(office)
+    await office.tunnel("dns_on", upstreams=[NEW])
+
+    await restore(office, while_off)
+    shown = await office.tunnel("dns")
+    assert shown["dns"]["upstreams"] == [NEW]
+    assert "New files do not name the hub" in shown["warnings"][0]
+
+    await restore(office, while_on)
+    await restore_alone(office.cluster)
+    assert (await office.tunnel("dns"))["dns"]["upstreams"] == [OLD]
+
+
+@pytest.mark.parametrize(
+    ("upgraded", "warning"),
+    [
+        ("before the file", f"The file of laptop names the name server {OLD}, which"),
+        ("before the change", f"The file of laptop names the name server {OLD}, which"),
+        ("after the change", f"files of laptop may name a name server that this closes: {OLD}"),
+    ],
+)
+async def test_closing_the_name_server_of_a_file_in_use_warns(
+    office, monkeypatch, upgraded, warning
+):
+    def reach(moment: str) -> None:
+        if moment == upgraded:
+            monkeypatch.setattr(issued_files, "NAME_SERVERS_LEVEL", 8)
+
+    monkeypatch.setattr(issued_files, "NAME_SERVERS_LEVEL", 99)
+    await office.tunnel("access_allow", group="staff", to=[OLD, NEW], default="none")
+    await office.tunnel("defaults", client={"dns": [OLD]})
+    reach("before the file")
+    await add(office, "laptop", group="staff")
+    reach("before the change")
+    await office.tunnel("defaults", client={"dns": [NEW]})
+    reach("after the change")
+
+    async def closing(server: str) -> list[str]:
+        result = await office.tunnel("access_revoke", group="staff", to=[server], dry_run=True)
+        return result["effect"]["warnings"]
+
+    assert warning in (await closing(OLD))[0]
+    assert f"The next file of laptop names the name server {NEW}" in (await closing(NEW))[0]
+    await office.tunnel("rotate", name="laptop", public_key=new_key())
+    assert await closing(OLD) == []

@@ -1,0 +1,26 @@
+"""What keeps the hub's DNS from strangers, and a device from other names, each taken away."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+NAMES = "nefia/hub/peers/dns_names.py"
+DNSMASQ = "nefia/hub/dns/dnsmasq.py"
+ANY_NAMES = "tests/hub/dns/test_names.py::test_no_device_adds_a_line_or_shares_a_name"
+STRANGERS = (
+    "tests/end_to_end/test_hub_dns.py::TestOneLeader"
+    "::test_it_answers_only_through_the_tunnel_and_is_not_root"
+)
+
+
+def _mutant(name: str, file: str, old: str, new: str, test: str = ANY_NAMES) -> Mutant:
+    return Mutant(29, f"dns: {name}", file, old, new, (test,), simulated=False)
+
+
+DNS_MUTANTS = (
+    _mutant("a name adds a line", NAMES, '"-".join(_WORD.findall(name.lower()))', "name.lower()"),
+    _mutant("two devices share a name", NAMES, " or self._devices[label] > 1", ""),
+    _mutant("a device has a server's name", NAMES, " or self._has_server(label):", ":"),
+    _mutant("a device is wpad", NAMES, "label in ASKED_BY_SYSTEMS or ", ""),
+    _mutant("the office is answered", DNSMASQ, "--bind-dynamic", "--bind-interfaces", STRANGERS),
+)
