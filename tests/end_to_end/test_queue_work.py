@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.lab import trusted
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
 from tests.waiting import until
@@ -114,7 +115,7 @@ def test_a_lost_lease_stops_the_command(daemon, tmp_path, fault):
 def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
     """The command outlasts the default of 10 s only if the worker knows its `stop_timeout`."""
     script = 'echo $$ >>"$0/1.pid"; sleep 12; echo "$DSN in $HOME"'
-    run = [sys.executable, "-m", "nefia", "queue", "work", "--queue=q"]
+    run = trusted.command_line(sys.executable, "-m", "nefia", "queue", "work", "--queue=q")
     with new_cluster(tmp_path, 2, raft=PATIENT) as cluster:
         for node in cluster.daemons:
             own = [*run, "--", "sh", "-c", script, str(tmp_path)]
@@ -138,7 +139,9 @@ def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
         '[ "$NEFIA_TASK_ID" = 1 ] && trap stopped TERM || trap "" TERM; '
         'echo $$ >>"$0/$NEFIA_TASK_ID.pid"; sleep 1000 & wait'
     )
-    run = [sys.executable, "-m", "nefia", "queue", "work", "--queue=q", "--concurrency=2"]
+    run = trusted.command_line(
+        sys.executable, "-m", "nefia", "queue", "work", "--queue=q", "--concurrency=2"
+    )
     run += ["--", "sh", "-c", script, str(tmp_path)]
     service = {"name": "work", "kind": "command", "run": run, "stop_timeout": "2s"}
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:

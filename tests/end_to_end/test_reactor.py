@@ -26,7 +26,7 @@ from tests.lab.beacons import Beacons, check, send_through_failovers
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.crashes import recorded_leader
 from tests.lab.daemon import PATIENT, Daemon, certified
-from tests.lab.reactors import with_reactors
+from tests.lab.reactors import UPGRADE, with_reactors
 from tests.lab.webhook import Receiver, assert_no_secret_is_kept
 from tests.manual.pages import program
 from tests.tls.certificates import Recipe
@@ -138,13 +138,6 @@ def test_actions_run_and_continue_on_the_next_leader(workdir: Path) -> None:
         assert [json.loads(event)["id"] for _, _, event in lines] == ["one", "two"]
 
 
-SILENT_BEACON = (
-    "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
-)
-"""This beacon never answers a close, so a stopping Reactor waits for it as long as it may."""
-
-
 def test_a_deposed_leader_that_stalls_keeps_no_reactor(workdir: Path) -> None:
     """The leader freezes while its services are being stopped, for longer than the stop budget."""
     with ExitStack() as stack:
@@ -154,7 +147,8 @@ def test_a_deposed_leader_that_stalls_keeps_no_reactor(workdir: Path) -> None:
         host, port = urls[cluster.daemons.index(leader)].removeprefix("ws://").split(":")
         until(lambda: leader.status()["services"][0]["state"] == "running", "the Reactor runs")
         beacon = stack.enter_context(socket.create_connection((host, int(port)), timeout=10))
-        beacon.sendall(SILENT_BEACON.encode())
+        # It never answers a close, so a stopping Reactor waits for it as long as it may.
+        beacon.sendall(UPGRADE)
         assert beacon.recv(4096).startswith(b"HTTP/1.1 101")
         with ExitStack() as stopped:
             for daemon in cluster.daemons:
