@@ -27,6 +27,7 @@ FILES = {
     "docs/operate/alerts.md": "tests/alerts/proxy.py",
     "docs/operate/restore.md": "tests/trials/scenarios/test_backup.py",
     "docs/guides/systemd-units.md": "tests/manual/test_systemd_unit.py",
+    "docs/guides/dns.md": "tests/end_to_end/test_hub_dns.py",
     "docs/guides/volumes.md": "tests/trials/scenarios/test_units.py",
 }
 """The module that reads and runs each of these files, or all blocks of a page."""
