@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import subprocess
 from pathlib import Path
 
 from tests.lab.company import SERVER, Company
 from tests.lab.machines.base import Machine
-from tests.lab.ssh import SSHD, SSHD_PROGRAM
+from tests.lab.ssh import start_sshd
 from tests.manual.pages import blocks, commands, program
-from tests.waiting import until
 
 PAGE = "docs/operate/nightly-backup.md"
 SCRIPT = "/usr/local/sbin/nefia-backup"
@@ -26,16 +24,11 @@ class Store:
     """The other machine, on the company's server. One key serves SSH and the backups."""
 
     def __init__(self, company: Company) -> None:
-        self.key = company.site.directory / "store-key"
+        self.key = company.site.directory / "ssh-key"
         self.directory = company.site.directory / "store"
         self.directory.mkdir()
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key], check=True)
-        settings = company.site.directory / "sshd_config"
         at_home = f'ForceCommand cd {self.directory} && eval "$SSH_ORIGINAL_COMMAND"\n'
-        settings.write_text(SSHD.format(server=SERVER, key=self.key) + at_home)
-        company.server.run("mkdir", "/run/sshd")
-        company.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
-        until(lambda: company.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
+        start_sshd(company.server, company.site.directory, SERVER, more_settings=at_home)
 
     def equip(self, machine: Machine, *, has_container: bool = False) -> None:
         """Write the keys and the page's files."""
