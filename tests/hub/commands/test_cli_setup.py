@@ -17,7 +17,7 @@ from tests.manual.pages import blocks, commands
 
 def test_a_wrong_answer_is_asked_again(machine: Machine, monkeypatch) -> None:
     monkeypatch.setattr(questions, "has_terminal", lambda: True)
-    typed = "\n10.99.0.254\n10.99.0.10\nhttps://vpn.example.com\nVPN.example.com\n\n\n"
+    typed = "\n10.99.0.254\n10.99.0.10\nhttps://vpn.example.com\nVPN.example.com\n\nns1\n\n\n"
     options = {"--acme-directory": OPTIONS["--acme-directory"]}
     before = machine.files()
     machine.set_up(options, stdin=f"{typed}n\n")
