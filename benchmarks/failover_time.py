@@ -14,9 +14,10 @@ from pathlib import Path
 
 from benchmarks.measure import positive, table
 from benchmarks.virtual_ip import summary
-from tests.end_to_end.failovers import Fault, next_change
+from tests.end_to_end.failovers import next_change
 from tests.lab import faults
 from tests.lab.machines.namespace import namespaces
+from tests.lab.moves import Fault
 from tests.lab.site import Site
 
 FAULTS = {"`kill -9`": faults.kill, "frozen": faults.freeze, "network partition": faults.partition}

@@ -14,10 +14,12 @@ from pathlib import Path
 from benchmarks.virtual_ip import Nefia
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
 from tests.lab.hosts import Host
+from tests.lab.hub import await_endpoints
+from tests.lab.laptops import Tunnel
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
 from tests.releases import RELEASES
-from tests.waiting import at_leisure, until
+from tests.waiting import until
 
 RULES = ("staff any --default group:staff", "contractors 10.1.5.0/24 --port 22/tcp")
 PEERS_AT_ONCE = 50
@@ -41,14 +43,13 @@ class Hub(Nefia):
         self, directory: Path, peers: int, rules: tuple[str, ...] = (), release: str | None = None
     ) -> None:
         super().__init__(directory, release=release)
-        self._rules, self._key, self._preshared = rules, new_private_key(), new_preshared_key()
+        self._rules = rules
+        self._tunnel = Tunnel(directory, prefix=16)
+        self._preshared = new_preshared_key()
         self._peers = {public_key_of(key := new_private_key()): key for _ in range(peers)}
 
     def services(self) -> list[dict[str, object]]:
-        own = {"PrivateKey": self._key, "ListenPort": PORT, "Address": f"{HUB_IN_TUNNEL}/16"}
-        file = write_tunnel(self._directory, own)
-        tunnel = {"kind": "wireguard", "config": str(file), "source": VIRTUAL_IP, "gateway": True}
-        return [*super().services(), {"name": "wg0"} | tunnel]
+        return [*super().services(), self._tunnel.service(source=VIRTUAL_IP, gateway=True)]
 
     def start(self) -> None:
         super().start()
@@ -65,11 +66,11 @@ class Hub(Nefia):
         client, *others = self._peers
         self._connect(others, self.site.add_host(101))
         self._client.run("wg-quick", "up", self._file_of(client, Address=f"{first}/16"))
-        at_leisure(lambda: self._is_replicated(client), "the standbys know the endpoints")
+        await_endpoints(self.site, [client], search=client)
 
     def _file_of(self, peer: str, **own: str) -> str:
         hub = {
-            "PublicKey": public_key_of(self._key),
+            "PublicKey": self._tunnel.keys.public,
             "PresharedKey": self._preshared,
             "Endpoint": f"{VIRTUAL_IP}:{PORT}",
             "AllowedIPs": HUB_IN_TUNNEL,
@@ -89,17 +90,11 @@ class Hub(Nefia):
             files = [
                 *map(self._file_of, [key for key in peers if key not in heard][:PEERS_AT_ONCE])
             ]
-            host.run("sh", "-c", SHAKE_HANDS, "sh", public_key_of(self._key), *files)
+            host.run("sh", "-c", SHAKE_HANDS, "sh", self._tunnel.keys.public, *files)
             return not files
 
         until(are_connected, "all peers have had a handshake", 300)
         host.run("ip", "link", "delete", "crowd")
-
-    def _is_replicated(self, peer: str) -> bool:
-        pages = (
-            it.call("tunnel_list", consistency="local", search=peer) for it in self.site.machines
-        )
-        return all(page["peers"][0]["latest_handshake"] for page in pages)
 
 
 SITES = {

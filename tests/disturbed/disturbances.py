@@ -6,7 +6,7 @@ import statistics
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import ExitStack
 from enum import Enum
 from functools import partial
 
@@ -25,6 +25,7 @@ from tests.disturbed.probes import (
 )
 from tests.lab import faults
 from tests.lab.machines.base import Machine
+from tests.lab.moves import Fault
 
 MARGIN_SECONDS = 2 * REORDER_SECONDS
 """A link is probed for this much longer than it is disturbed."""
@@ -118,10 +119,10 @@ class Stall(Disturbance):
 
 
 @frozen
-class Fault(Disturbance):
+class NodeFault(Disturbance):
     """One of the lab's `faults`, on each of the target's nodes."""
 
-    fault: Callable[[Machine], AbstractContextManager[float]]
+    fault: Fault
 
     def __str__(self) -> str:
         return f"{self.fault.__name__} of {self.target.value} for {self._duration}"

@@ -19,16 +19,16 @@ from attrs import frozen
 from tests.disturbed.disks import MachineWithDisk
 from tests.disturbed.links import Links
 from tests.disturbed.probes import Pinger, Probe, Probing, prepare, takeovers
+from tests.lab.laptops import Tunnel
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.observer import Check
 from tests.lab.services import command, virtual_ip
 from tests.lab.site import Site
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
+from tests.lab.tunnels import HUB_IN_TUNNEL
 from tests.opened import Opened
 from tests.processes import cpu_wait_seconds
 from tests.waiting import at_leisure
 
-CLIENT_IN_TUNNEL = "10.77.0.11"
 STEADY_SECONDS = 1.0
 REPLICATION_SECONDS = 4.0
 """Within this time, a leader has told the other nodes where the client is."""
@@ -95,9 +95,10 @@ class Hubs(Opened):
         watcher.run("ip", "neighbour", "add", VIRTUAL_IP, *everyone)
         self._command.write_text(COMMAND.format(directory=self._directory))
         self._starts.touch()
-        hub_file, client_file = self._write_tunnels()
-        self._start(hub_file)
-        client.run("wg-quick", "up", str(client_file))
+        tunnel = Tunnel(self._directory)
+        laptop = tunnel.add_laptop(client)
+        self._start(tunnel)
+        laptop.connect()
         self._address, self._tunnel = Pinger(client, VIRTUAL_IP), Pinger(client, HUB_IN_TUNNEL)
         self._owners = Pinger(watcher, VIRTUAL_IP)
         stack.enter_context(Probing(self._address, self._tunnel, self._owners))
@@ -106,23 +107,9 @@ class Hubs(Opened):
         self.settle()
         self.observe()
 
-    def _write_tunnels(self) -> tuple[Path, Path]:
-        hub, client = new_pair(), new_pair()
-        hub_file = write_tunnel(
-            self._directory / "hub",
-            {"PrivateKey": hub.private, "ListenPort": str(PORT), "Address": f"{HUB_IN_TUNNEL}/24"},
-            {"PublicKey": client.public, "AllowedIPs": CLIENT_IN_TUNNEL},
-        )
-        endpoint = f"{VIRTUAL_IP}:{PORT}"
-        return hub_file, write_tunnel(
-            self._directory / "client",
-            {"PrivateKey": client.private, "Address": f"{CLIENT_IN_TUNNEL}/24"},
-            {"PublicKey": hub.public, "AllowedIPs": HUB_IN_TUNNEL, "Endpoint": endpoint},
-        )
-
     @abstractmethod
-    def _start(self, tunnel: Path) -> None:
-        """Start the product on all nodes, with this file for the tunnel."""
+    def _start(self, tunnel: Tunnel) -> None:
+        """Start the product on all nodes."""
 
     @abstractmethod
     def wait_ready(self) -> None:
@@ -165,11 +152,8 @@ class NefiaHubs(Hubs):
         self._waits: dict[int, float] = {}
         self._waits_read_at = time.monotonic()
 
-    def _start(self, tunnel: Path) -> None:
-        services = [
-            virtual_ip(),
-            {"name": "wg0", "kind": "wireguard", "config": str(tunnel), "source": VIRTUAL_IP},
-        ]
+    def _start(self, tunnel: Tunnel) -> None:
+        services = [virtual_ip(), tunnel.service(source=VIRTUAL_IP)]
         if self._with_command:
             services.append(command("app", "sh", self._command))
         # The old nodes come first, because they could not join a cluster at a newer feature level.
@@ -199,10 +183,11 @@ class NefiaHubs(Hubs):
 class KeepalivedHubs(Hubs):
     """keepalived with its defaults. Its scripts start and stop the tunnel and the command."""
 
-    def _start(self, tunnel: Path) -> None:
+    def _start(self, tunnel: Tunnel) -> None:
         self.site.observer.waive(Check.TWO_OWNERS, because="keepalived's overlaps are counted")
         for name, script in (("master", MASTER), ("backup", BACKUP)):
-            (self._directory / name).write_text(script.format(tunnel=tunnel, command=self._command))
+            text = script.format(tunnel=tunnel.file, command=self._command)
+            (self._directory / name).write_text(text)
         for node, machine in enumerate(self.site.machines):
             config = self._directory / f"keepalived-{node}.conf"
             values = {"priority": 100 - 10 * node, "address": VIRTUAL_IP}

@@ -85,14 +85,12 @@ class Scene(Opened):
 
     def _settled(self) -> tuple[Machine, Answer] | None:
         time.sleep(LOOK_SECONDS)  # Polling takes CPU time from the daemons.
-        leader = self.site.cluster.leader()
-        status = leader.ask("status") if leader else None
+        self.site.cluster.wait_healthy()
+        # Until all its services run, a leader that has failed recently yields to any other node.
+        leader = self.site.serving()
         answers = self.answers(time.monotonic() - 2 * LOOK_SECONDS)
-        # Until all its services run, a leader that has failed recently yields to any node that has
-        # not.
-        all_run = status and all(each["state"] == "running" for each in status["services"])
-        if leader and status and status["healthy"] and all_run and answers:
-            return (leader, answers[-1]) if answers[-1].node_id == leader.node_id else None
+        if answers and answers[-1].node_id == leader.node_id:
+            return leader, answers[-1]
         return None
 
     def answers(self, after: float = 0.0) -> list[Answer]:

@@ -6,12 +6,11 @@ import os
 import random
 import signal
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeAlias
 
 from attrs import frozen
 
@@ -22,6 +21,7 @@ from tests.lab.disks import SLOW, hung_disk
 from tests.lab.flood import flood
 from tests.lab.machines.base import Machine
 from tests.lab.machines.namespace import namespaces
+from tests.lab.moves import Fault
 from tests.lab.recorder import Recorder, Run, overlaps_of
 from tests.lab.site import Site
 from tests.waiting import repeating, until
@@ -44,9 +44,6 @@ NO_UDP = """table inet no_udp {
     chain outgoing { type filter hook output priority 0; udp dport 9700 drop; }
 }
 """
-
-Fault: TypeAlias = Callable[[Any], AbstractContextManager[float]]
-"""One of `faults`, or a function like those."""
 
 
 @contextmanager

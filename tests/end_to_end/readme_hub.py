@@ -8,11 +8,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from tests.lab.laptops import Tunnel
 from tests.lab.machines.base import Machine
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.services import virtual_ip
 from tests.lab.site import Site
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.waiting import at_leisure
 
 WIREGUARD_GO, LOG_WRITER = "wireguard-go", "log writer"
@@ -22,9 +22,7 @@ def form_readme_hub(site: Site, *more_services: dict[str, Any]) -> None:
     """The other machines get the first one's nefia.yaml when they join."""
     first, *others = site.machines
     # This is what `nefia tunnel init` would write, which older releases lack.
-    own = {"PrivateKey": new_pair().private, "ListenPort": str(PORT)}
-    file = write_tunnel(first.directory, own | {"Address": f"{HUB_IN_TUNNEL}/24"})
-    tunnel = {"name": "wg0", "kind": "wireguard", "config": file.name, "source": VIRTUAL_IP}
+    tunnel = Tunnel(first.directory).service(config="hub/wg0.conf", source=VIRTUAL_IP)
     first.configure(services=[virtual_ip(name="wg0-address"), tunnel, *more_services])
     first.ok("cluster", "init", "--tls")
     first.start()

@@ -11,7 +11,7 @@ import pytest
 
 from nefia.base.errors import NefiaError
 from tests.disturbed.changes import Changes, tasks_of
-from tests.disturbed.disturbances import Cut, Disturbance, Fault, Loss, Stall, Target
+from tests.disturbed.disturbances import Cut, Disturbance, Loss, NodeFault, Stall, Target
 from tests.disturbed.hubs import NefiaHubs, Observation
 from tests.disturbed.probes import longest_pause, silences
 from tests.lab import faults
@@ -46,8 +46,8 @@ def harsh_disturbance(chance: random.Random) -> Disturbance:
             Cut(target, seconds),
             Cut(Target.LEADER, seconds),
             Stall(target, seconds),
-            Fault(target, seconds, faults.kill),
-            Fault(target, seconds, chance.choice([faults.freeze, faults.freeze_all])),
+            NodeFault(target, seconds, faults.kill),
+            NodeFault(target, seconds, chance.choice([faults.freeze, faults.freeze_all])),
         ]
     )
 
