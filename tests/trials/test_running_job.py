@@ -159,7 +159,7 @@ def test_a_job_hardly_lengthens_an_outage(site, sized, fault):
     medians = {case: statistics.median(seconds) for case, seconds in outages.items()}
     for case, median in medians.items():
         print(f"{fault}, {case}: {median:.2f} s, at worst {max(outages[case]):.2f} s")
-        assert median <= medians["without_job"] + MAX_EXTRA_SECONDS, case
+    assert max(medians.values()) <= medians["without_job"] + MAX_EXTRA_SECONDS, medians
 
 
 def test_a_switchover_lets_the_job_finish_and_its_wait_is_no_downtime(site):
