@@ -24,14 +24,14 @@ from tests.lab.hosts import needs_hosts, socket_on
 from tests.lab.jobs import JOB
 from tests.lab.machines.base import Machine
 from tests.lab.network import BACKBONE, VIRTUAL_IP
-from tests.lab.services import command, virtual_ip
+from tests.lab.services import command, virtual_ip, web_server
 from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import lists
 from tests.waiting import until
 
 pytestmark = needs_hosts
 
-APP = '[ ! -e "$0/$NEFIA_NODE_ID.broken" ] && echo $$ >>"$0/app.pids" && exec sleep infinity'
+APP = '[ ! -e "$0/$NEFIA_NODE_ID.broken" ] && echo $$ >>"$0/app.pids" && exec "$@"'
 MAX_EXTRA_SECONDS = 1.0
 PLANNED_WAIT_SECONDS = 15
 """This is longer than the default `stop_timeout`, and than the limits of a switchover's phases."""
@@ -47,9 +47,9 @@ class Jobs:
         self._directory = site.directory
         work = (sys.executable, "-m", "nefia", "queue", "work", "--queue=q", "--")
         job = ("sh", "-c", "; ".join(JOB.strip().splitlines()), site.directory)
-        app = command("app", "sh", "-c", APP, site.directory)
+        app = command("app", "sh", "-c", APP, site.directory, *web_server()["run"])
         site.form(virtual_ip(), app, command("job", *work, *job, stop_timeout="10m"))
-        self._client = site.add_client(VIRTUAL_IP)
+        self._client = site.add_client(VIRTUAL_IP, 80)
 
     def leader(self) -> Machine:
         """Return the leader once its worker takes tasks, and every node could take over."""
