@@ -104,6 +104,8 @@ NETWORK = (
     debian("wireguard-tools", "wg-quick"),
     debian("wireguard-go"),
     debian("strace"),
+    debian("dnsmasq-base", "dnsmasq"),
+    debian("bind9-dnsutils", "dig"),
 )
 # Ubuntu has mmdebstrap, but not the keys with which it checks Debian's packages.
 IMAGES = (*AS_ROOT, debian("mmdebstrap"), library("debian-archive-keyring"))

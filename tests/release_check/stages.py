@@ -239,6 +239,7 @@ DEBIAN = (
     trial("machines-patching", scenarios("patching"), CONTAINERS + SSH),
     trial("firewalls", "test_firewalls.py", CONTAINERS, sample="ufw and not legacy"),
     trial("guest", "test_good_guest.py", CONTAINERS + HISTORY, sample="fresh or 7d08af8"),
+    trial("dns", "test_dns.py", DOCKER, sample="installed"),
     trial("fleet", "test_fleet.py", CONTAINERS),
     trial("socket", "test_worker_socket.py", CONTAINERS),
     trial("schedule", "test_scheduled_jobs.py", CONTAINERS),
