@@ -197,7 +197,7 @@ def _show_settings(hub: api.HubDns) -> None:
         rows += [
             ("Upstreams", f"{', '.join(ips)} for {it}") for it, ips in hub.dns.forwards.items()
         ]
-        rows += [("Server", f"{it} is {', '.join(ips)}") for it, ips in hub.peers.dns_names.items()]
+        rows += [("Server", f"{it} is {', '.join(ips)}") for it, ips in hub.dns.names.items()]
     rows.append(("New files", ", ".join(hub.new_files) or "no name server"))
     rows.append(("In use", _files(hub)))
     for title, value in rows:
