@@ -19,6 +19,7 @@ from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site
 from tests.end_to_end.paused_leader import capture, make_pausable, paused
 from tests.lab import faults
 from tests.lab.machines.namespace import namespaces
+from tests.lab.observer import Check
 from tests.lab.tunnels import longest_gap
 
 PAUSES_SECONDS = (4, 14)
@@ -43,6 +44,7 @@ def has_conflict(site):
 
 def trial(directory, seconds, is_partitioned):
     with dual_stack_site(directory, namespaces(raft={})) as site, ExitStack() as partition:
+        site.observer.waive(Check.TWO_OWNERS, because="the leader's clocks hide its pause")
         old = make_pausable(site, lease=seconds + LEASE_LEFT_SECONDS, stop_budget=0.5)
         assert site.form(SERVICE) is old
         client = site.add_host(100)

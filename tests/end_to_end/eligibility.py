@@ -118,6 +118,7 @@ class Scene(Opened):
 
 @contextmanager
 def _link_down(machine: Machine) -> Iterator[None]:
+    """Unlike a pulled cable, this also removes the routes."""
     machine.run("ip", "link", "set", "eth0", "down")
     yield
     machine.run("ip", "link", "set", "eth0", "up")

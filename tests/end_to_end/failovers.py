@@ -63,6 +63,7 @@ def long_freeze(leader: Daemon) -> Iterator[float]:
 
 @contextmanager
 def stutter(leader: Daemon) -> Iterator[float]:
+    """The daemon stops again and again. The fault counts from the first stop."""
     stops = count()
 
     def stop_once() -> None:
@@ -94,7 +95,7 @@ def drain(node: Daemon) -> Iterator[float]:
 
 
 @frozen
-class Kind:
+class FailoverKind:
     fault: Fault
     mode: str = "polite"
     """`recording_service` explains it."""
@@ -104,26 +105,26 @@ class Kind:
 
 
 KINDS = {
-    "kill": Kind(faults.kill),
-    "kill_both": Kind(faults.kill_with_guard),
-    "freeze": Kind(long_freeze),
-    "stutter": Kind(stutter),
-    "disk": Kind(hang_disk),
-    "sigterm": Kind(faults.stop),
-    "transfer": Kind(faults.switchover),
-    "drain": Kind(drain),
-    "kill_no_udp": Kind(kill_without_udp, needs_site=True),
-    "cut": Kind(faults.partition, needs_site=True),
-    "cut_incoming": Kind(partial(faults.partition, only="incoming"), needs_site=True),
-    "cut_outgoing": Kind(partial(faults.partition, only="outgoing"), needs_site=True),
-    "kill_stubborn": Kind(faults.kill, "stubborn"),
-    "freeze_stubborn": Kind(long_freeze, "stubborn"),
-    "transfer_stubborn": Kind(faults.switchover, "stubborn"),
-    "guard": Kind(faults.kill_guard, "stubborn"),
-    "guard_frozen": Kind(faults.freeze_guard, "stubborn"),
-    "flood_freeze": Kind(long_freeze, "stubborn", is_flooded=True),
-    "flood_guard": Kind(faults.freeze_guard, "stubborn", is_flooded=True),
-    "flood_cut": Kind(faults.partition, "stubborn", needs_site=True, is_flooded=True),
+    "kill": FailoverKind(faults.kill),
+    "kill_both": FailoverKind(faults.kill_with_guard),
+    "freeze": FailoverKind(long_freeze),
+    "stutter": FailoverKind(stutter),
+    "disk": FailoverKind(hang_disk),
+    "sigterm": FailoverKind(faults.stop),
+    "transfer": FailoverKind(faults.switchover),
+    "drain": FailoverKind(drain),
+    "kill_no_udp": FailoverKind(kill_without_udp, needs_site=True),
+    "cut": FailoverKind(faults.partition, needs_site=True),
+    "cut_incoming": FailoverKind(partial(faults.partition, only="incoming"), needs_site=True),
+    "cut_outgoing": FailoverKind(partial(faults.partition, only="outgoing"), needs_site=True),
+    "kill_stubborn": FailoverKind(faults.kill, "stubborn"),
+    "freeze_stubborn": FailoverKind(long_freeze, "stubborn"),
+    "transfer_stubborn": FailoverKind(faults.switchover, "stubborn"),
+    "guard": FailoverKind(faults.kill_guard, "stubborn"),
+    "guard_frozen": FailoverKind(faults.freeze_guard, "stubborn"),
+    "flood_freeze": FailoverKind(long_freeze, "stubborn", is_flooded=True),
+    "flood_guard": FailoverKind(faults.freeze_guard, "stubborn", is_flooded=True),
+    "flood_cut": FailoverKind(faults.partition, "stubborn", needs_site=True, is_flooded=True),
 }
 
 
@@ -146,7 +147,7 @@ class Scene:
     cluster: Cluster
     recorder: Recorder
 
-    def fail_over(self, kind: Kind) -> Failover:
+    def fail_over(self, kind: FailoverKind) -> Failover:
         """Let the fault last until the service runs again. Raises OverlapError."""
         leader, first = self.settle()
         runs = partial(self.recorder.runs, since=first.began)
@@ -182,7 +183,7 @@ class Scene:
 
 
 @contextmanager
-def staged(directory: Path, kind: Kind, raft: dict[str, str]) -> Iterator[Scene]:
+def staged(directory: Path, kind: FailoverKind, raft: dict[str, str]) -> Iterator[Scene]:
     """Set up a scene that suits this kind. On loopback, it needs no root."""
     recorder = Recorder(directory)
     with ExitStack() as stack:

@@ -16,7 +16,6 @@ from tests.lab import faults
 from tests.lab.hosts import Host
 from tests.lab.machines.base import Machine
 from tests.lab.network import VIRTUAL_IPV6
-from tests.lab.observer import Check
 from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import lists
 from tests.waiting import until
@@ -33,7 +32,6 @@ main()
 
 def make_pausable(site: Site, *, lease: float, stop_budget: float) -> Machine:
     """Return the machine that will lead first, with the given lease and stop budget in seconds."""
-    site.observer.waive(Check.TWO_OWNERS, because="the leader's clocks hide its pause")
     first = site.machines[0]
     timeout = f"{round((lease + stop_budget) * 1000)}ms"
     raft = {

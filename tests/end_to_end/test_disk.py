@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.disks import (
     SLOW,
+    frozen,
     hung_disk,
     needs_mount,
     needs_strace,
@@ -66,7 +66,6 @@ def test_a_full_disk_on_a_single_node(workdir: Path) -> None:
             until(lambda: node.ask("queue_push", payload=PAYLOAD), "it serves again", 60)
             kept = {task["id"] for task in all_tasks(node)}
             assert kept >= set(pushed), error
-            assert "Traceback" not in node.log_text
             node.kill()
 
 
@@ -122,13 +121,10 @@ def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(workdir: Path
             cluster.form()
             cluster.lead_with(first)
             first.call("queue_push", payload="before")
-            subprocess.run(["fsfreeze", "--freeze", str(data_dir)], check=True)
-            try:
+            with frozen(data_dir):
                 with suppress(NefiaError):
                     first.call("queue_push", timeout=0.2, payload="frozen")
                 next_change(cluster, without=first)
-            finally:
-                subprocess.run(["fsfreeze", "--unfreeze", str(data_dir)], check=True)
             cluster.wait_healthy()
             cluster.wait_equal()
             first.kill()

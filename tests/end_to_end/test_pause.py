@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nefia.guard.kinds.virtual_ip.service import ANNOUNCED_AFTER_SECONDS
-from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site
+from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site, two_owners
 from tests.end_to_end.paused_leader import capture, make_pausable, paused
 from tests.guard.addresses import known_mac
 from tests.lab import faults
@@ -41,14 +41,16 @@ def test_a_woken_leader_fences_at_once_and_no_warning_stays(workdir) -> None:
             commands = host.run("ps", "-o", "args=", "-p", ",".join(map(str, host.processes())))
             return "sleep 987" in commands or lists(old, VIRTUAL_IP) or lists(old, VIRTUAL_IPV6)
 
-        with faults.partition(old):
-            with paused(site, old) as new:
-                host.run("nft", NO_NEW_CONNECTIONS)
-            until(lambda: all("address_conflict" in n.log_text for n in (old, new)), "complaints")
-            assert serves()
-            capture(client, by=old)
-        until(lambda: not serves(), "the old leader has fenced", LIMIT_SECONDS)
-        until(lambda: "tenure_superseded" in old.log_text, "the log has it")
+        with two_owners(site, because="the leader's clocks hide its pause"):
+            with faults.partition(old):
+                with paused(site, old) as new:
+                    host.run("nft", NO_NEW_CONNECTIONS)
+                for node in (old, new):
+                    until(lambda n=node: "address_conflict" in n.log_text, f"{node} complains")
+                assert serves()
+                capture(client, by=old)
+            until(lambda: not serves(), "the old leader has fenced", LIMIT_SECONDS)
+            until(lambda: "tenure_superseded" in old.log_text, "the log has it")
         for ip in BOTH_IPS:
             until(lambda ip=ip: known_mac(client, ip) == new.mac, "the client is back")
         host.run("nft", "delete table inet deaf")

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site
+from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site, two_owners
 from tests.guard.addresses import known_mac, mac_of
 from tests.lab import faults
 from tests.lab.hosts import Host, needs_hosts
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP, VIRTUAL_IPV6
-from tests.lab.observer import Check
 from tests.lab.virtual_ip_watch import lists
 from tests.waiting import until
 
@@ -23,23 +22,23 @@ def warns(node, words):
 
 def test_a_standby_loses_its_copies_and_a_renamed_interface_its_addresses(workdir) -> None:
     with dual_stack_site(workdir, count=2) as site:
-        site.observer.waive(Check.TWO_OWNERS, because="the test gives the standby copies")
         site.configure(services=[SERVICE | {"interface": "eth0"}])
         second = site.machines[1]
         second.host.shell("ip link property add dev eth0 altname uplink-with-a-long-name")
         second.configure(services=[SERVICE | {"interface": "uplink-with-a-long-name"}])
         second.host.shell(f"ip address add {VIRTUAL_IP}/32 dev eth0")
-        site.form()
-        site.cluster.lead_with(site.machines[0])
-        first = site.serving()
-        warns(second, f"had the virtual IP {VIRTUAL_IP}/32")
-        for copy in (
-            f"{VIRTUAL_IPV6}/128 dev lo",
-            f"{VIRTUAL_IP}/24 dev eth0 valid_lft 90 preferred_lft 90",
-        ):
-            second.host.shell(f"ip address add {copy}")
-            warns(second, f"had the virtual IP {copy.split()[0]}")
-        assert [lists(second, ip) for ip in (*BOTH_IPS, second.ip)] == [False, False, True]
+        with two_owners(site, because="the test gives the standby copies"):
+            site.form()
+            site.cluster.lead_with(site.machines[0])
+            first = site.serving()
+            warns(second, f"had the virtual IP {VIRTUAL_IP}/32")
+            for copy in (
+                f"{VIRTUAL_IPV6}/128 dev lo",
+                f"{VIRTUAL_IP}/24 dev eth0 valid_lft 90 preferred_lft 90",
+            ):
+                second.host.shell(f"ip address add {copy}")
+                warns(second, f"had the virtual IP {copy.split()[0]}")
+            assert [lists(second, ip) for ip in (*BOTH_IPS, second.ip)] == [False, False, True]
 
         first.host.shell("ip link set eth0 down")  # Older kernels rename no interface that is up.
         first.host.shell("ip link set eth0 name lan0 up")

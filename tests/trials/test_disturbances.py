@@ -52,7 +52,7 @@ def harsh_disturbance(chance: random.Random) -> Disturbance:
     )
 
 
-def rounds(hubs: NefiaHubs, minutes: float) -> Iterator[None]:
+def rounds_that_lose_no_change(hubs: NefiaHubs, minutes: float) -> Iterator[None]:
     """Yield until the time is up, while changes are made, of which none may be lost."""
     began = checked_at = time.monotonic()
     with Changes(hubs) as changes:
@@ -96,7 +96,7 @@ def test_small_disturbances_cost_no_failover_and_no_packet(workdir, sized, pytes
     chance = random.Random(pytestconfig.option.seed)
     with NefiaHubs(workdir, with_command=False) as hubs:
         term = hubs.owner.status()["term"]
-        for _ in rounds(hubs, minutes=sized(0.5, 5, 60)):
+        for _ in rounds_that_lose_no_change(hubs, minutes=sized(0.5, 5, 60)):
             disturb(hubs, small_disturbance(chance))
             seen = observe(hubs)
             assert not seen.has_two_owners
@@ -113,7 +113,7 @@ def test_harsh_disturbances_cause_no_two_owners(workdir, sized, pytestconfig, ol
     minutes = sized(0.5, 3, 15) if old_nodes == 1 else sized(0.5, 0.5, 3)
     with NefiaHubs(workdir, [RELEASES[-1]] * old_nodes) as hubs:
         hubs.site.add_client(HUB_IN_TUNNEL, on=hubs.client)
-        for _ in rounds(hubs, minutes):
+        for _ in rounds_that_lose_no_change(hubs, minutes):
             disturb(hubs, harsh_disturbance(chance))
             hubs.wait_ready()
             assert not observe(hubs).has_two_owners

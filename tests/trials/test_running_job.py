@@ -36,7 +36,8 @@ MAX_EXTRA_SECONDS = 1.0
 PLANNED_WAIT_SECONDS = 15
 """This is longer than the default `stop_timeout`, and than the limits of a switchover's phases."""
 
-Fault = Callable[[Machine], float]
+Outage = Callable[[Machine], float]
+"""Breaks something on the leader, and returns the seconds until it works again."""
 
 
 class Jobs:
@@ -110,19 +111,19 @@ class Jobs:
         mark.unlink()
         return seconds
 
-    def without_job(self, leader: Machine, fault: Fault) -> float:
-        return fault(leader)
+    def without_job(self, leader: Machine, outage: Outage) -> float:
+        return outage(leader)
 
-    def with_job(self, leader: Machine, fault: Fault) -> float:
+    def with_job(self, leader: Machine, outage: Outage) -> float:
         task_id = self.begin(leader)
-        seconds = fault(leader)
+        seconds = outage(leader)
         self.finish(task_id, attempts=2)
         return seconds
 
-    def during_a_switchover(self, leader: Machine, fault: Fault) -> float:
+    def during_a_switchover(self, leader: Machine, outage: Outage) -> float:
         task_id = self.begin(leader)
         with waiting_switchover(leader):
-            seconds = fault(leader)
+            seconds = outage(leader)
         self.finish(task_id, attempts=2)
         return seconds
 

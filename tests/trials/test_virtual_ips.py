@@ -107,6 +107,7 @@ def test_128_services_survive_a_flushed_ruleset_and_fail_over(workdir, timeouts,
 
 @contextmanager
 def frozen_for_good(machine, *, flushes=False):
+    """Its processes never wake. Unlike after a power loss, its kernel keeps the addresses."""
     with faults.freeze_all(machine):
         if flushes:
             machine.run("nft", "flush ruleset")
@@ -133,3 +134,4 @@ def test_the_kernel_silences_a_frozen_leader_before_its_successor_begins(workdir
         site.observer.waive(Check.TWO_OWNERS, because="the test removes the kernel's lease")
         _, gap = watch.move(watch.settle(), partial(frozen_for_good, flushes=True))
         assert gap < 0, "the trial cannot see an overlap"
+        assert site.observer.owners.overlaps, "the observer has missed the overlap"
