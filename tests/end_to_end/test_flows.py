@@ -1,4 +1,7 @@
-"""Real connections through gateways with conntrackd. A trial has the long runs."""
+"""Real connections through gateways with conntrackd. A trial has the long runs.
+
+This site has no client, since the test delays a start on purpose by freezing conntrackd.
+"""
 
 from __future__ import annotations
 

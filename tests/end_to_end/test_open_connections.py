@@ -1,6 +1,7 @@
 """Open connections through a gateway survive a failover, on real daemons and a real kernel.
 
-`benchmarks.connections` measures their pauses.
+The sites have no client, since its pings would add to the conntrack entries that the tests count.
+tests/trials/test_connections.py has one. `benchmarks.connections` measures the pauses.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ table inet gateway {{
 }}
 """
 CONNTRACKD = ("conntrackd", "-C", str(CONFIGURATION))
-RESTARTING = 'while :; do "$@"; sleep 0.1; done'
+RESTARTING = 'while :; do "$@" >> "$0" 2>&1; sleep 0.1; done'
 UNIT = f"while sleep 0.2; do [ -e {CONFIGURATION} ] && rm -f {LOCK} && {' '.join(CONNTRACKD)}; done"
 """These loops restart the guard and conntrackd, as systemd does on a real machine."""
 
@@ -66,9 +66,9 @@ class GuardedMachine(NamespaceMachine):
 
     def start(self) -> None:
         if not self._has_guard:
-            log = self.directory / "guard.log"
-            self.host.keep("sh", "-c", RESTARTING, "sh", *self.argv("guard"), output=log)
-            at_leisure(lambda: "guard_ready" in log.read_text(), "the guard runs")
+            before = self.log_text.count("guard_ready")
+            self.host.keep("sh", "-c", RESTARTING, str(self.log), *self.argv("guard"))
+            at_leisure(lambda: self.log_text.count("guard_ready") > before, "the guard runs")
             self._has_guard = True
         super().start()
 

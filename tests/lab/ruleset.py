@@ -38,7 +38,7 @@ def assert_no_commits(vpn: IdleClients, seconds: float) -> None:
     time.sleep(seconds)
     made = commits(hub) - before
     assert made == 0, f"{made} commits in {seconds:g} s"
-    assert hub.runs_services()
+    assert hub.runs_services(), hub.status()
 
 
 def blocklist(count: int) -> str:
@@ -71,7 +71,7 @@ def assert_outlasts_load(vpn: IdleClients, ranges: int = 60_000) -> None:
         started = time.time()
         with hub.host.start("nft", "-f", str(file)) as loading:
             waited = longest_commit(hub, loading)
-        assert loading.returncode == 0
+        assert loading.returncode == 0, "nft has refused the set"
         took = time.time() - started
         at_leisure(lambda: tables_of(hub) == TABLES, "its tables are back")
         time.sleep(1)
@@ -81,7 +81,7 @@ def assert_outlasts_load(vpn: IdleClients, ranges: int = 60_000) -> None:
             f"{waited:.1f} s, and the tunnels were silent for at most {gap:.2f} s"
         )
     asked, status = time.time(), hub.status()
-    assert (status["term"], status["is_leader"]) == (term, True)
+    assert (status["term"], status["is_leader"]) == (term, True), "the load has deposed it"
     for each in status["services"]:
         assert (each["state"], each["failures"]) == ("running", 0), each
         assert asked - each["since_ms"] / 1000 < began, each

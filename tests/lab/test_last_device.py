@@ -1,4 +1,7 @@
-"""A failover ends when the last device is back, also on links that lose packets."""
+"""A failover ends when the last device is back, also on links that lose packets.
+
+The sites have no client: the tests time each device themselves, and need some to stay idle.
+"""
 
 import shutil
 import time

@@ -18,7 +18,7 @@ from tests.lab.network import DUAL_STACK, VIRTUAL_IP
 from tests.lab.office_hub import OfficeHub
 from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS, start_sshd
-from tests.lab.tunnels import needs_wireguard
+from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard
 
 pytestmark = needs_wireguard
 
@@ -30,7 +30,7 @@ def test_a_hub_loses_no_connection(workdir, timeouts, sized, pytestconfig, nat):
     with Site(workdir, namespaces(raft=timeouts), network=DUAL_STACK) as site:
         hub = OfficeHub(site, nat=nat).form()
         start_sshd(hub.server, workdir)
-        site.add_client(VIRTUAL_IP)
+        site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
         for event in EVENTS * sized(1, 1, 3):
             site.settle()
             with hub.traffic_with_ssh() as traffic:
@@ -46,7 +46,7 @@ def test_gateways_with_conntrackd_lose_none(workdir, timeouts, sized, pytestconf
     with gateway_site(workdir, partial(GuardedMachine, raft=timeouts)) as site:
         gateways = Gateways(site, tunnel=tunnel)
         site.form(*gateways.services())
-        site.add_client(VIRTUAL_IP)
+        site.add_client(HUB_IN_TUNNEL if tunnel else VIRTUAL_IP, on=gateways.client)
         with gateways.traffic():
             time.sleep(3)  # Let the hub learn where its client is.
         for event in ("kill", "power loss", "switchover", "away and back") * sized(1, 3, 20):

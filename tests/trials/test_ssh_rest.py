@@ -18,7 +18,7 @@ from tests.lab.network import DUAL_STACK, VIRTUAL_IP
 from tests.lab.office_hub import OfficeHub
 from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS, start_sshd
-from tests.lab.tunnels import needs_wireguard
+from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard
 from tests.waiting import LIMIT_SECONDS
 
 pytestmark = [needs_wireguard, needs(*SSH_PROGRAMS)]
@@ -65,7 +65,7 @@ def test_inherited_sessions_outlast_the_timeout_for_unacknowledged_data(
         hub = OfficeHub(site)
         hub.form(*hub.services(nat_source=VIRTUAL_IP))
         site.at_boot(set_timeouts)
-        site.add_client(VIRTUAL_IP)
+        site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
         start_sshd(hub.server, workdir)
         sessions = []
         for number, event in enumerate(EVENTS):

@@ -18,7 +18,7 @@ from tests.lab.network import DUAL_STACK, VIRTUAL_IP
 from tests.lab.office_hub import OfficeHub
 from tests.lab.services import command
 from tests.lab.site import Site
-from tests.lab.tunnels import IPV4, needs_wireguard
+from tests.lab.tunnels import HUB_IN_TUNNEL, IPV4, needs_wireguard
 from tests.releases import RELEASES
 from tests.releases.installed import program_of
 from tests.waiting import until
@@ -79,7 +79,7 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         hub = OfficeHub(site)
         hub.form(*hub.services(nat_source=VIRTUAL_IP), reactor, worker(workdir))
         hub.await_endpoints()
-        site.add_client(VIRTUAL_IP)
+        site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
         moves = Moves(site)
         with hub.traffic(IPV4) as traffic:
             for machine in moves.in_turn():
