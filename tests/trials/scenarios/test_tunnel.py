@@ -41,7 +41,7 @@ def test_the_hooks_of_wg_quick_work_in_the_sandbox(site: Site, hub: ManualHub, t
     machine.type(f"{INSTALL} ufw openresolv")
     machine.type(f"ufw allow {PORT}/udp && ufw logging off && ufw --force enable")
     machine.type("rm -f /etc/resolv.conf; echo nameserver 192.0.2.1 > /etc/resolv.conf")
-    remote_file = hub.configure(timeouts)
+    hub.configure(timeouts)
     file = machine.root / TUNNEL
     text = file.read_text().replace("[Interface]\n", f"[Interface]\n{HOOKS}")
     file.write_text(text.replace("systemd-run --wait --pipe --collect ", ""))
@@ -51,7 +51,7 @@ def test_the_hooks_of_wg_quick_work_in_the_sandbox(site: Site, hub: ManualHub, t
     form_cluster(machine)
     log = machine.root / "var/log/hooks.log"
     at_leisure(lambda: log.exists() and log.read_text() == "up\nlate\n", "the hooks have run")
-    hub.connect(remote_file)
+    hub.connect()
     look = "ufw status; ip netns; cat /etc/resolv.conf"
     signs = ("ALLOW FWD", "vpn", "192.0.2.53")
     said = machine.type(look)

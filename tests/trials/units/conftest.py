@@ -7,6 +7,7 @@ import pytest
 from tests.lab.machines.images import scratch, with_packages
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP
+from tests.lab.observer import Check
 from tests.lab.procedures import YAML, add_peers, own_config
 from tests.lab.site import Site
 from tests.lab.tunnels import PORT, new_pair, write_tunnel
@@ -57,6 +58,7 @@ def site(debian, image, timeouts) -> Iterator[Site]:
             machine.type("systemctl enable --now nefia")
         add_peers(site)
         site.add_client(VIRTUAL_IP, on=host)
+        site.observer.waive(Check.WRONG_DOWNTIME, because="the client uses one of six services")
         yield site
 
 

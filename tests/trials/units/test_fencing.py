@@ -214,13 +214,8 @@ def test_without_gate_a_follower_starts_a_unit(site: Site):
 # These come last, since a waiver holds for the rest of the site's life.
 
 
-def allow_two_owners(site: Site) -> None:
-    for check in (Check.TWO_OWNERS, Check.WRONG_DOWNTIME):
-        site.observer.waive(check, because="the test lets the old leader's addresses answer on")
-
-
 def test_after_a_flush_of_nftables_the_addresses_expire(site: Site, signs: Signs, sized):
-    allow_two_owners(site)
+    site.observer.waive(Check.TWO_OWNERS, because="nftables no longer silences the old leader")
 
     @contextmanager
     def fault(machine: NspawnMachine) -> Iterator[None]:
@@ -236,7 +231,7 @@ def test_after_a_flush_of_nftables_the_addresses_expire(site: Site, signs: Signs
 
 
 def test_without_nftables_the_addresses_overlap(site: Site, signs: Signs):
-    allow_two_owners(site)
+    site.observer.waive(Check.TWO_OWNERS, because="nftables no longer silences the old leader")
     accept = Patch("nefia/guard/linux/nftables.py", "_verdict(_DROP)", "_verdict(_ACCEPT)")
     with without(site, accept):
         assert signs.overlaps(frozen) >= {VIRTUAL_IP, VIRTUAL_IPV6}
