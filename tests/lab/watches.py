@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 from attrs import define
 
-from nefia.cli.drill.observers import Observer, Pusher, read_node_state
+from nefia.cli.drill import observers as drill
 from nefia.cli.node_client import NodeClient
 from tests.lab.hosts import Host
 from tests.lab.site import Site
@@ -49,11 +49,10 @@ def _admin_clients(site: Site) -> Iterator[list[NodeClient]]:
 def elections(site: Site) -> dict[int, str]:
     """Return the cause of each term's election."""
     with _admin_clients(site) as clients:
-        observer = Observer(clients)
-        for client in observer.clients:
-            with closing(client):
-                observer.remember_history(client)
-    return {term: str(cause) for term, cause in observer.causes.items()}
+        reader = drill.Observer(clients)
+        for client in clients:
+            reader.remember_history(client)
+    return {term: str(cause) for term, cause in reader.causes.items()}
 
 
 @contextmanager
@@ -61,7 +60,7 @@ def changes_go_on(site: Site) -> Iterator[None]:
     """Make changes during the block. Every node must then have each acknowledged change once."""
     queue = f"changes-{time.monotonic_ns()}"  # The requests' ids derive from it, and must be new.
     with _admin_clients(site) as clients:
-        pusher = Pusher(clients, queue)
+        pusher = drill.Pusher(clients, queue)
         pusher.start()
         try:
             yield
@@ -79,6 +78,6 @@ def changes_go_on(site: Site) -> Iterator[None]:
 def _require_once_everywhere(site: Site, queue: str, changes: set[int]) -> None:
     with _admin_clients(site) as clients:
         for client in clients:
-            held = Counter(read_node_state(client, queue).changes)
+            held = Counter(drill.read_node_state(client, queue).changes)
             assert changes <= held.keys(), f"{client.node_id} has lost {changes - held.keys()}"
             assert set(held.values()) == {1}, f"{client.node_id} has made a change twice"

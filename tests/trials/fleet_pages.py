@@ -36,7 +36,7 @@ def formed(debian: str, image: Path, raft: dict[str, str]) -> Iterator[Site]:
 
 
 def add_outsiders(site: Site, *names: str) -> list[NspawnMachine]:
-    """Boot machines that are no nodes. They and the nodes then know each other by name."""
+    """Boot the site's last machines, which are no nodes. All then know each other by name."""
     outsiders = [site.add_machine(name) for name in names]
     for machine in site.machines:
         append(

@@ -60,10 +60,12 @@ def frozen(machine: NspawnMachine) -> Iterator[None]:
     hold = machine.write(drop_in, "[Service]\nRestart=no\n")
     machine.run("systemctl", "daemon-reload")
     signal_nefia(machine, signal.SIGSTOP)
-    yield
-    hold.unlink()
-    signal_nefia(machine, signal.SIGCONT)
-    machine.type("systemctl daemon-reload && systemctl start nefia-guard")
+    try:
+        yield
+    finally:
+        hold.unlink()
+        signal_nefia(machine, signal.SIGCONT)
+        machine.type("systemctl daemon-reload && systemctl start nefia-guard")
 
 
 @contextmanager
@@ -234,4 +236,6 @@ def test_without_nftables_the_addresses_overlap(site: Site, signs: Signs):
     site.observer.waive(Check.TWO_OWNERS, because="nftables no longer silences the old leader")
     accept = Patch("nefia/guard/linux/nftables.py", "_verdict(_DROP)", "_verdict(_ACCEPT)")
     with without(site, accept):
+        site.observer.owners.overlaps.clear()
         assert signs.overlaps(frozen) >= {VIRTUAL_IP, VIRTUAL_IPV6}
+        assert site.observer.owners.overlaps, "the observer has missed the second owner"

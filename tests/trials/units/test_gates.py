@@ -167,3 +167,4 @@ def test_a_unit_that_is_no_service_any_more_loses_its_gate(site: Site, client, t
         assert not any(map(has_gates, site.machines))
         configure(SERVICES)
     settled(site)
+    client.await_service()
