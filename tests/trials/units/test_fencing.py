@@ -232,7 +232,9 @@ def test_after_a_flush_of_nftables_the_addresses_expire(site: Site, signs: Signs
     assert max(signs.lasted[VIRTUAL_IP] + signs.lasted[VIRTUAL_IPV6]) <= LIFETIME_SECONDS
 
 
-def test_without_nftables_the_addresses_overlap(site: Site, signs: Signs):
+def test_without_nftables_the_addresses_overlap(site: Site, signs: Signs, timeouts):
+    if timeouts:
+        pytest.skip("with long timeouts, the addresses expire before a successor has them")
     site.observer.waive(Check.TWO_OWNERS, because="nftables no longer silences the old leader")
     accept = Patch("nefia/guard/linux/nftables.py", "_verdict(_DROP)", "_verdict(_ACCEPT)")
     with without(site, accept):
