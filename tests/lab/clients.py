@@ -67,7 +67,7 @@ class Client(Opened):
             if self.is_away:
                 continue
             if self.ask():
-                for span in (*self.outages[-1:], self.absences[-1]):
+                for span in (*self.outages[-1:], *self.absences):
                     if span.began <= asked_at:
                         span.ended = min(span.ended, time.time())
                 self._served_at = asked_at
@@ -95,8 +95,10 @@ class Client(Opened):
     def away(self, *, because: str) -> Iterator[None]:
         """Leave for the block. The client counts again from its next answer."""
         self.leave(because=because)
-        yield
-        self.is_away = False
+        try:
+            yield
+        finally:
+            self.is_away = False
 
 
 class Pings(Client):

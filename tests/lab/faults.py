@@ -50,8 +50,10 @@ def kill(node: Node) -> Iterator[float]:
     """The daemon gets SIGKILL. Its guard lives, and removes the services."""
     began = time.monotonic()
     node.kill()
-    yield began
-    _revive(node)
+    try:
+        yield began
+    finally:
+        _revive(node)
 
 
 @contextmanager
@@ -113,17 +115,21 @@ def power_loss(machine: Machine) -> Iterator[float]:
     """Its cables go dead, and all its processes end. It returns with only its files."""
     began = time.monotonic()
     machine.switch_off()
-    yield began
-    machine.boot()
-    _revive(machine)
+    try:
+        yield began
+    finally:
+        machine.boot()
+        _revive(machine)
 
 
 @contextmanager
 def pulled_cable(machine: Machine) -> Iterator[float]:
     """The interface to the clients loses its carrier."""
     machine.cables[0].pull()
-    yield time.monotonic()
-    machine.cables[0].plug()
+    try:
+        yield time.monotonic()
+    finally:
+        machine.cables[0].plug()
 
 
 @contextmanager
@@ -137,10 +143,13 @@ def partition(*machines: Machine, only: str = "", seconds: float = 0) -> Iterato
     name = f"partition{next(_partitions)}"
     timeout = f" timeout {round(seconds * 1000)}ms" if seconds else ""
     ports = ", ".join(each.cables[-1].port + timeout for each in machines)
-    rules = DROPPING[only] if only else " ".join(DROPPING.values())
+    # Without ARP, a partition in one direction would soon hold in both.
+    rules = f"ether type arp accept; {DROPPING[only]}" if only else " ".join(DROPPING.values())
     switch.run("nft", PARTITION.format(name=name, ports=ports, rules=rules))
-    yield time.monotonic()
-    switch.run("nft", "delete", "table", "bridge", name)
+    try:
+        yield time.monotonic()
+    finally:
+        switch.run("nft", "delete", "table", "bridge", name)
 
 
 # What an operator does.
@@ -152,8 +161,10 @@ def switchover(leader: Node, to: Node | None = None) -> Iterator[float]:
     target = {"to": to.node_id} if to else {}
     with ThreadPoolExecutor(1) as operator:
         request = operator.submit(leader.call, "transfer_leader", LIMIT_SECONDS, **target)
-        yield time.monotonic()
-        request.result()
+        try:
+            yield time.monotonic()
+        finally:
+            request.result()
 
 
 @contextmanager
@@ -161,8 +172,10 @@ def stop(node: Node) -> Iterator[float]:
     """The daemon is stopped, and started afterwards, as in an upgrade."""
     began = time.monotonic()
     assert node.stop() == 0, f"{node.node_id} has not stopped cleanly"
-    yield began
-    node.start()
+    try:
+        yield began
+    finally:
+        node.start()
 
 
 MOVES = {"kill": kill, "power-loss": power_loss, "switchover": switchover}

@@ -121,7 +121,7 @@ class Node(ABC):
     def problems(self) -> list[str]:
         """Return the faults and warnings of its status."""
         status = self.ask("status")
-        return problems_in(status) if status else ["it does not answer"]
+        return degradations(GetStatus.result_of(status)) if status else ["it does not answer"]
 
     # Processes.
 
@@ -148,15 +148,14 @@ class Node(ABC):
     def kill(self) -> None:
         os.kill(self.pid, signal.SIGKILL)
 
+    def reload(self) -> None:
+        os.kill(self.pid, signal.SIGHUP)
+
     def pause(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
         os.kill(self.pid, signal.SIGCONT)
-
-
-def problems_in(status: dict[str, Any]) -> list[str]:
-    return degradations(GetStatus.result_of(status))
 
 
 def _has_open(pid: str, file: Path) -> bool:

@@ -6,6 +6,7 @@ also watches the wire, and it compares the status and the history with what the 
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -13,8 +14,11 @@ from datetime import datetime
 from enum import Enum
 from typing import Any, ClassVar
 
+from nefia.admin.why import degradations
+from nefia.api.cluster import GetStatus
+from nefia.api.faults import silent_voters, unreachable
 from tests.lab.clients import Client, Span
-from tests.lab.node import Node, problems_in
+from tests.lab.node import Node
 from tests.lab.owners import Owners
 from tests.opened import Opened
 from tests.waiting import SLOWDOWN, repeating
@@ -28,6 +32,10 @@ FAR_FACTOR = 2
 heartbeat, but a leader that is cut off serves until its lease ends."""
 EDGE_SECONDS = 0.5 * SLOWDOWN
 """An outage belongs to a recorded downtime if it comes this close to it."""
+RECORD_SECONDS = 20.0 * SLOWDOWN
+"""By this time after an outage, its record has waited for the devices and is in the history."""
+TRACEBACK = re.compile(r"Traceback|exc_info|\.py.{1,2}, line \d|\w at \w+\.py:\d")
+"""A traceback, the end of one, or the short forms in which nefia logs an exception."""
 SHOWN_CHARACTERS = 4000
 
 
@@ -51,17 +59,21 @@ class Observer(Opened):
         self._green_since: dict[tuple[str, float], float] = {}
         """By the client's address and the start of its outage."""
         self._green_outages: set[str] = set()
+        self._downtimes: dict[float, Span] = {}
+        """Those of the history, by their end."""
+        self._history_read_at = 0.0
 
     def waive(self, check: Check, *, because: str) -> None:
-        """Do without one check at this site."""
+        """Do without one check at this site, from now on."""
         assert because
+        self.check()
         self._waived.add(check)
 
     def open(self, stack: ExitStack) -> None:
         Observer.active.append(self)
         stack.callback(Observer.active.remove, self)
         stack.push(self._conclude)
-        stack.enter_context(repeating(self._compare_status, LOOK_SECONDS))
+        stack.enter_context(repeating(self._look, LOOK_SECONDS))
 
     def _conclude(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         found = self._new_findings()
@@ -105,8 +117,15 @@ class Observer(Opened):
     def _tracebacks(self) -> Iterator[str]:
         for node in self._nodes():
             for number, line in enumerate(node.log_text.splitlines(), 1):
-                if "Traceback" in line:
+                if TRACEBACK.search(line):
                     yield f"{node.node_id} has logged it in line {number}: {line}"
+
+    def _look(self) -> None:
+        self._compare_status()
+        # At the test's end, the machines with the record may be gone.
+        ends = [outage.ended for client in self.clients for outage in client.outages[-1:]]
+        if any(self._history_read_at < each + RECORD_SECONDS < time.time() for each in ends):
+            self._read_history()
 
     def _compare_status(self) -> None:
         """The nodes are asked only in a longer outage, so that a measurement is not disturbed."""
@@ -121,10 +140,13 @@ class Observer(Opened):
                 self._green_outages.add(f"{address} did not answer from {_clock(began)} on")
 
     def _wrong_downtimes(self) -> Iterator[str]:
+        if self.clients:
+            self._read_history()
         for client in self.clients:
-            for recorded in _recorded_downtimes(self._history()):
+            for recorded in [*self._downtimes.values()]:
                 around = Span(recorded.began - EDGE_SECONDS, recorded.ended + EDGE_SECONDS)
-                if any(each.overlaps(recorded) for each in client.absences):
+                core = Span(min(recorded.began + EDGE_SECONDS, recorded.ended), recorded.ended)
+                if any(each.overlaps(core) for each in client.absences):
                     continue
                 seen = sum(each.seconds for each in client.outages if each.overlaps(around))
                 if _are_far_apart(recorded.seconds, seen):
@@ -133,23 +155,27 @@ class Observer(Opened):
                         f"but {client.address} did not answer for {seen:.1f} s"
                     )
 
-    def _history(self) -> list[dict[str, Any]]:
-        """Return the events of the node that has the newest."""
+    def _read_history(self) -> None:
+        self._history_read_at = time.time()
         answers = [node.ask("history", consistency="local", limit=1000) for node in self._nodes()]
         histories = [each["events"] for each in answers if each and each["events"]]
-        return max(histories, key=lambda events: events[-1]["number"], default=[])
+        newest = max(histories, key=lambda events: events[-1]["number"], default=[])
+        self._downtimes |= {each.ended: each for each in _recorded_downtimes(newest)}
 
 
 def _is_green(node: Node) -> bool:
-    """Tell whether it leads, should run all its services, and reports no problem."""
+    """Tell whether it leads, should run all its services, and reports nothing that explains an
+    outage. A dead standby explains none, and neither does a worker that is finishing its job."""
     status = node.ask("status")
     if not (status and status["is_leader"] and status["services"]):
         return False
     if not all(each["wanted"] for each in status["services"]):
         return False
-    if _has_jobs(node):  # A worker that is finishing its job explains no outage.
+    if _has_jobs(node):
         status["services"] = [each for each in status["services"] if each["state"] != "stopping"]
-    return not problems_in(status)
+    shown = GetStatus.result_of(status)
+    dead_standbys = {str(unreachable(each)) for each in silent_voters(shown)}
+    return dead_standbys.issuperset(degradations(shown))
 
 
 def _has_jobs(node: Node) -> bool:

@@ -23,7 +23,9 @@ OUTAGE_SECONDS = LASTING_SECONDS + 4
 NO_PINGS = "net.ipv4.icmp_echo_ignore_all"
 
 
-@pytest.mark.parametrize("address", [f"{VIRTUAL_IP}/24", f"{VIRTUAL_IPV6}/64"])
+@pytest.mark.parametrize(
+    "address", [pytest.param(f"{VIRTUAL_IP}/24", marks=pytest.mark.smoke), f"{VIRTUAL_IPV6}/64"]
+)
 def test_it_sees_a_second_owner(workdir, address):
     with Site(workdir, count=1, network=DUAL_STACK) as site:
         site.form(virtual_ip(address))
@@ -37,6 +39,7 @@ def test_it_sees_a_second_owner(workdir, address):
             site.observer.check()
 
 
+@pytest.mark.smoke
 def test_it_fails_a_block_for_a_traceback_unless_that_is_waived(workdir):
     def crash(site):
         [machine] = site.machines
@@ -46,22 +49,24 @@ def test_it_fails_a_block_for_a_traceback_unless_that_is_waived(workdir):
 
     with pytest.raises(AssertionError, match="traceback: node-1"), Site(workdir, count=1) as site:
         crash(site)
-    with Site(workdir, count=1) as site:
+    with Site(workdir / "waived", count=1) as site:
         site.observer.waive(Check.TRACEBACK, because="the program crashes on purpose")
         crash(site)
 
 
 def test_it_sees_an_outage_that_the_status_and_the_history_hide(site):
     old = site.form(virtual_ip())
-    new = site.others(site.settle())[0]
+    standbys = site.others(site.settle())
     client = site.add_client(VIRTUAL_IP)
-    new.run("sysctl", f"{NO_PINGS}=1")
+    for each in standbys:
+        each.run("sysctl", f"{NO_PINGS}=1")
 
-    with faults.switchover(old, to=new):
-        site.record_of_move(site.serving(but=old))
+    with faults.kill(old):
+        new = site.serving(but=old)
+        site.record_of_move(new)
         time.sleep(OUTAGE_SECONDS)
-    new.run("sysctl", f"{NO_PINGS}=0")
-    client.await_service()
+        new.run("sysctl", f"{NO_PINGS}=0")
+        client.await_service()
 
     with pytest.raises(AssertionError, match=r"(?s)a wrong downtime.*beside a green status"):
         site.observer.check()
