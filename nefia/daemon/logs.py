@@ -7,6 +7,7 @@ from typing import Any, TextIO, cast
 
 import structlog
 
+from nefia.base.log_exceptions import name_exception
 from nefia.base.log_format import (
     HEAD,
     LogFormat,
@@ -64,6 +65,7 @@ def configure(environ: Mapping[str, str]) -> None:
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
+            name_exception,
             add_message,
             writer.note_event,
             printable_values,

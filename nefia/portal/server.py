@@ -11,7 +11,6 @@ import gc
 import socket
 import ssl
 import sys
-import traceback
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import suppress
 from functools import partial
@@ -27,6 +26,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nefia.admin.socket_file import remove_stale
 from nefia.base.errors import AddressUnavailable, NefiaError, NoDaemon
 from nefia.base.http_server import STALLED_SECONDS, HttpServer
+from nefia.base.log_exceptions import name_exception
 from nefia.base.privileges import drop_privileges
 from nefia.base.streams import LISTEN_BACKLOG_CONNECTIONS
 from nefia.base.text import format_address, ip_of, parse_address, without_controls
@@ -55,7 +55,6 @@ MAX_CONNECTIONS_FOR_CLIENT = 32
 IDLE_SECONDS = 15.0
 OVERLOADED_SECONDS = 60.0
 """How long status warns after the server has dropped a request."""
-SHOWN_FRAMES = 3
 IP_FREEBIND = 15  # linux/in.h. It applies to IPv6 too.
 
 LATE_IMPORTS = ("encodings.idna", "jinja2.debug")
@@ -246,11 +245,6 @@ async def _run_app(
 
 def _as_line(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
     """Format an event for the guard's log. An exception's text may quote a path or a cookie."""
-    if event.pop("exc_info", None) and (error := sys.exception()):
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        frames = traceback.extract_tb(error.__traceback__)[-SHOWN_FRAMES:]
-        places = " ".join(f"{Path(each.filename).name}:{each.lineno}" for each in frames)
-        event["error"] = f"{type(error).__name__} at {places}"
+    name_exception(None, "", event)
     fields = (f"{name}: {value}" for name, value in event.items() if name != "event")
     return without_controls("; ".join((event["event"], *fields)))

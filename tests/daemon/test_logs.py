@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from nefia.base.log_exceptions import name_exception
 from nefia.daemon.log_writer import MAX_WAITING_BYTES, LogWriter
 from nefia.daemon.logs import printable_values, renderer_for
 from tests.waiting import LIMIT_SECONDS
@@ -24,6 +26,15 @@ def test_nothing_in_a_log_controls_a_terminal() -> None:
         "count": 1,
         "who": "Zoë 節",
     }
+
+
+def test_a_caught_exception_is_named_with_its_place_and_without_its_text() -> None:
+    try:
+        raise KeyError("a secret")
+    except KeyError:
+        told = name_exception(None, "", {"exc_info": True})
+    assert re.fullmatch(r"KeyError at test_\w+\.py:\d+", told.pop("error"))
+    assert told == {}
 
 
 def test_a_trace_keeps_its_lines() -> None:

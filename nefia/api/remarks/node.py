@@ -632,7 +632,7 @@ class SourceFailed(StatusWarning, tag="conditions_unknown"):
     """A part of the daemon has failed to say what is wrong, so other warnings may be missing."""
 
     says = "warnings may be missing, because {source} has raised {kind}; see this node's log"
-    remedy = "That is a bug in nefia. Report it, with the traceback from that node's log."
+    remedy = "That is a bug in nefia. Report it, with the error from that node's log."
     source: Public[str]
     """The function."""
     kind: Public[str]
