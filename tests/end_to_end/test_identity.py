@@ -102,9 +102,7 @@ def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params:
 def test_each_certificate_gets_its_expected_result(workdir: Path) -> None:
     with new_cluster(workdir, raft=PATIENT, tls=True) as cluster:
         lenient = cluster.daemons[2]
-        config = json.loads(lenient.config.read_text())
-        config["cluster"]["tls_require_names"] = False
-        lenient.config.write_text(json.dumps(config))
+        lenient.configure(cluster={"tls_require_names": False})
         leader, other, _ = cluster.form().daemons
         assert [d for d in cluster.daemons if "event=names_not_required" in d.log_text] == [lenient]
         cluster.lead_with(leader)

@@ -1,6 +1,5 @@
 """`nefia queue work` as a process, on real daemons: its signals, its lease, and a switchover."""
 
-import json
 import os
 import signal
 import subprocess
@@ -121,8 +120,7 @@ def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
             own = [*run, "--", "sh", "-c", script, str(tmp_path)]
             service = {"name": "work", "kind": "command", "run": own, "stop_timeout": "1m"}
             service["env"] = {"DSN": "postgres://secret"}
-            config = json.loads(node.config.read_text()) | {"services": [service]}
-            node.config.write_text(json.dumps(config))
+            node.configure(services=[service])
         leader = cluster.form().wait_leader()
         task_id = begun(leader, tmp_path)
         moved = leader.cli("cluster", "transfer-leader")
@@ -146,8 +144,7 @@ def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
     service = {"name": "work", "kind": "command", "run": run, "stop_timeout": "2s"}
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
         [node] = cluster.daemons
-        config = json.loads(node.config.read_text()) | {"services": [service]}
-        node.config.write_text(json.dumps(config))
+        node.configure(services=[service])
         cluster.form().wait_leader()
         begun(node, tmp_path)
         begun(node, tmp_path)

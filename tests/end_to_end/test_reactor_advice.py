@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 
@@ -52,8 +51,7 @@ def test_a_dead_alert_shows_on_every_node_until_it_is_delivered(workdir):
 def test_the_advice_for_a_full_state_makes_room(workdir):
     with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         [daemon] = cluster.daemons
-        config = json.loads(daemon.config.read_text())
-        daemon.config.write_text(json.dumps(config | {"state_limit": "1MiB"}))
+        daemon.configure(state_limit="1MiB")
         cluster.form()
         until(lambda: daemon.status()["state_size"]["limit_bytes"], "the limit")
         kept = daemon.call("queue_push", queue="small", payload=1)["task"]

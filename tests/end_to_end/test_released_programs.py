@@ -48,8 +48,7 @@ def nodes(tmp_path_factory):
     reactor |= {"token_file": str(workdir / "token"), "max_connections": 10}
     with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         for daemon in cluster.daemons:
-            settings = json.loads(daemon.config.read_text()) | {"services": [reactor]}
-            daemon.config.write_text(json.dumps(settings))
+            daemon.configure(services=[reactor])
         leader = cluster.form().wait_leader()
         [follower] = set(cluster.daemons) - {leader}
         yield leader, follower, f"ws://{address}"

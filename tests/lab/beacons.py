@@ -16,7 +16,7 @@ from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnec
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
 from tests.lab.cluster import Cluster, all_tasks
-from tests.lab.crashes import move_leader
+from tests.lab.crashes import crash_leader, switch_over
 from tests.lab.daemon import Daemon
 from tests.lab.reactors import with_reactors
 from tests.waiting import until
@@ -128,7 +128,8 @@ def send_through_failovers(
     beacons.start()
     for number in range(1, failovers + 1):
         beacons.wait_for(number * events // (failovers + 1))
-        move_leader(cluster, number)
+        move = crash_leader if number % 2 else switch_over
+        move(cluster)
     beacons.join(rest_seconds)
     assert beacons.acknowledged == events, f"{beacons.acknowledged} of {events} are acknowledged"
     cluster.wait_healthy()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 
 from nefia.base.errors import NefiaError
@@ -13,7 +13,7 @@ from tests.lab.daemon import Daemon
 from tests.waiting import until
 
 
-def elections(leader: Daemon) -> dict[int, float]:
+def election_times(leader: Daemon) -> dict[int, float]:
     """Return the time of each term's election, from the history."""
     lines = leader.call("history", consistency="local", limit=1000)["events"]
     elected = (line for line in lines if line["kind"] == "elected")
@@ -24,7 +24,7 @@ def recorded_leader(cluster: Cluster) -> Daemon:
     """Return the leader as soon as its election is committed."""
     leader = cluster.wait_leader()
     term = leader.status()["term"]
-    until(lambda: max(elections(leader)) >= term, "the election is in the history")
+    until(lambda: max(election_times(leader)) >= term, "the election is in the history")
     return leader
 
 
@@ -35,13 +35,17 @@ def crash_leader(cluster: Cluster) -> None:
     leader.wait_ready()
 
 
-def move_leader(cluster: Cluster, number: int) -> None:
-    """An odd move is a crash. An even move is a switchover, which a busy leader may refuse."""
-    if number % 2:
-        crash_leader(cluster)
-    else:
-        with suppress(NefiaError), faults.switchover(cluster.wait_leader()):
-            pass
+def switch_over(cluster: Cluster) -> None:
+    """A busy leader may refuse, so ask until a switchover has succeeded."""
+
+    def succeeds() -> bool:
+        try:
+            with faults.switchover(cluster.wait_leader()):
+                return True
+        except NefiaError:
+            return False
+
+    until(succeeds, "a switchover succeeds")
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from tests.lab import faults
 from tests.lab.company import PUBLIC_IP, SERVER, Company
 from tests.lab.first_hub import CONNECT, DIALOGUE, answer_setup, invite_laptop, printed_link
 from tests.lab.machines.base import Kind, Machine
-from tests.lab.machines.container import INSIDE, ContainerMachine
+from tests.lab.machines.container import INSIDE, ContainerMachine, kill_container, pause_container
 from tests.lab.machines.images import scratch
 from tests.lab.procedures import MANUAL, VIRTUAL_IP, status_of
 from tests.lab.site import Site
@@ -128,19 +128,17 @@ def await_successor(company: Company, old: Machine) -> None:
 
 
 def kill(company: Company, node: ContainerMachine) -> None:
-    node.type("docker kill nefia")
-    await_successor(company, node)
-    assert any(re.match("table .*nefia", it) for it in leftovers(node)), "nothing fences the host"
-    node.start()
+    with kill_container(node):
+        await_successor(company, node)
+        assert any(re.match("table .*nefia", it) for it in leftovers(node)), "nothing fences it"
     patiently(lambda: status_of(node).get("state") == "Follower", "it follows")
     assert "portal_socket_failed" not in node.log_text, "the portal cannot have its ports again"
 
 
 def pause(company: Company, node: ContainerMachine) -> None:
-    node.type("docker pause nefia")
-    await_successor(company, node)
-    assert "wg0" in leftovers(node), "the page says that the link stays"
-    node.type("docker unpause nefia")
+    with pause_container(node):
+        await_successor(company, node)
+        assert "wg0" in leftovers(node), "the page says that the link stays"
 
 
 def replace_containers(company: Company, leader: ContainerMachine, version: str) -> None:

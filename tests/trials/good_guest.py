@@ -151,8 +151,8 @@ class GuestHub:
     def fail_over(self) -> None:
         self.site.leader().type("nefia cluster transfer-leader")
         self.check("a switchover")
-        with faults.kill_with_guard(self.site.leader()):
-            self.site.serving()
+        # Unlike `faults.kill_with_guard`, this leaves no watchdog that could clean up.
+        self.site.leader().type("systemctl kill --signal=KILL nefia nefia-guard")
         self.check("a kill of the daemon and the guard")
 
     def take_the_name(self) -> None:
@@ -190,6 +190,7 @@ class GuestHub:
         self.check("a reboot", phase)
 
     def remove(self) -> None:
+        self.site.observer.check()  # The history is about to be deleted.
         self.client.leave(because="nefia is removed")
         self.site.machines[-1].type("/root/prepare-host --remove")
         for machine in self.site.machines:

@@ -34,7 +34,7 @@ LABELS = {str(number): "x" * 1000 for number in range(64)}
 
 
 @withstood
-def test_request_ids(target: Target) -> None:
+def test_it_withstands_request_ids(target: Target) -> None:
     session = target.leader.call("session_open", host="h")["session"]["id"]
     with AdminClient(target.leader.socket) as client, suppress(NefiaError):
         for number in range(2000):
@@ -42,7 +42,7 @@ def test_request_ids(target: Target) -> None:
 
 
 @withstood
-def test_waiting_claims(target: Target) -> None:
+def test_it_withstands_waiting_claims(target: Target) -> None:
     for number, client in enumerate(target.clients(32)):
         queues = [f"{number}-{n}" for n in range(128)]
         client.sendall(
@@ -52,7 +52,7 @@ def test_waiting_claims(target: Target) -> None:
 
 
 @withstood
-def test_slow_watcher(target: Target) -> None:
+def test_it_withstands_slow_watcher(target: Target) -> None:
     [watcher] = target.clients(1)
     watcher.sendall(line("watch"))
     session = target.leader.call("session_open", host="h", labels=LABELS)["session"]["id"]
@@ -61,38 +61,38 @@ def test_slow_watcher(target: Target) -> None:
 
 
 @withstood
-def test_many_watchers(target: Target) -> None:
+def test_it_withstands_many_watchers(target: Target) -> None:
     for watcher in target.clients(64):
         watcher.sendall(line("watch"))
     flood(target.clients(1), line("queue_push", tasks=[{"payload": 1}] * 1000) * 100)
 
 
 @withstood
-def test_many_queues(target: Target) -> None:
+def test_it_withstands_many_queues(target: Target) -> None:
     target.fill(8, lambda number: {"queue": f"q{number}"})
     flood(target.clients(4), line("queue_stats") * 100, again=True)
     flood(target.browsers(60), b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 100)
 
 
 @withstood
-def test_many_priorities(target: Target) -> None:
+def test_it_withstands_many_priorities(target: Target) -> None:
     target.fill(100, lambda number: {"priority": number})
     flood(target.clients(1), line("queue_list", limit=1) * 100, again=True)
 
 
 @withstood
-def test_large_pushes(target: Target) -> None:
+def test_it_withstands_large_pushes(target: Target) -> None:
     flood(target.clients(8), line("queue_push", tasks=[{"payload": 1}] * 1000) * 25)
 
 
 @withstood
-def test_large_claims(target: Target) -> None:
+def test_it_withstands_large_claims(target: Target) -> None:
     target.fill(100)
     flood(target.clients(1), line("queue_claim", worker="w", limit=1000) * 1000)
 
 
 @withstood
-def test_releases(target: Target) -> None:
+def test_it_withstands_releases(target: Target) -> None:
     target.fill(100)
     for number in range(400):
         target.leader.call("queue_claim", worker="w", limit=250, request_id=str(number))
@@ -100,7 +100,7 @@ def test_releases(target: Target) -> None:
 
 
 @withstood
-def test_removals(target: Target) -> None:
+def test_it_withstands_removals(target: Target) -> None:
     target.fill(100)
     for thousand, client in enumerate(target.clients(100)):
         client.sendall(
@@ -110,14 +110,14 @@ def test_removals(target: Target) -> None:
 
 
 @withstood
-def test_large_removals(target: Target) -> None:
+def test_it_withstands_large_removals(target: Target) -> None:
     for _ in range(1000):
         target.leader.call("queue_push", payload=LARGE)
     target.leader.ask("queue_remove", ids=[str(number + 1) for number in range(1000)])
 
 
 @withstood
-def test_due_together(target: Target) -> None:
+def test_it_withstands_due_together(target: Target) -> None:
     due = time.monotonic() + 6
     target.fill(150, lambda _: {"delay": f"{max(due - time.monotonic(), 0):.3f}s"})
     time.sleep(max(due - time.monotonic() - 1, 0))
@@ -125,7 +125,7 @@ def test_due_together(target: Target) -> None:
 
 
 @withstood
-def test_one_key(target: Target) -> None:
+def test_it_withstands_one_key(target: Target) -> None:
     target.leader.call("queue_push", payload=LARGE, key="k")
     tasks = [{"payload": 1, "key": "k"}] * 1000
     flood(target.clients(1), line("queue_push", tasks=tasks) * 4)
@@ -134,42 +134,42 @@ def test_one_key(target: Target) -> None:
 
 
 @withstood
-def test_large_answers(target: Target) -> None:
+def test_it_withstands_large_answers(target: Target) -> None:
     task = target.leader.call("queue_push", payload=LARGE)["task"]["id"]
     cancels = [line("queue_cancel", id=task, request_id=str(number)) for number in range(4000)]
     flood(target.clients(4), b"".join(cancels))
 
 
 @withstood
-def test_unknown_actions(target: Target) -> None:
+def test_it_withstands_unknown_actions(target: Target) -> None:
     flood(target.clients(4), line("queue_session_service") * 2000, again=True)
 
 
 @withstood
-def test_empty_lines(target: Target) -> None:
+def test_it_withstands_empty_lines(target: Target) -> None:
     flood(target.clients(200), b"\n" * 4000)
 
 
 @withstood
-def test_many_requests(target: Target) -> None:
+def test_it_withstands_many_requests(target: Target) -> None:
     # The leader would answer only when it has worked off the backlog.
     target.witness = target.follower
     flood(target.clients(200), line("status") * 4096, reads=False)
 
 
 @withstood
-def test_long_lines(target: Target) -> None:
+def test_it_withstands_long_lines(target: Target) -> None:
     all_at_once(target.clients(500), line("queue_push", payload=[0.5] * 250_000))
 
 
 @withstood
-def test_padded_reads(target: Target) -> None:
+def test_it_withstands_padded_reads(target: Target) -> None:
     target.leader.call("queue_push", payload=LARGE)
     flood(target.clients(4), b" " * 1_000_000 + line("queue_list"), again=True, reads=False)
 
 
 @withstood
-def test_forwarded(target: Target) -> None:
+def test_it_withstands_forwarded(target: Target) -> None:
     ack = line("queue_ack", id="1", token=1, result=[[]] * 40_000, forward=True)
     flood(target.clients(4, target.follower), ack, again=True)
 
@@ -183,12 +183,12 @@ def event(size: int) -> bytes:
 
 
 @withstood
-def test_large_events(target: Target) -> None:
+def test_it_withstands_large_events(target: Target) -> None:
     all_at_once(target.beacons(100), event(21_000))
 
 
 @withstood
-def test_small_events(target: Target) -> None:
+def test_it_withstands_small_events(target: Target) -> None:
     flood(target.beacons(1000), event(1300) * 16)
 
 
@@ -196,18 +196,18 @@ def test_small_events(target: Target) -> None:
 
 
 @withstood
-def test_many_entries(target: Target) -> None:
+def test_it_withstands_many_entries(target: Target) -> None:
     body = b"\x05\x98" + b"\x01" * 5 + ENTRIES + b"\x00\x01"
     flood(target.strangers(4), frame(FrameKind.MESSAGE, body))
 
 
 @withstood
-def test_many_digests(target: Target) -> None:
+def test_it_withstands_many_digests(target: Target) -> None:
     flood(target.members(4, ASK), frame(FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES))
 
 
 @withstood
-def test_datagrams(target: Target) -> None:
+def test_it_withstands_datagrams(target: Target) -> None:
     sender = target.stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
     address = parse_address(target.leader.address)
     for size in (0, 32, 64, 65, 60_000) * 50_000:
@@ -215,12 +215,12 @@ def test_datagrams(target: Target) -> None:
 
 
 @withstood
-def test_pings(target: Target) -> None:
+def test_it_withstands_pings(target: Target) -> None:
     flood(target.strangers(60), frame(FrameKind.PING, b"") * 20_000, again=True)
 
 
 @withstood
-def test_pre_votes(target: Target) -> None:
+def test_it_withstands_pre_votes(target: Target) -> None:
     to = target.leader.node_id
     asked = PreVote(sender="s", recipient=to, term=0, round=1, last_log_index=0, last_log_term=0)
     [closed_port] = free_ports(1)
@@ -249,40 +249,40 @@ UNFINISHED = frame(FrameKind.REQUEST, bytes(MAX_FRAME_BYTES - 1))[:-1]
 
 
 @withstood
-def test_pongs(target: Target) -> None:
+def test_it_withstands_pongs(target: Target) -> None:
     flood(dialled_back(target), frame(FrameKind.PONG, b"") * 20_000, again=True)
 
 
 @withstood
-def test_unfinished_frames(target: Target) -> None:
+def test_it_withstands_unfinished_frames(target: Target) -> None:
     flood(target.strangers(60), UNFINISHED)
 
 
 @withstood
-def test_unfinished_of_guests(target: Target) -> None:
+def test_it_withstands_unfinished_of_guests(target: Target) -> None:
     lanes = dialled_back(target)
     flood(lanes + [target.caller(f"guest-{n % 16}", WAIT) for n in range(128)], UNFINISHED)
 
 
 @withstood
-def test_unfinished_of_members(target: Target) -> None:
+def test_it_withstands_unfinished_of_members(target: Target) -> None:
     flood(target.members(128), UNFINISHED)
 
 
 @withstood
-def test_long_requests(target: Target) -> None:
+def test_it_withstands_long_requests(target: Target) -> None:
     request = line("queue_push", payload=[[]] * 45_000, priority="x").strip()
     all_at_once(target.members(100), frame(FrameKind.REQUEST, request))
 
 
 @withstood
-def test_long_readiness(target: Target) -> None:
+def test_it_withstands_long_readiness(target: Target) -> None:
     body = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 8_000_000])
     flood(target.members(1, ASK), frame(FrameKind.REQUEST, body))
 
 
 @withstood
-def test_absurd_questions(target: Target) -> None:
+def test_it_withstands_absurd_questions(target: Target) -> None:
     numbers = (-(2**63), -1, 0, 1, 3, 2**64 - 1)
     bodies = [b"\x01" + msgspec.msgpack.encode([a, b, 1]) for a in numbers for b in numbers]
     bodies += [b"\x03" + msgspec.msgpack.encode(["", each, True, []]) for each in numbers]

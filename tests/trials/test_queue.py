@@ -18,7 +18,7 @@ from attrs import define, field
 
 from nefia.base.clock import BootClock
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
-from tests.lab.crashes import move_leader
+from tests.lab.crashes import crash_leader, switch_over
 from tests.lab.daemon import Daemon
 from tests.manual.workers import work_through_crashes
 from tests.waiting import until
@@ -120,7 +120,8 @@ def go_through(cluster: Cluster, tasks: int, failovers: int) -> None:
     for number in range(batches):
         until(lambda: _push(cluster, f"batch {number}"), "a batch is pushed")  # noqa: B023
         if number % max(1, batches // (failovers + 1)) == 0 and number and failovers:
-            move_leader(cluster, failovers)
+            move = crash_leader if failovers % 2 else switch_over
+            move(cluster)
             failovers -= 1
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.lab import faults
 from tests.lab.beacons import send_through_failovers
 from tests.lab.cluster import new_cluster
-from tests.lab.crashes import elections, recorded_leader
+from tests.lab.crashes import election_times, recorded_leader
 from tests.lab.reactors import send_event, with_reactors
 from tests.lab.webhook import Receiver, assert_no_secret_is_kept
 from tests.waiting import until
@@ -70,7 +70,7 @@ def test_a_webhook_soon_hears_of_each_election(workdir, sized, in_a_row):
 
     with hook.listening(), new_cluster(workdir, 2 * in_a_row + 1) as cluster:
         with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(workdir)]}])
-        before = max(elections(cluster.form().wait_leader()))
+        before = max(election_times(cluster.form().wait_leader()))
         for _ in range(rounds):
             with ExitStack() as kills:
                 for _ in range(in_a_row):
@@ -79,7 +79,7 @@ def test_a_webhook_soon_hears_of_each_election(workdir, sized, in_a_row):
                     lambda: cluster.wait_leader().status()["term"] in heard(), "the last is heard"
                 )
             cluster.wait_healthy()
-        elected = elections(cluster.wait_leader())
+        elected = election_times(cluster.wait_leader())
         until(lambda: heard().keys() >= elected.keys(), "each failover is heard")
     delays = [heard()[term] - at for term, at in elected.items() if term > before]
     assert len(delays) >= rounds * in_a_row, "the history lacks an election"

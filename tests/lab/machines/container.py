@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import subprocess
 from abc import abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -71,3 +72,21 @@ class ContainerMachine(Machine):
     @abstractmethod
     def text_of(self, record: str) -> str:
         """Return what the container has written, given a line of the engine's log."""
+
+
+# The faults that only a container has.
+
+
+@contextmanager
+def kill_container(machine: ContainerMachine) -> Iterator[None]:
+    """All of nefia's processes die at once. The engine takes that for a stop."""
+    machine.type("docker kill nefia")
+    yield
+    machine.start()
+
+
+@contextmanager
+def pause_container(machine: ContainerMachine) -> Iterator[None]:
+    machine.type("docker pause nefia")
+    yield
+    machine.type("docker unpause nefia")

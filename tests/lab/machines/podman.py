@@ -101,7 +101,7 @@ def build_image() -> Path:
 
 
 class PodmanMachine(ContainerMachine):
-    """It shares the test's files. A power loss leaves it the volume, but not the container."""
+    """It shares the test's files. It has no init, so it cannot return from a power loss."""
 
     def __init__(self, place: Place, store: Path) -> None:
         super().__init__(place)
@@ -109,6 +109,7 @@ class PodmanMachine(ContainerMachine):
         self._store = store
 
     def start_system(self, power: ExitStack) -> None:
+        assert not self.volume.exists(), "nothing would start its container: use a DockerMachine"
         self.root = Path(f"/proc/{self.host.pid}/root")
         with_podman = environment(self.directory, self._store)
         self.prefix = (*self.host.prefix, *with_podman, "env", "-C", str(ROOT))
