@@ -8,7 +8,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ from nefia.base.text import parse_duration
 from nefia.daemon.daemon import STOP_SECONDS
 from nefia.daemon.runtime import ServiceManager
 from tests import ROOT
+from tests.lab.cluster import Cluster
 from tests.lab.daemon import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
@@ -79,14 +80,9 @@ def managed(
     if watchdog:
         monkeypatch.setenv("WATCHDOG_USEC", str(round(watchdog * 1e6)))
     daemon = Daemon(workdir, "node-1", address or f"127.0.0.1:{free_ports(1)[0]}")
-    try:
+    with closing(manager), Cluster([daemon]):
         daemon.start()
         yield daemon, manager
-    finally:
-        if daemon.process is not None and daemon.process.poll() is None:
-            daemon.resume()
-            daemon.kill()
-        manager.close()
 
 
 @pytest.mark.parametrize("abstract", [False, True])
@@ -182,12 +178,10 @@ def test_a_missing_manager_does_not_stop_the_daemon(
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(workdir / "nobody"))
     daemon = Daemon(workdir, "node-1", f"127.0.0.1:{free_ports(1)[0]}")
-    daemon.start()
-    try:
+    with Cluster([daemon]):
+        daemon.start()
         daemon.wait_ready()
         assert daemon.stop() == 0
-    finally:
-        daemon.kill()
 
 
 def settings(unit: Path = UNIT) -> dict[str, str]:
