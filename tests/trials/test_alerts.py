@@ -143,7 +143,8 @@ def test_a_lost_leader_causes_one_alert_and_one_all_clear(site: Site, inboxes: I
     with faults.power_loss(leader) as began:
         mail = inboxes.one_mail(f"{leader} is down")
         print(f"RESULT the mail about the leader came after {mail.at - began:.1f} s")
-        assert timeouts or mail.at - began < MAIL_SECONDS
+        is_patient = bool(timeouts)
+        assert is_patient or mail.at - began < MAIL_SECONDS
         assert f"Clients are served by {site.leader()}" in mail.text
     inboxes.one_mail("all clear")
     down, clear = inboxes.web.posts[posts:]
@@ -261,7 +262,8 @@ def test_the_nightly_backup_is_watched_and_restores_a_lost_site(
     made = len(store.files()) + 1  # One may be under way, with the notice still in its history.
     until(lambda: len(store.files()) > made, "a backup after the all-clear", PATIENCE_SECONDS)
 
-    site.observer.clients[0].leave(because="all machines are destroyed")
+    [client] = site.observer.clients
+    client.leave(because="all machines are destroyed")
     ca_key = (holder.root / CA_KEY).read_bytes()
     for machine in site.machines:
         machine.switch_off()

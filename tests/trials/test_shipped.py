@@ -100,11 +100,11 @@ def never_on_two(site: Site) -> Iterator[None]:
 
 
 @contextmanager
-def watched(hub: ManualHub) -> Iterator[None]:
-    """The hub must work again after the block, without an overlap or a lost change."""
+def watched(hub: ManualHub) -> Iterator[NspawnMachine]:
+    """Yield the leader. The hub must work again afterwards, without an overlap or a lost change."""
     with changes_go_on(hub.site), never_on_two(hub.site):
         with listening(hub.site, hub.remote):
-            yield
+            yield serving(hub.site)
         serving(hub.site)
 
 
@@ -162,42 +162,44 @@ def hub(site: Site, package: Path, earlier_hub: ManualHub) -> ManualHub:
     return earlier_hub
 
 
-@pytest.fixture
-def leader(site: Site, hub: ManualHub) -> Iterator[NspawnMachine]:
-    """The test is `watched`."""
-    with watched(hub):
-        yield serving(site)
-
-
 def test_the_rolling_upgrade_stops_each_daemon_before_its_guard(hub: ManualHub):
     for machine in hub.site.machines:
         assert "reason=SIGTERM" in machine.journal("nefia")
         assert "guard_lost" not in machine.journal("nefia")
 
 
-def test_the_services_move_after_a_power_loss(hub: ManualHub, leader: NspawnMachine):
-    with faults.power_loss(leader):
+def test_the_services_move_after_a_power_loss(hub: ManualHub):
+    with watched(hub) as leader, faults.power_loss(leader):
         await_successor(hub, leader)
 
 
-def test_the_services_move_in_a_switchover(site: Site, hub: ManualHub, leader: NspawnMachine):
-    lead_with(site, follower(site))
-    await_successor(hub, leader)
+def test_the_services_move_in_a_switchover(site: Site, hub: ManualHub):
+    with watched(hub) as leader:
+        lead_with(site, follower(site))
+        await_successor(hub, leader)
 
 
 @pytest.mark.parametrize("kill", [faults.kill, faults.kill_guard])
-def test_systemd_replaces_a_killed_process(site: Site, leader: NspawnMachine, kill):
-    started = invocations(site)
-    with kill(leader):
-        at_leisure(lambda: invocations(site) - started, "systemd starts the unit again")
+def test_systemd_replaces_a_killed_process(site: Site, hub: ManualHub, kill):
+    with watched(hub) as leader:
+        started = invocations(site)
+        with kill(leader):
+            at_leisure(lambda: invocations(site) - started, "systemd starts the unit again")
 
 
-def test_a_leader_returns_from_a_reboot(leader: NspawnMachine):
-    leader.reboot()
-    leader.wait_ready()
+def test_the_services_move_if_the_daemons_whole_unit_is_killed(hub: ManualHub):
+    with watched(hub) as leader:
+        leader.type("systemctl kill --signal=KILL nefia")
+        await_successor(hub, leader)
 
 
-def test_after_a_power_loss_the_daemon_waits_for_dhcp(site: Site, leader: NspawnMachine):
+def test_a_leader_returns_from_a_reboot(hub: ManualHub):
+    with watched(hub) as leader:
+        leader.reboot()
+        await_successor(hub, leader)
+
+
+def test_after_a_power_loss_the_daemon_waits_for_dhcp(site: Site, hub: ManualHub):
     without_address = set()
 
     def withhold_address(machine: Machine) -> None:
@@ -205,32 +207,34 @@ def test_after_a_power_loss_the_daemon_waits_for_dhcp(site: Site, leader: Nspawn
             machine.host.shell("ip link set eth0 down", "ip address flush dev eth0")
 
     site.at_boot(withhold_address)
-    with faults.power_loss(leader):
-        without_address.add(leader)
-    without_address.clear()
-    at_leisure(lambda: "Waiting" in leader.show("nefia", "StatusText"), "the daemon waits")
-    time.sleep(LATE_SECONDS)
-    leader.host.shell("ip link set eth0 up", f"ip address add {leader.ip}/24 dev eth0")
+    with watched(hub) as leader:
+        with faults.power_loss(leader):
+            without_address.add(leader)
+        without_address.clear()
+        at_leisure(lambda: "Waiting" in leader.show("nefia", "StatusText"), "the daemon waits")
+        time.sleep(LATE_SECONDS)
+        leader.host.shell("ip link set eth0 up", f"ip address add {leader.ip}/24 dev eth0")
 
 
 @pytest.mark.skipif(not has_freezer(), reason="needs the freezer of cgroup v1")
-def test_the_services_leave_a_stuck_guard(hub: ManualHub, leader: NspawnMachine):
+def test_the_services_leave_a_stuck_guard(hub: ManualHub):
     """The guard can neither run nor be killed, as when it waits for a lock in the kernel."""
-    with unkillable(leader.main_pid("nefia-guard")):
+    with watched(hub) as leader, unkillable(leader.main_pid("nefia-guard")):
         await_successor(hub, leader)
         assert not sleepers(leader), f"{leader} still runs {sleepers(leader)}"
 
 
-def test_the_admin_group_keeps_its_access_whatever_systemd_runs(site: Site, leader: NspawnMachine):
-    machine = follower(site)
-    machine.type("groupadd ops && useradd --groups ops ada && useradd eve")
-    machine.type("echo 'admin_group: ops' >> /etc/nefia/nefia.yaml")
-    for command in ("restart nefia", "reload nefia", "restart nefia-guard"):
-        machine.type(f"systemctl {command}")
-        machine.type("runuser -u ada -- nefia cluster status")
-    machine.type("runuser -u ada -- nefia --state-dir /var/lib/nefia cluster status")
-    assert "denied" in machine.type("runuser -u ada -- ls /var/lib/nefia", fails=True)
-    assert "may not" in machine.type("runuser -u eve -- nefia cluster status", fails=True)
+def test_the_admin_group_keeps_its_access_whatever_systemd_runs(site: Site, hub: ManualHub):
+    with watched(hub):
+        machine = follower(site)
+        machine.type("groupadd ops && useradd --groups ops ada && useradd eve")
+        machine.type("echo 'admin_group: ops' >> /etc/nefia/nefia.yaml")
+        for command in ("restart nefia", "reload nefia", "restart nefia-guard"):
+            machine.type(f"systemctl {command}")
+            machine.type("runuser -u ada -- nefia cluster status")
+        machine.type("runuser -u ada -- nefia --state-dir /var/lib/nefia cluster status")
+        assert "denied" in machine.type("runuser -u ada -- ls /var/lib/nefia", fails=True)
+        assert "may not" in machine.type("runuser -u eve -- nefia cluster status", fails=True)
 
 
 def test_the_sandbox_denies_the_guard_nothing(hub: ManualHub):
@@ -242,16 +246,17 @@ def test_the_sandbox_denies_the_guard_nothing(hub: ManualHub):
     assert "memory_not_locked" not in logged
 
 
-def test_a_reload_moves_nothing_and_fails_with_a_faulty_file(site: Site, leader: NspawnMachine):
-    term = leader.status()["term"]
-    leader.type("systemctl reload nefia")
-    machine = follower(site)
-    machine.type("systemctl reload nefia")
-    machine.type("echo 'broken: [' >> /etc/nefia/nefia.yaml; ! systemctl reload nefia")
-    machine.type("systemctl is-active nefia")
-    machine.type("sed -i '$d' /etc/nefia/nefia.yaml; systemctl reload nefia")
-    assert serving(site) is leader
-    assert leader.status()["term"] == term
+def test_a_reload_moves_nothing_and_fails_with_a_faulty_file(site: Site, hub: ManualHub):
+    with watched(hub) as leader:
+        term = leader.status()["term"]
+        leader.type("systemctl reload nefia")
+        machine = follower(site)
+        machine.type("systemctl reload nefia")
+        machine.type("echo 'broken: [' >> /etc/nefia/nefia.yaml; ! systemctl reload nefia")
+        machine.type("systemctl is-active nefia")
+        machine.type("sed -i '$d' /etc/nefia/nefia.yaml; systemctl reload nefia")
+        assert serving(site) is leader
+        assert leader.status()["term"] == term
 
 
 @pytest.fixture(scope="module")
@@ -275,24 +280,24 @@ def portal_ca(site: Site, hub: ManualHub) -> Path:
     return files.ca
 
 
-def test_the_portal_serves_port_443_and_is_not_root(
-    hub: ManualHub, portal_ca, leader: NspawnMachine
-):
-    link = re.findall(r"https://\S+", leader.type("nefia portal login ada"))[0]
-    assert "<form" in hub.remote.run(sys.executable, "-c", FETCH, link, str(portal_ca))
-    owner = leader.type("stat --format=%U:%a /var/lib/nefia/portal.sock")
-    assert owner == "nefia-portal:600\n"
-    reach = "runuser -u nefia-portal -- nefia --state-dir /var/lib/nefia cluster status"
-    assert "may not" in leader.type(reach, fails=True)
+def test_the_portal_serves_port_443_and_is_not_root(hub: ManualHub, portal_ca):
+    with watched(hub) as leader:
+        link = re.findall(r"https://\S+", leader.type("nefia portal login ada"))[0]
+        assert "<form" in hub.remote.run(sys.executable, "-c", FETCH, link, str(portal_ca))
+        owner = leader.type("stat --format=%U:%a /var/lib/nefia/portal.sock")
+        assert owner == "nefia-portal:600\n"
+        reach = "runuser -u nefia-portal -- nefia --state-dir /var/lib/nefia cluster status"
+        assert "may not" in leader.type(reach, fails=True)
 
 
-def test_the_sandbox_lets_the_daemon_enforce_access_rules(hub: ManualHub, leader: NspawnMachine):
-    machine = follower(hub.site)
-    with hub.client.away(because="no rule admits it"):
-        machine.type("nefia tunnel access allow staff hub --default none")
-        assert not hub.answers()
-        machine.type("nefia tunnel set laptop --group staff")
-    assert hub.answers()
+def test_the_sandbox_lets_the_daemon_enforce_access_rules(hub: ManualHub):
+    with watched(hub):
+        machine = follower(hub.site)
+        with hub.client.away(because="no rule admits it"):
+            machine.type("nefia tunnel access allow staff hub --default none")
+            assert not hub.answers()
+            machine.type("nefia tunnel set laptop --group staff")
+        assert hub.answers()
 
 
 def test_the_drill_passes(hub: ManualHub):
