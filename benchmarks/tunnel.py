@@ -9,7 +9,6 @@ come from the hub's own file, as when a hub moves to nefia. Commands are timed a
 from __future__ import annotations
 
 import argparse
-import json
 import statistics
 import tempfile
 import time
@@ -48,8 +47,7 @@ def measure(directory: Path, count: int) -> dict[str, float]:
     with Host() as host:
         daemon = Daemon(directory, "node-1", "127.0.0.1:9700", prefix=host.prefix)
         service = {"name": "wg0", "kind": "wireguard", "config": str(file), "start_timeout": "5m"}
-        values = json.loads(daemon.config.read_text()) | {"services": [service]}
-        daemon.config.write_text(json.dumps(values))
+        daemon.configure(services=[service])
 
         def await_hub() -> None:
             def runs() -> bool:

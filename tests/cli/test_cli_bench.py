@@ -6,7 +6,6 @@ import json
 import os
 import pty
 import re
-import shutil
 import signal
 import socket
 import subprocess
@@ -31,8 +30,8 @@ from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.state import limits
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import TASK, Answer, FakeDaemon, run
+from tests.lab.cluster import new_cluster
 from tests.lab.daemon import Daemon
-from tests.processes import free_ports
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -44,16 +43,11 @@ MEMBERS = {"members": [LEADER]}
 
 @pytest.fixture(scope="module")
 def daemon() -> Iterator[Daemon]:
-    directory = Path(tempfile.mkdtemp(prefix="nefia-"))
-    node = Daemon(directory, "node-1", f"127.0.0.1:{free_ports(1)[0]}")
-    assert node.cli("cluster", "init").returncode == 0
-    node.start()
-    try:
-        until(lambda: (node.ask("status") or {}).get("is_leader"), "node-1 leads")
-        yield node
-    finally:
-        node.kill()
-        shutil.rmtree(directory)
+    with (
+        tempfile.TemporaryDirectory(prefix="nefia-") as name,
+        new_cluster(Path(name), 1) as cluster,
+    ):
+        yield cluster.form().wait_leader()
 
 
 def counts(daemon: Daemon, queue: str) -> dict[str, int]:

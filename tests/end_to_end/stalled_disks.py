@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import signal
 import time
 
@@ -19,8 +18,7 @@ def outlast(directory, stalled, seconds):
     """Keep asking for changes within the context `stalled()`, which must cause no failover."""
     with new_cluster(directory, raft=PATIENT) as cluster:
         for daemon in cluster.daemons:
-            values = json.loads(daemon.config.read_text()) | {"services": [SERVICE]}
-            daemon.config.write_text(json.dumps(values))
+            daemon.configure(services=[SERVICE])
         leader = cluster.form().wait_healthy()
         until(lambda: leader.status()["services"][0]["state"] == "running", "the service runs")
         term, logged = leader.status()["term"], len(leader.log_text)

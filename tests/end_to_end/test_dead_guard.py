@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 from pathlib import Path
@@ -25,9 +24,8 @@ def test_its_address_is_removed_although_no_other_guard_comes(workdir: Path) -> 
     with Host() as host:
         prefix = (*host.prefix, "env", "NEFIA_GUARD=unit")
         daemon = Daemon(workdir, "node-1", "127.0.0.1:9700", raft=PATIENT, prefix=prefix)
-        config = json.loads(daemon.config.read_text()) | {"services": [VIRTUAL_IP]}
-        daemon.config.write_text(json.dumps(config))
-        guard = host.keep(*daemon.argv("guard"))
+        daemon.configure(services=[VIRTUAL_IP])
+        guard = host.keep("sh", "-c", f'exec "$@" 2>>{daemon.log}', "sh", *daemon.argv("guard"))
         with Cluster([daemon]) as cluster:
             cluster.form()
             until(lambda: VIRTUAL_IP["address"] in host.run("ip", "address"), "it is there")

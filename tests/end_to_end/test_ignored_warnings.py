@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import signal
-
 import pytest
 
 from nefia.base.errors import EXIT_DEGRADED
@@ -18,13 +14,13 @@ def test_an_ignored_warning_stays_visible_but_passes_the_check(cluster):
     leader = cluster.wait_healthy()
 
     def configure(**keys):
-        leader.config.write_text(json.dumps(json.loads(leader.config.read_text()) | keys))
+        leader.configure(**keys)
 
     def levels():
         return {each["code"]: each["level"] for each in leader.status().get("remarks", ())}
 
     def reload_until(level):
-        os.kill(leader.pid, signal.SIGHUP)
+        leader.reload()
         until(lambda: levels().get("restart_needed") == level, f"its level is {level}")
         return leader.cli("cluster", "status", "--check")
 

@@ -1,6 +1,5 @@
 """The loops of the daemon and the guard make no system call that could wait for a disk."""
 
-import json
 import re
 import signal
 import subprocess
@@ -83,8 +82,7 @@ def test_not_for_changes_queries_a_reload_or_a_lapsed_lease(workdir):
         [port] = free_ports(1)
         url = f"http://127.0.0.1:{port}"
         for daemon, more in ((first, {}), (second, {"http": {"listen": f"127.0.0.1:{port}"}})):
-            values = json.loads(daemon.config.read_text()) | {"services": services(url)} | more
-            daemon.config.write_text(json.dumps(values))
+            daemon.configure(services=services(url), **more)
         cluster.form().lead_with(first)
         until(lambda: "event=guard_ready" in second.log_text, "it has a guard")
         for pid in (second.pid, guard_pid(second)):

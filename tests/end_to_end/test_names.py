@@ -46,8 +46,7 @@ def publish(workdir, **ips):
 def member(workdir, host, name, services=(IDLE,)):
     address, tls = f"{name}.example.org:9700", certified(workdir, name)
     daemon = Daemon(workdir, name, address, raft=PATIENT, prefix=host.prefix, tls=tls)
-    values = json.loads(daemon.config.read_text()) | {"services": services}
-    daemon.config.write_text(json.dumps(values))
+    daemon.configure(services=services)
     return daemon
 
 

@@ -77,7 +77,7 @@ def test_every_file_that_a_command_names_is_checked_with_its_search_path(files: 
             assert f"services[0].on_promote: {says}" in refused.stderr
     config["services"][0]["on_promote"] = ["true"]
     files.daemon.config.write_text(json.dumps(config))
-    assert files.daemon.cli("config", "check").returncode == 0
+    files.daemon.ok("config", "check")
     path = f"PATH={spoiled}:{os.environ['PATH']}"
     refused = files.daemon.execute(["env", path, *files.daemon.argv("daemon")])
     assert refused.returncode == 2
@@ -106,4 +106,4 @@ def test_each_file_that_others_can_change_is_named_with_the_remedy(
     for line in expected:
         remedy = line.partition("; ")[2].removesuffix(": ").split()
         assert files.daemon.run(remedy).returncode == 0
-    assert files.daemon.cli("config", "check").returncode == 0
+    files.daemon.ok("config", "check")

@@ -12,6 +12,7 @@ from nefia.raft.timing import first_of_epoch
 from nefia.state.restore import Step, encode_step
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
+from tests.lab.observer import Check
 from tests.lab.patched import Patch, patched_tree
 from tests.state.crafted import CRAFTED, SOUND
 from tests.waiting import until
@@ -66,6 +67,7 @@ MISTAKE = Patch(
 
 def test_a_command_that_cannot_be_applied_crashes_no_node(workdir: Path) -> None:
     with patched_tree(MISTAKE) as tree, new_cluster(workdir, raft=PATIENT) as cluster:
+        cluster.observer.waive(Check.TRACEBACK, because="the planted bug raises")
         for daemon in cluster.daemons:
             daemon.prefix = ("env", "-C", str(tree))
         leader = cluster.form().wait_leader()

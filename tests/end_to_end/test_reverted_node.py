@@ -117,7 +117,7 @@ def test_the_runbook_for_one_node_and_for_all_raises_no_warning(cluster: Cluster
 
     for daemon in cluster.daemons:
         revert(daemon)
-    assert first.cli("cluster", "recover", "--lost", "node-2", "--lost", "node-3").returncode == 0
+    first.ok("cluster", "recover", "--lost", "node-2", "--lost", "node-3")
     first.start()
     cluster.wait_healthy()
     empty_and_add(second)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -59,7 +57,7 @@ def test_a_second_init_is_refused_and_names_the_cluster(cluster: Cluster) -> Non
     again = first.cli("cluster", "init")
     assert again.returncode == 5
     assert cluster_id in again.stderr
-    assert first.cli("cluster", "init", "--if-needed").returncode == 0
+    first.ok("cluster", "init", "--if-needed")
     assert second.cli("cluster", "init").returncode == 5, "it belongs to the cluster by now"
 
 
@@ -147,7 +145,7 @@ def test_a_single_node_runs_without_a_cluster(workdir: Path) -> None:
         node.start()
         node.wait_ready()
         cluster.wait_leader()
-        assert node.cli("queue", "push", '{"a": 1}').returncode == 0
+        node.ok("queue", "push", '{"a": 1}')
         assert "add-peer" not in node.log_text, "it waits for nobody"
         told = node.cli("cluster", "members")
         assert told.returncode == 4
@@ -179,7 +177,7 @@ def test_a_node_that_was_reloaded_alone_is_warned_of(workdir: Path) -> None:
 
         def reload(services: list[dict[str, str]]) -> None:
             second.config.write_text(json.dumps(equal | {"services": services}))
-            os.kill(second.pid, signal.SIGHUP)
+            second.reload()
 
         assert "warning" not in second.call("status")
         reload([reactor])
@@ -197,7 +195,7 @@ def test_a_reload_reports_the_settings_that_it_did_not_apply(workdir: Path) -> N
 
         def reload(text: str) -> None:
             node.config.write_text(text)
-            os.kill(node.pid, signal.SIGHUP)
+            node.reload()
 
         def warned_of(what: str) -> bool:
             return what in node.call("status").get("warning", "")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ from nefia.base.errors import EXIT_DEGRADED
 from tests.lab import faults
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT
-from tests.lab.disks import needs_mount, small_disk
+from tests.lab.disks import frozen, needs_mount, small_disk
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -28,7 +27,7 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
     leader = cluster.wait_healthy()
     at = cluster.daemons.index(leader)
     one, other = (d for d in cluster.daemons if d is not leader)
-    assert leader.cli("cluster", "status", "--check").returncode == 0
+    leader.ok("cluster", "status", "--check")
     assert f"{leader.node_id} is the leader." in why(cluster, at)
     assert "The cluster survives the failure of 1 voter." in why(cluster, at)
     assert f"{one.node_id} is a follower and can take over" in why(
@@ -70,13 +69,10 @@ def test_a_frozen_file_system_is_named_on_both_nodes(workdir: Path) -> None:
     said = "changes fail, because the disk has stalled on node-2"
     with small_disk(follower.state_dir), cluster:
         cluster.form().lead_with(leader)
-        subprocess.run(["fsfreeze", "--freeze", follower.state_dir], check=True)
-        try:
+        with frozen(follower.state_dir):
             assert leader.ask("queue_push", timeout=0.2, payload="frozen") is None
             until(lambda: said in why(cluster, 0), "the leader names the disk")
             assert said in why(cluster, 1)
             assert "unreachable" not in why(cluster, 0)
             assert follower.cli("cluster", "status", "--check").returncode == EXIT_DEGRADED
-        finally:
-            subprocess.run(["fsfreeze", "--unfreeze", follower.state_dir], check=True)
         until(lambda: leader.cli("cluster", "status", "--check").returncode == 0, "all is well")
