@@ -8,6 +8,7 @@ import re
 import shlex
 import shutil
 import signal
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -16,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from nefia.hub.dns.messages import NO_ERROR
+from tests.alerts.servers import WebServer
 from tests.lab import faults
 from tests.lab.conversations import Conversation, lost_among
 from tests.lab.dns import (
@@ -271,6 +273,25 @@ def test_a_failing_resolver_moves_the_hub_to_each_node_once_and_the_tunnel_serve
     hub.await_names()
 
 
+def test_a_chat_hears_of_a_dead_upstream_and_of_a_dead_resolver(workdir):
+    def hears(words: str) -> str:
+        return at_leisure(lambda: [it for it in chat.posts if words in it], words, 120)[0]
+
+    with Site(workdir, count=1) as site:
+        hub = DnsHub(site)
+        leader = hub.switch_on()
+        chat = hub.server.call(lambda: site.add(WebServer(SERVER)))
+        subprocess.run(leader.argv("alerts", "add"), input=chat.chat_url, text=True, check=True)
+
+        with hub.old.silent():
+            assert "Some clients are" in hears("cannot resolve names outside the VPN")
+        hears("all clear")
+        with dnsmasq_replaced(leader, '[ "$1" = --test ]'):
+            os.kill(resolvers_on(leader.host)[0], signal.SIGKILL)
+            assert "Clients are NOT fully served" in hears("wg0:dns")
+        print(*chat.posts, sep="\n")
+
+
 def test_names_follow_the_devices_among_6000(workdir):
     with Site(workdir, count=1) as site:
         hub = DnsHub(site)
@@ -295,14 +316,23 @@ def test_names_follow_the_devices_among_6000(workdir):
 
 
 def test_it_waits_for_the_last_member_of_an_older_release(site: Site):
-    older = site.machines[-1]
-    older.release = "fbd323d"
-    hub = DnsHub(site)
-    leader = site.leader()
-    assert "upgrade all members" in leader.refused(*ON, "--upstream", hub.old.ip)
+    def upgrade(machine: Machine) -> None:
+        with faults.stop(machine):
+            machine.release = None
+        site.settle()
 
-    with faults.stop(older):
-        older.release = None
+    for each in site.machines:
+        each.release = "fbd323d"
+    hub = DnsHub(site)
+    older = site.leader()
+    for each in site.others(older):
+        upgrade(each)
+    with faults.switchover(older):
+        leader = site.serving(but=older)
+    leader.ok("tunnel", "add", "phone")
+    assert "Upgrade all members" in leader.refused(*ON, "--upstream", hub.old.ip)
+
+    upgrade(older)
     at_leisure(lambda: leader.ask("tunnel_dns_on", 20, upstreams=[hub.old.ip]), "it is on")
 
     hub.await_names()

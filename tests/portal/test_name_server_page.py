@@ -1,5 +1,7 @@
 """An administrator changes the name server, and is led to the files that this has outdated."""
 
+from nefia.state.commands import SetTunnelDns
+from nefia.state.records import TunnelDns
 from tests.portal.visits import (
     _without_nftables,  # noqa: F401
     add,
@@ -24,6 +26,18 @@ async def test_a_new_name_server_leads_to_the_outdated_files(web):
     assert form.one(id="dns").attrs["value"] == "10.77.0.1, office.example.com"
     assert "No device has an outdated file" in (await admin.press(form, "Save", dns="")).text
     assert await dns_of(web) is None
+
+
+async def test_with_the_hubs_dns_a_device_shows_its_name_and_the_form_points_to_it(web):
+    admin = await web.admin()
+    await add(web, "Anna.PC")
+    dns = TunnelDns("wg0", "10.77.0.1", "vpn.internal", ("10.1.0.53",))
+    cluster = web.office.cluster
+    await cluster.up[cluster.leader].node.replica.change(SetTunnelDns("wg0", dns))
+
+    device = await admin.follow(await admin.open("/devices"), "Anna.PC")
+    assert "anna-pc.vpn.internal" in device.text
+    assert "keep 10.77.0.1 as the only name server" in (await admin.open("/name-servers")).text
 
 
 async def test_a_mistake_shows_the_form_again_and_changes_nothing(web):

@@ -22,6 +22,10 @@ from nefia.hub.commands.tunnel.requests import send
 PORTS = ("53/udp", "53/tcp")
 
 
+def has_terminal() -> bool:
+    return sys.stdin.isatty()
+
+
 @click.group(cls=Group)
 def dns() -> None:
     """Let the hub answer its devices' DNS.
@@ -108,7 +112,7 @@ def _open_to_groups(setup: Setup, hub: api.HubDns, groups: tuple[str, ...] | Non
     """Add the rules for `groups`, or else offer them. Return whether that has changed any."""
     if hub.dns is None:
         return False
-    if groups is None and sys.stdin.isatty():
+    if groups is None and has_terminal():
         question = "Let the group {} ask the hub for all names, including the office's?"
         groups = tuple(
             it for it in hub.closed_groups if click.confirm(question.format(it), err=True)
