@@ -14,6 +14,8 @@ from nefia.base.errors import InvalidArgument
 from nefia.base.text import quoted
 
 DEFAULT_DOMAIN = "vpn.internal"
+SERVICE_SUFFIX = ":dns"
+"""No name in nefia.yaml has a colon."""
 
 # The state enforces these too, so they may change only with a new feature level.
 MAX_ADDRESSES = 4
@@ -24,6 +26,11 @@ MAX_NAME_CHARACTERS = 100
 _LABEL = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?")
 
 Addresses: TypeAlias = Annotated[tuple[str, ...], Meta(max_length=MAX_ADDRESSES)]
+
+
+def service_name(tunnel: str) -> str:
+    """Return the name of a tunnel's name server among the services."""
+    return tunnel + SERVICE_SUFFIX
 
 
 def parse_name(text: str) -> str:
@@ -115,7 +122,7 @@ class DnsShow(Read[HubDns]):
 
 class DnsOn(Change[DnsResult]):
     """Let the hub answer its devices' DNS, and name it in new files (feature level 8). If it does
-    already, change the given settings."""
+    already, change the given settings. Without any, name it in new files again."""
 
     action = "tunnel_dns_on"
     is_slow = True

@@ -130,6 +130,7 @@ class HubServices:
         site.nursery.start_soon(self._replication.run)
         site.nursery.start_soon(self._recall_peers)
         site.nursery.start_soon(self._resolvers.run)
+        site.nursery.start_soon(self._resolvers.watch_firewalls)
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
@@ -200,6 +201,7 @@ class HubServices:
         yield from self._replication.remarks()
         yield from self._watches.remarks()
         yield from self._exposure.notices
+        yield from self._resolvers.remarks()
         yield from port_check.warnings(self._site.node, self._diverted)
         for name, tunnel in tunnels_of(self._site.node).items():
             config, services = tunnel.config, [*tunnel.store.configured()]

@@ -95,6 +95,8 @@ class Hubs:
             or (last.registry, last.service_routes) != (registry, routes)
         ):
             last = self._directories[name] = PeerDirectory(name, file, registry, routes)
+            if last.dns:  # `view` needs the names, and runs on the event loop.
+                await self.in_thread(lambda: last.dns_names)
         for gone in self._directories.keys() - self.tunnels().keys():
             del self._directories[gone]
         return tunnel, last

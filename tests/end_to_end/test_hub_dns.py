@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from nefia.hub.dns.messages import NO_ERROR
+from nefia.hub.dns.service import HUNG_SECONDS
 from tests.alerts.servers import WebServer
 from tests.lab import faults
 from tests.lab.conversations import Conversation, lost_among
@@ -119,6 +120,9 @@ class TestOneLeader:
         assert hub.dig("dc.ad.example.com") == [SERVER]
         assert leader.call("tunnel_show", name="laptop")["peer"]["outdated"] == []
         assert "does not answer" in leader.refused(*ON, "--upstream", SERVER)
+        hub.server.keep("dnsmasq", "-k", "--conf-file=/dev/null", "--no-resolv")
+        at_leisure(lambda: hub.server.run("ss", "-Hltn", "sport = :53"), "it listens")
+        assert "answers REFUSED" in leader.refused(*ON, "--upstream", SERVER)
         assert hub.dig(INTRANET) == [MOVED]
 
     def test_own_names_are_never_forwarded_and_no_query_is_logged(self, hub: DnsHub):
@@ -137,6 +141,28 @@ class TestOneLeader:
         assert INTRANET in hub.old.queries
         assert not re.search(r"devices\.example|\.arpa", hub.old.queries)
         assert INTRANET not in leader.log_text
+
+    def test_a_servers_name_hides_the_upstreams_records_but_no_subdomain(self, hub: DnsHub):
+        leader = hub.switch_on()
+        leader.call("tunnel_dns_on", forwards={"example.com": [hub.new.ip]})
+        for name in ("large.example.com", "ad.example.com"):
+            leader.call("tunnel_dns_name", name=name, addresses=[SERVER])
+
+        assert hub.dig("large.example.com") == [SERVER]
+        assert hub.dig("large.example.com", "TXT") == []
+        assert hub.dig("dc.ad.example.com") == [MOVED]
+
+    def test_a_busy_resolver_that_loses_the_hubs_own_queries_runs_on(self, hub: DnsHub):
+        leader = hub.switch_on()
+        running = resolvers_on(leader.host)
+        rules = "type filter hook input priority 0; iif lo udp dport 53 drop;"
+
+        with asking(hub.laptop, "hub.vpn.internal", every=0.0005):
+            leader.host.run("nft", f"table inet full {{ chain in {{ {rules} }}; }}")
+            time.sleep(2 * HUNG_SECONDS)
+            leader.host.run("nft", "delete table inet full")
+
+        assert resolvers_on(leader.host) == running
 
     def test_a_large_answer_comes_over_tcp(self, hub: DnsHub):
         hub.switch_on()
@@ -168,7 +194,8 @@ class TestOneLeader:
         told = leader.ok(*ON, "--upstream", hub.old.ip)
         standby.host.run("nft", "delete table inet own")
 
-        assert f"The firewall of {standby} has to admit port 53" in told
+        assert f"the firewall of {standby} seems to drop" in told
+        assert f"the firewall of {leader}" not in told
         assert hub.dig(INTRANET) is None
         assert "closed by the access rules" in leader.refused("tunnel", "test", "laptop")
         leader.ok(*re.search(r"run: nefia (tunnel dns on.*)", told)[1].split())
@@ -268,9 +295,29 @@ def test_a_failing_resolver_moves_the_hub_to_each_node_once_and_the_tunnel_serve
         at_leisure(keeps_failing, "the last node keeps trying", 120)
         hub.client.await_service()
         await_problem(site.leader(), "wg0:dns")
+        assert [each.log_text.count("event=handed_over") for each in site.machines].count(1) == 2
+        assert "event=handed_over" not in site.leader().log_text
 
     site.leader().call("service_restart", name="wg0:dns")
     hub.await_names()
+
+
+def test_a_node_without_dnsmasq_is_the_last_choice_but_takes_a_failing_tunnel(site: Site):
+    hub = DnsHub(site)
+    first = hub.switch_on()
+    lacking, third = site.others(first)
+
+    with dnsmasq_replaced(lacking, None):
+        at_leisure(lambda: "wg0:dns" in str(first.status()["notices"]), "the leader knows")
+        with faults.switchover(first):
+            assert site.serving(but=first) is third
+        third.ok("cluster", "drain", first.node_id)
+        third.host.run("mount", "--bind", "/bin/false", shutil.which("wg"))
+        third.call("service_restart", name="wg0")
+
+        await_problem(lacking, "wg0:dns")
+        hub.client.await_service()
+        assert site.leader() is lacking
 
 
 def test_a_chat_hears_of_a_dead_upstream_and_of_a_dead_resolver(workdir):

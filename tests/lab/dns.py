@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import threading
 import time
@@ -87,9 +88,12 @@ class DnsHub:
 
 
 def dig(host: Host, *question: str, at: str = HUB_IN_TUNNEL) -> list[str] | None:
-    """Return the records of the answer, or None if there is no answer."""
-    said = host.run("dig", "+short", "+tries=1", "+time=2", f"@{at}", *question, check=False)
-    return None if "no servers could be reached" in said else said.splitlines()
+    """Return the records of the answer, or None if there is no answer or it is an error."""
+    options = "+noall", "+comments", "+answer", "+tries=1", "+time=2"
+    said = host.run("dig", *options, f"@{at}", *question, check=False)
+    if not re.search("status: (NOERROR|NXDOMAIN)", said):
+        return None
+    return [line.split()[-1] for line in said.splitlines() if line and line[0] != ";"]
 
 
 def seconds_until(host: Host, name: str, addresses: list[str]) -> float:

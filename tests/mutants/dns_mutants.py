@@ -19,8 +19,8 @@ def _mutant(name: str, file: str, old: str, new: str, test: str = ANY_NAMES) -> 
 
 DNS_MUTANTS = (
     _mutant("a name adds a line", NAMES, '"-".join(_WORD.findall(name.lower()))', "name.lower()"),
-    _mutant("two devices share a name", NAMES, " or self._devices[label] > 1", ""),
-    _mutant("a device has a server's name", NAMES, " or self._has_server(label):", ":"),
+    _mutant("two devices share a name", NAMES, "self._devices[label] > 1 or ", ""),
+    _mutant("a device has a server's name", NAMES, "1 or self._has_server(label)", "1"),
     _mutant("a device is wpad", NAMES, "label in ASKED_BY_SYSTEMS or ", ""),
     _mutant("the office is answered", DNSMASQ, "--bind-dynamic", "--bind-interfaces", STRANGERS),
 )

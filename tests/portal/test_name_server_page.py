@@ -35,7 +35,7 @@ async def test_with_the_hubs_dns_a_device_shows_its_name_and_the_form_points_to_
     cluster = web.office.cluster
     await cluster.up[cluster.leader].node.replica.change(SetTunnelDns("wg0", dns))
 
-    device = await admin.follow(await admin.open("/devices"), "Anna.PC")
+    device = await admin.follow(await admin.open("/"), "Anna.PC")
     assert "anna-pc.vpn.internal" in device.text
     assert "keep 10.77.0.1 as the only name server" in (await admin.open("/name-servers")).text
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from tests import ROOT
 from tests.lab import faults
 from tests.lab.company import NAME, SERVER
 from tests.lab.dns import INTRANET, NameServer, dig, needs_dns, resolvers_on
-from tests.lab.first_hub import DIALOGUE
+from tests.lab.first_hub import DIALOGUE, preset_timeouts
 from tests.lab.hosts import Host
 from tests.lab.machines.base import Machine
 from tests.lab.machines.docker import DockerMachine
@@ -22,6 +23,7 @@ from tests.waiting import at_leisure
 
 pytestmark = needs_dns
 
+PAGE = "docs/guides/dns.md"
 MOVED = "10.99.0.111"
 
 
@@ -46,15 +48,18 @@ def await_by_name(laptop: Host, name: str) -> None:
     at_leisure(lambda: reaches(laptop, name, 2), f"the laptop reaches {name}")
 
 
+def connect(site: Site, node: Machine, name: str, device: Host) -> None:
+    """Add a device in the office, which leaves its system's name server alone."""
+    file = site.directory / f"{name}.conf"
+    file.touch(0o600)
+    file.write_text(node.cli("tunnel", "add", name, "--dns=").stdout.replace(NAME, VIRTUAL_IP))
+    device.run("wg-quick", "up", str(file))
+
+
 def use_names(site: Site, laptop: Host, server: str) -> None:
     """The laptop reaches a server and another device by name, and the upstream changes."""
     standby = site.others(site.healthy())[0]
-    file = site.directory / "phone.conf"
-    file.touch(0o600)
-    file.write_text(
-        standby.cli("tunnel", "add", "phone", "--dns=").stdout.replace(NAME, VIRTUAL_IP)
-    )
-    site.add_host(70).run("wg-quick", "up", str(file))
+    connect(site, standby, "phone", site.add_host(70))
     await_by_name(laptop, INTRANET)
     await_by_name(laptop, "phone.vpn.internal")
 
@@ -72,9 +77,14 @@ def await_one_resolver(site: Site, laptop: Host) -> None:
     at_leisure(is_on_leader_alone, "only the leader runs the hub's dnsmasq")
 
 
+def restore_accounts(machine: Machine) -> None:
+    """Docker's layer hides them."""
+    machine.type("/var/lib/dpkg/info/nefia.postinst configure")
+    machine.type("id dnsmasq || useradd --system dnsmasq")
+
+
 def start_own_resolvers(machine: Machine) -> None:
-    # Docker's layer hides the package's account.
-    machine.type("/var/lib/dpkg/info/dnsmasq-base.postinst configure 2>/dev/null; id dnsmasq")
+    restore_accounts(machine)
     machine.type("systemd-sysusers && systemctl reload dbus && systemctl start systemd-resolved")
     machine.type("ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf")
     own = (
@@ -136,3 +146,46 @@ def test_under_docker_setup_offers_it(debian, timeouts):
         await_one_resolver(site, company.laptop)
         containers.kill(company, containers.settled(company))
         await_one_resolver(site, company.laptop)
+
+
+def test_each_firewall_is_named_until_it_has_the_pages_rule(debian, disks, timeouts):
+    def rule_for(firewall: str) -> str:
+        [row] = re.findall(rf"(?m)^\| {firewall} \|.*", (ROOT / PAGE).read_text())
+        return " && ".join(re.findall("`(.*?)`", row))
+
+    def is_named() -> bool:
+        return "the firewall of node-1 seems to drop" in machine.type("nefia tunnel dns on")
+
+    nftables = "type filter hook input priority 0; iifname != wg0 accept; reject;"
+    firewalls = (
+        ("ufw allow 51820/udp && ufw --force enable", rule_for("ufw"), "ufw disable"),
+        (
+            "firewall-offline-cmd --add-port=51820/udp && systemctl start firewalld",
+            rule_for("firewalld"),
+            "systemctl stop firewalld",
+        ),
+        (
+            f"nft 'table inet own {{ chain input {{ {nftables} }}; }}'",
+            f"nft 'insert rule inet own input {rule_for('nftables')}'",
+            "nft delete table inet own",
+        ),
+    )
+    image = good_guest.image_with_docker(debian, disks)
+    with Site(disks, nspawn(image), count=1, network=MANUAL) as site:
+        [machine] = site.machines
+        laptop = site.add_host(100)
+        restore_accounts(machine)
+        preset_timeouts(machine, timeouts)
+        machine.type(good_guest.CERTIFICATE)
+        machine.type(f"{good_guest.SETUP} --dns-upstream {NameServer(site, 53, SERVER).ip}")
+        connect(site, machine, "laptop", laptop)
+
+        for enable, rule, disable in firewalls:
+            machine.type(enable)
+            at_leisure(lambda: dig(laptop, INTRANET) is None, "the firewall drops the queries")
+            at_leisure(is_named, "nefia names the firewall")
+            machine.type(rule)
+            at_leisure(lambda: dig(laptop, INTRANET), "the rule admits them")
+            assert dig(laptop, "+tcp", INTRANET) == [SERVER]
+            assert not is_named()
+            machine.type(disable)

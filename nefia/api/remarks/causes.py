@@ -96,10 +96,10 @@ class IsDrained(Cause, tag="drained"):
 
 class FailedCheck(Struct):
     check: str
-    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `dns`, `can_run`,
-    `role` or `apply`."""
+    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `can_run`, `role`
+    or `apply`."""
     service: Public[str] = ""
-    """The service of a `link`, an `uplink`, a `port`, a `dns`, a `can_run` or a `role`."""
+    """The service of a `link`, an `uplink`, a `port`, a `can_run` or a `role`."""
 
 
 class ChecksFail(Cause, tag="checks_fail"):

@@ -1,14 +1,43 @@
-"""The leader's warnings about the upstreams of its name server."""
+"""The warnings about a hub's name server."""
 
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import Notice, StatusWarning
 
 _REMEDY = (
     "Check that the name server runs, and that it accepts queries from each node's own address. "
     "`nefia tunnel dns on` sets other upstreams, and needs no new files."
 )
+
+
+class DnsCannotRun(StatusWarning, tag="tunnel_dns_cannot_run"):
+    """This node could run the tunnel, but not its name server. So it has the lowest priority."""
+
+    says = "{service}: this node cannot answer DNS, since {why}"
+    headline = "{service}: this node cannot answer DNS"
+    remedy = "Install `dnsmasq-base` on that node, or bind the other program to its own addresses."
+    service: Public[str]
+    why: Public[str]
+    """The cause, and its remedy."""
+
+
+class DnsPortClosed(Notice, tag="tunnel_dns_port_closed"):
+    """This node's firewall drops by default, and nefia finds no rule for port 53 in it."""
+
+    says = (
+        "{service}: the firewall of {node} seems to drop the devices' DNS queries; admit port 53 "
+        "from {interface}, as docs/guides/dns.md shows"
+    )
+    remedy = (
+        "Add a rule such as `ufw allow in on wg0 to any port 53`. If a wider rule admits the "
+        "queries already, put this code into `ignore_warnings`."
+    )
+    alerts = True
+    service: Public[str]
+    node: Public[str]
+    interface: Public[str]
+    """The tunnel's link."""
 
 
 class UpstreamsFail(StatusWarning, tag="tunnel_dns_fails"):

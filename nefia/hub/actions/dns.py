@@ -1,7 +1,7 @@
 """The actions that switch a hub's name server on and off, change it and show it.
 
 The settings and the default for new files are two commits. Their order keeps new files from naming
-a hub that does not answer, and a repeated request completes an interrupted one.
+a hub that does not answer. If only the first was made, the result warns of that.
 """
 
 from __future__ import annotations
@@ -63,8 +63,10 @@ class DnsActions:
             new = settings.switched_on(directory, reach.hub, request)
             warnings = await self._check_nodes(directory.dns, new, force=request.force)
             changed = await self._store(directory, new, request.request_id)
-            in_files = directory.defaults.client.dns or ()
-            if directory.dns is None or new.address not in in_files:
+            await self._await_effect(new.service, new)
+            is_bare = not (request.upstreams or request.forwards or request.domain)
+            if directory.dns is None or (is_bare and not _hub_in_new_files(directory)):
+                in_files = directory.defaults.client.dns or ()
                 domains = [each for each in in_files if not ip_of(each)]
                 changed |= await self._set_default(new.service, [new.address, *domains])
             return api.DnsResult(await self._view(new.service, warnings), changed)
@@ -75,6 +77,7 @@ class DnsActions:
             _, directory = await self._hubs.find_as_leader(request.service)
             new = await self._hubs.in_thread(lambda: settings.with_server(directory, request))
             changed = await self._store(directory, new, request.request_id)
+        await self._await_effect(new.service, new)
         return api.DnsResult(await self._view(new.service), changed)
 
     @performs(api.DnsOff)
@@ -83,11 +86,12 @@ class DnsActions:
             _, directory = await self._hubs.find_as_leader(request.service)
             old = directory.dns
             in_files = directory.defaults.client.dns or ()
-            if old and old.address in in_files:
+            if old and (own := _hub_in_new_files(directory)):
                 servers = [each for each in old.upstreams if not is_within(each, LOCAL_NETWORKS)]
-                kept = [each for each in in_files if each not in (old.address, old.domain)]
+                kept = [each for each in in_files if each not in (*own, old.domain)]
                 await self._set_default(old.service, [*dict.fromkeys([*servers, *kept])])
             changed = await self._store(directory, None, request.request_id)
+            await self._await_effect(directory.service, None)
             return api.DnsResult(await self._view(directory.service), changed)
 
     async def _check_nodes(
@@ -112,13 +116,8 @@ class DnsActions:
                     hint = "check the address, and that it accepts queries from all nodes"
                     raise Conflict(f"{address} {why}", hint=f"{hint}; --force takes it anyway")
                 warnings.append(f"From {node}, the upstream {address} {why}.")
-        walled = [node for node, each in found.items() if each and each.has_firewall]
-        if walled and not old:
-            link = self._hubs.tunnel(new.service).config.interface
-            warnings.append(
-                f"The firewall of {listed(walled)} has to admit port 53 from {link}, as with: ufw "
-                f"allow in on {link} to any port 53. docs/guides/dns.md has the other firewalls."
-            )
+            if each.closed_port:
+                warnings.append(str(each.closed_port))
         return warnings
 
     async def _ask_nodes(self, dns: TunnelDns) -> dict[str, Readiness | None]:
@@ -141,18 +140,20 @@ class DnsActions:
         return dict(sorted(found.items()))
 
     async def _store(self, before: PeerDirectory, new: TunnelDns | None, request_id: str) -> bool:
-        """Commit the settings, and wait a moment for their effect. Return whether they are new."""
+        """Commit the settings, and return whether they are new."""
         if new == before.dns:
             return False
         service = before.service
         await self._hubs.context.commit(SetTunnelDns(service, new), request_id)
         change = "changed" if new and before.dns else "switched on" if new else "switched off"
         await self._hubs.record(TunnelDnsChanged(service, change))
+        return True
+
+    async def _await_effect(self, service: str, new: TunnelDns | None) -> None:
         clock = self._node.history.clock
         with clock.deadline_scope(clock.now() + APPLY_SECONDS):
             while self._in_force(service) != new:
                 await sleep(clock, POLL_SECONDS)
-        return True
 
     def _in_force(self, tunnel: str) -> TunnelDns | None:
         resolver = resolver_of(self._node, tunnel)
@@ -203,16 +204,28 @@ def _stored_view(reach: Reach) -> api.HubDns:
     )
 
 
+def _hub_in_new_files(directory: PeerDirectory) -> set[str]:
+    """Return those of the hub's addresses that new files name."""
+    own = {str(each.ip) for each in directory.hub.addresses}
+    return own.intersection(directory.defaults.client.dns or ())
+
+
 def _pitfalls(directory: PeerDirectory, dns: TunnelDns) -> Iterator[str]:
     in_files = [each.lower().rstrip(".") for each in directory.defaults.client.dns or ()]
-    if not any(str(each.ip) in in_files for each in directory.hub.addresses):
+    if not _hub_in_new_files(directory):
         yield "New files do not name the hub. To change that, run: nefia tunnel dns on"
     if dns.domain in in_files:
         yield (
             f"{dns.domain} is a search domain, so whoever names a device can capture a short name "
             "such as payroll. nefia tunnel defaults --dns sets the search domains."
         )
-    with_own = (each for each in directory.census.active if each.client.dns is not None)
+    names = directory.dns_names
+    if shared := [it for it in directory.held_names() if names and names.is_contested(it)]:
+        yield (
+            f"These devices would share a name, so they are named after their addresses: "
+            f"{listed(sorted(shared))}. nefia tunnel rename changes that."
+        )
+    with_own = (each for each in directory.census.active if each.client.dns)
     if others := [each.name for each in with_own if dns.address not in (each.client.dns or ())]:
         yield (
             f"These devices have name servers of their own, also in new files: {listed(others)}. "

@@ -82,7 +82,17 @@ def servers_file(dns: TunnelDns, hub: Iterable[Interface]) -> str:
     for each in dns.forwards:
         if not any(is_in_domain(each.name, domain) for domain in own):
             lines += [f"server=/{each.name}/{address}\n" for address in each.addresses]
+    for name in (dns.full_name(each.name) for each in dns.servers):
+        # Otherwise an upstream's IPv6 address for that name would lead devices elsewhere.
+        if not any(is_in_domain(name, domain) for domain in own):
+            lines.append(f"server=/{name}/\n")
+            lines += [f"server=/*.{name}/{address}\n" for address in _upstreams_below(name, dns)]
     return "".join(lines)
+
+
+def _upstreams_below(name: str, dns: TunnelDns) -> tuple[str, ...]:
+    domains = (each.name for each in dns.forwards if is_in_domain(name, each.name))
+    return dns.upstreams_by_domain[max(domains, key=len, default="")]
 
 
 def own_domains(dns: TunnelDns, hub: Iterable[Interface]) -> list[str]:
@@ -108,6 +118,17 @@ def write(directory: Path, files: dict[str, str]) -> None:
         draft.write_text(text)
         draft.chmod(0o644)
         draft.replace(directory / name)
+
+
+def read_pid(directory: Path) -> int:
+    """dnsmasq's account can write that file, and root signals the process. So this checks it.
+
+    Raises OSError and ValueError.
+    """
+    pid = int((directory / PID).read_text())
+    if bytes(directory / PID) not in Path(f"/proc/{pid}/cmdline").read_bytes():
+        raise ValueError(f"the process {pid} is not this dnsmasq")
+    return pid
 
 
 def remove(directory: Path) -> None:

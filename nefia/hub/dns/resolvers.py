@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 
 import msgspec
 import trio
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.api.dns import service_name
+from nefia.api.remarks import Remark
+from nefia.api.remarks.dns import DnsCannotRun, DnsPortClosed
+from nefia.base.clock import NodeClock, sleep, tick
+from nefia.config.schema.service_base import MAX_WEIGHT
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.references import tunnel_names
-from nefia.guard.linux import nftables as nft
 from nefia.hub import port_check
-from nefia.hub.dns import dnsmasq, upstreams
-from nefia.hub.dns.service import DnsService, service_name
-from nefia.hub.gateway import firewalld
+from nefia.hub.dns import dnsmasq, firewall, upstreams
+from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import tunnels_of
 from nefia.net.call import Call
 from nefia.node.node import Node
@@ -28,6 +29,8 @@ from nefia.state.records import TunnelDns
 
 STATE_POLL_SECONDS = 0.2
 """The pause between reads of the replicated state, which may change a thousand times a second."""
+FIREWALL_SECONDS = 30.0
+LISTING_SECONDS = 5.0
 
 
 class Readiness(msgspec.Struct, frozen=True):
@@ -37,8 +40,7 @@ class Readiness(msgspec.Struct, frozen=True):
     """Why it would not start, or ""."""
     failed_upstreams: dict[str, str]
     """By address."""
-    has_firewall: bool
-    """A firewall drops what it was not told to admit."""
+    closed_port: DnsPortClosed | None = None
 
 
 CHECK_DNS = Call(
@@ -47,7 +49,7 @@ CHECK_DNS = Call(
 
 
 class Resolvers:
-    """Start `run` in a nursery."""
+    """Start `run` and `watch_firewalls` in a nursery."""
 
     def __init__(
         self, node: Node, clock: NodeClock, guarded: Callable[[ServiceConfig], GuardedService]
@@ -56,6 +58,9 @@ class Resolvers:
         self._clock = clock
         self._guarded = guarded
         self._until_reload = trio.CancelScope()
+        self._obstacles: dict[str, str] = {}
+        """By tunnel."""
+        self._closed_ports: list[DnsPortClosed] = []
         node.calls.serve(CHECK_DNS, self._answer)
 
     async def _answer(self, peer: str, dns: TunnelDns) -> Readiness:
@@ -74,6 +79,19 @@ class Resolvers:
                     await sleep(self._clock, STATE_POLL_SECONDS)
                 await trio.sleep_forever()
 
+    async def watch_firewalls(self) -> None:
+        while True:
+            await tick(self._clock, FIREWALL_SECONDS)
+            settings = filter(None, map(self._settings, tunnels_of(self._node)))
+            found = [await _closed_port(self._node, each) for each in settings]
+            self._closed_ports = [*filter(None, found)]
+
+    def remarks(self) -> Iterator[Remark]:
+        yield from self._closed_ports
+        for name in tunnels_of(self._node):
+            if why := self._obstacles.get(name):
+                yield DnsCannotRun(name, why)
+
     def _follow_state(self) -> None:
         services = self._node.services
         assert isinstance(services, TenureManager)
@@ -86,26 +104,30 @@ class Resolvers:
                 services.supervisor.add_companion(service, name, stopped)
             elif present and not dns:
                 services.supervisor.remove_companion(present)
+                if present.state is ServiceState.STOPPED:  # A lost lease has left the files.
+                    dnsmasq.remove(dnsmasq.DIRECTORY / tunnel.config.interface)
 
     def _settings(self, tunnel: str) -> TunnelDns | None:
         return self._node.replica.applier.machine.tunnels.of(TunnelDns).records.get(tunnel)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+        """They lower only the priority, since a hub without DNS is better than no hub."""
         for name in tunnel_names(services):
             yield Condition(
                 check="dns",
-                service=name,
+                service=service_name(name),
                 ask=partial(self._why_cannot_run, name),
                 interval=port_check.INTERVAL_SECONDS,
                 failures=port_check.FAILURES,
                 successes=port_check.SUCCESSES,
+                weight=-MAX_WEIGHT,
             )
 
     async def _why_cannot_run(self, tunnel: str) -> str:
         await trio.lowlevel.checkpoint()
         dns = self._settings(tunnel)
-        why = await _obstacle(self._node, dns) if dns else ""
-        return why and f"it cannot answer DNS: {why}"
+        self._obstacles[tunnel] = await _obstacle(self._node, dns) if dns else ""
+        return self._obstacles[tunnel]
 
 
 def resolver_of(node: Node, tunnel: str) -> Supervised | None:
@@ -119,7 +141,7 @@ async def readiness(node: Node, dns: TunnelDns) -> Readiness:
     return Readiness(
         obstacle=await _obstacle(node, dns),
         failed_upstreams={each.address: why for each, why in failed.items()},
-        has_firewall=await trio.to_thread.run_sync(_has_firewall, abandon_on_cancel=True),
+        closed_port=await _closed_port(node, dns),
     )
 
 
@@ -134,8 +156,11 @@ async def _obstacle(node: Node, dns: TunnelDns) -> str:
     return dnsmasq.why_port_is_taken(dns.address)
 
 
-def _has_firewall() -> bool:
-    with suppress(OSError):
-        has_firewalld = firewalld.CHAIN in nft.base_chains(nft.FORWARD)
-        return has_firewalld or bool(nft.base_chains(nft.INPUT, only_dropping=True))
-    return False
+async def _closed_port(node: Node, dns: TunnelDns) -> DnsPortClosed | None:
+    tunnel = tunnels_of(node).get(dns.service)
+    version = 6 if ":" in dns.address else 4
+    clock = node.history.clock
+    with clock.deadline_scope(clock.now() + LISTING_SECONDS):
+        if tunnel and await firewall.seems_closed(tunnel.config.interface, version):
+            return DnsPortClosed(dns.service, node.node_id, tunnel.config.interface)
+    return None

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import trio
 
+from nefia.api.dns import service_name
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
@@ -27,13 +28,10 @@ STOP_SECONDS = 0.2
 READY_POLL_SECONDS = 0.02
 FOLLOW_SECONDS = 0.25
 CHECK_SECONDS = 1.0
-CHECK_FAILURES = 2
+HUNG_SECONDS = 5.0
+FLOODED_SECONDS = 60.0
+"""A service that fails only after so long is restarted, but never moved."""
 UPSTREAM_SECONDS = 10.0
-
-
-def service_name(tunnel: str) -> str:
-    """No name in nefia.yaml has a colon."""
-    return f"{tunnel}:dns"
 
 
 class DnsService:
@@ -84,8 +82,7 @@ class DnsService:
         while True:
             await sleep(self._clock, READY_POLL_SECONDS)
             with suppress(OSError, ValueError):
-                # The file belongs to dnsmasq's account, so it is not trusted later on.
-                self._pid = int((self._directory / dnsmasq.PID).read_text())
+                self._pid = dnsmasq.read_pid(self._directory)
                 if await self._answers():
                     return
 
@@ -133,18 +130,19 @@ class DnsService:
     async def _check(self) -> ServiceFailed:
         """Return once dnsmasq is silent although the tunnel is up, as when it hangs.
 
-        A flooded dnsmasq loses queries too, but keeps the kernel busy. It is left alone, or one
+        A flooded dnsmasq loses queries too, but keeps the kernel busy. It gets more time, or one
         device could move the hub.
         """
-        failures = 0
-        while failures < CHECK_FAILURES:
+        now = self._clock.now
+        answered_at = busy_at = now()
+        while now() < min(busy_at + HUNG_SECONDS, answered_at + FLOODED_SECONDS):
             await tick(self._clock, CHECK_SECONDS)
             has_link = self._tunnel.is_up and link_exists(self._tunnel.config.interface)
             before = _kernel_ticks(self._pid)
-            if has_link and not await self._answers() and _kernel_ticks(self._pid) == before:
-                failures += 1
-            else:
-                failures = 0
+            if not has_link or await self._answers():
+                answered_at = busy_at = now()
+            elif _kernel_ticks(self._pid) != before:
+                busy_at = now()
         return ServiceFailed(f"dnsmasq does not answer at {self._address}")
 
     @property

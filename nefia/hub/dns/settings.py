@@ -37,6 +37,10 @@ def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelD
         hint = f"run {FIRST_COMMAND}, with the office's name server or a public one"
         raise InvalidArgument("the hub needs a name server to ask for other names", hint=hint)
     _require_harmless_domain(new.domain, hub)
+    for each in new.servers:
+        if each.name.partition(".")[2] == new.domain:
+            hint = f"first run nefia tunnel dns unname {each.name}, and name it again afterwards"
+            raise InvalidArgument(f"{each.name} could meet the name of a device", hint=hint)
     never_forwarded = own_domains(new, directory.hub.addresses)
     for domain, address in upstreams_of(new):
         if address in own:
@@ -67,9 +71,8 @@ def with_server(directory: PeerDirectory, asked: api.DnsName) -> TunnelDns:
     old = names.dns
     full_name = old.full_name(asked.name)
     label, _, domain = full_name.partition(".")
-    stored = {old.full_name(each.name): each.name for each in old.servers}
-    name = stored.get(full_name, label if domain == old.domain else full_name)
-    if asked.addresses and full_name not in stored:
+    name = label if domain == old.domain else full_name
+    if asked.addresses and all(each.name != name for each in old.servers):
         if is_nefias(name):
             raise Conflict(f"nefia gives {full_name} away itself", hint="choose another name")
         if names.has_device(name):

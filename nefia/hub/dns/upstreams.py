@@ -1,7 +1,7 @@
 """Asks name servers whether they work.
 
 The hub cannot count what the upstreams answer to the devices, since dnsmasq asks for them. So it
-asks by itself, for the name servers of each upstream's domain, which needs no recursion.
+asks by itself, for the name servers of each upstream's domain.
 """
 
 from __future__ import annotations
@@ -53,10 +53,12 @@ async def failures(clock: NodeClock, upstreams: Iterable[Upstream]) -> dict[Upst
 
     async def check(each: Upstream) -> None:
         try:
-            if await ask(clock, each.address, each.domain) == messages.REFUSED:
-                found[each] = "refuses the hub's queries"
+            code = await ask(clock, each.address, each.domain)
         except OSError:
             found[each] = "does not answer"
+            return
+        if code not in (messages.NO_ERROR, messages.NO_SUCH_NAME):
+            found[each] = f"answers {messages.RESPONSE_CODES.get(code, code)}"
 
     async with trio.open_nursery() as nursery:
         for each in upstreams:

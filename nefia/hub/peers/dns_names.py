@@ -54,8 +54,9 @@ def single_addresses(networks: Iterable[str]) -> list[str]:
 class Names:
     """The names in one tunnel. `devices` has the name of each device that holds on to its own."""
 
-    def __init__(self, dns: TunnelDns, devices: Iterable[str]) -> None:
+    def __init__(self, dns: TunnelDns, devices: Sequence[str]) -> None:
         self.dns = dns
+        self._names = set(devices)
         self._devices = Counter(map(label_of, devices))
         self._servers = {dns.full_name(each.name) for each in dns.servers}
 
@@ -64,17 +65,24 @@ class Names:
         if not addresses:
             return None
         label = label_of(name)
-        if not label or self._devices[label] > 1 or self._has_server(label):
+        if not label or self.is_contested(name):
             label = _label_of_address(addresses[0])
         return self.dns.full_name(label)
 
     def has_device(self, label: str) -> bool:
         return label in self._devices
 
-    def is_taken(self, name: str) -> bool:
-        """Tell whether one more device of this name would meet a server or another device."""
+    def is_contested(self, name: str) -> bool:
+        """Tell whether one of the devices meets a server or another device."""
         label = label_of(name)
-        return bool(label) and (self.has_device(label) or self._has_server(label))
+        return bool(label) and (self._devices[label] > 1 or self._has_server(label))
+
+    def is_taken(self, name: str) -> bool:
+        """Tell the same of a new device. The very name of another device has its own rules."""
+        label = label_of(name)
+        if not label or name in self._names:
+            return False
+        return self.has_device(label) or self._has_server(label)
 
     def _has_server(self, label: str) -> bool:
         return self.dns.full_name(label) in self._servers

@@ -195,11 +195,17 @@ class PeerDirectory:
     def dns_names(self) -> Names | None:
         return Names(self.dns, self.held_names()) if self.dns else None
 
-    def held_names(self) -> Iterator[str]:
-        """Yield the names that no new peer could have. A disabled peer holds on to its name."""
-        now = self.registry.time_ms
-        yield from (it.name for key, it in self.file.by_key.items() if key not in self.records)
-        yield from (it.name for it in self.records.values() if it.state(now) is PeerState.ACTIVE)
+    def held_names(self) -> list[str]:
+        """A disabled or expired peer holds on to its name, unless another has that very name."""
+        held = [it.name for key, it in self.file.by_key.items() if key not in self.records]
+        expired = set()
+        for record in self.records.values():
+            state = record.state(self.registry.time_ms)
+            if state is PeerState.ACTIVE:
+                held.append(record.name)
+            elif state is PeerState.EXPIRED and not record.is_undone:
+                expired.add(record.name)
+        return [*held, *expired.difference(held)]
 
     def require_free_dns_name(self, name: str, key: str) -> None:
         """Raise Conflict if this peer's new name would come to that of a server or another peer."""
@@ -207,8 +213,7 @@ class PeerDirectory:
         names = self.dns_names
         if names is None or (former and label_of(former.name) == label_of(name)):
             return
-        # For the very name of another peer, the state has a better refusal.
-        if names.is_taken(name) and name not in self.held_names():
+        if names.is_taken(name):
             raise Conflict(
                 f"{name} would be {names.dns.full_name(label_of(name))}, which is taken",
                 hint="choose another name",

@@ -113,11 +113,19 @@ class Reach:
             yield self._warning(group, server, _files_of(noun, names))
 
     def groups_without_hub_dns(self) -> Iterator[str]:
-        """Yield the groups that have rules, but may not ask the hub's own name server."""
+        """Yield the groups that have rules, but may not ask the hub's own name server.
+
+        A group is closed on purpose if all of its devices have other name servers, or none.
+        """
         dns = self.directory.dns
         if dns is None or self._access is None:
             return
-        for group in sorted(self._access.groups):
+        devices = self.directory.census.active
+        asking = {
+            it.group for it in devices if it.client.dns is None or dns.address in it.client.dns
+        }
+        on_purpose = {each.group for each in devices} - asking
+        for group in sorted(self._access.groups - on_purpose):
             is_open = all(self.allows(group, dns.address, each) for each in DNS_PORTS)
             if not is_open and not self.is_nothing(group):
                 yield group

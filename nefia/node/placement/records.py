@@ -29,6 +29,7 @@ from functools import partial
 import trio
 from attrs import evolve
 
+from nefia.api import dns
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
@@ -50,7 +51,7 @@ from nefia.state.cluster.placement import (
     text_of,
 )
 from nefia.state.commands import Remember
-from nefia.state.records import unless_refused
+from nefia.state.records import TunnelDns, unless_refused
 
 WRITE_SECONDS = 0.5
 """The time allowed for recording something. A transfer then goes ahead without it."""
@@ -249,13 +250,16 @@ class PlacementRecords:
         own = self.health.own
         placement = self.health.placement
         is_recorded = own.may_lead and own.services == placement.services
-        removed = [it for it in sorted(placement.stopped - {*own.services}) if not self._has(it)]
+        removed = sorted(placement.stopped - {*own.services, *self._name_servers()})
         if is_recorded and removed:
             await self.write(*(Remember(STOPPED, name, "") for name in removed))
 
-    def _has(self, service: str) -> bool:
-        """A service that a feature adds, such as a hub's name server, is in no recorded list."""
-        return any(each.name == service for each in self.services().status())
+    def _name_servers(self) -> list[str]:
+        """Return the services that answer DNS. The state has them, and no recorded list."""
+        tunnels = self.replica.applier.machine.tunnels.of(TunnelDns).records
+        return [
+            dns.service_name(each) for each in tunnels if each in self.health.placement.services
+        ]
 
     # Failed checks.
 
@@ -362,7 +366,7 @@ class PlacementRecords:
             self.has_yielded = False
         for name, attempts in health.placement.attempts.items():
             is_removed = name not in (*health.placement.services, *health.own.services)
-            if is_removed and not self._has(name):
+            if is_removed and name not in self._name_servers():
                 await self.write(Attempts().stored_for(name))
             elif self._has_worked_for_long(name):
                 # Nothing shows that those nodes are repaired, so they must not preempt this one.

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 
+from nefia.api import dns
 from nefia.api.remarks import Cause, causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks, successor_among
@@ -255,6 +256,9 @@ def _is_worth_trying(picture: Picture, voter: Voter) -> bool:
         return True
     here = picture.leader.given_up
     there = voter.given_up
+    if not all(name.endswith(dns.SERVICE_SUFFIX) for name in picture.to_move):
+        # A hub without its name server is better than no hub.
+        there = frozenset(name for name in there if not name.endswith(dns.SERVICE_SUFFIX))
     if not there.issubset(here):
         return False  # A service that works here fails there, so the two would take turns for ever.
     return bool(picture.to_move & (here - there))

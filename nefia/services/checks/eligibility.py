@@ -248,7 +248,7 @@ class EligibilityCheck:
         can_run = sum(what in self._verdicts for what in vital)
         lost = self._member_health.own.failed.weight
         if not self._pending:
-            weights = {WEIGHTED + each.name: each.can_run_weight for each in self._configs}
+            weights = {WEIGHTED + it.service: it.weight for it in self._conditions if it.weight}
             lost = sum(abs(weights.get(what, 0)) for what in failing)
             most = sum(max(each.can_run_weight, 0) for each in self._configs if each.has_can_run)
             names = ", ".join(what.removeprefix(WEIGHTED) for what in failing if what in weights)

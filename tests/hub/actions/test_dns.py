@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions import dns
@@ -21,7 +22,7 @@ NEW = "10.1.0.54"
 @pytest.fixture(autouse=True)
 def without_dnsmasq(monkeypatch: pytest.MonkeyPatch) -> None:
     async def is_ready(*_) -> Readiness:
-        return Readiness(obstacle="", failed_upstreams={}, has_firewall=False)
+        return Readiness(obstacle="", failed_upstreams={})
 
     monkeypatch.setattr(dns, "readiness", is_ready)
     monkeypatch.setattr(dns, "APPLY_SECONDS", 0)
@@ -85,6 +86,34 @@ async def test_nobody_takes_a_name_that_is_in_use(office):
             await office.tunnel("dns_name", name=name, addresses=["10.1.0.20"])
     renamed = await office.tunnel("rename", name="Anna.PC", new_name="anna-pc")
     assert renamed["peer"]["dns_name"] == "anna-pc.vpn.internal"
+
+
+async def test_an_expired_device_keeps_its_name_and_older_namesakes_are_listed(office):
+    await add(office, "Printer")
+    await add(office, "Anna.PC", expires="1s")
+    await trio.sleep(2)
+    result = await office.tunnel("dns_on", upstreams=[OLD])
+
+    assert "named after their addresses: Printer, printer." in result["hub"]["warnings"][0]
+    with refused("name_taken"):
+        await add(office, "anna-pc")
+    assert (await add(office, "Anna.PC"))["dns_name"] == "anna-pc.vpn.internal"
+
+
+async def test_only_a_bare_request_takes_the_new_files_back(office):
+    await office.tunnel("dns_on", upstreams=[OLD])
+    await office.tunnel("defaults", client={"dns": [OLD]})
+    assert (await office.tunnel("dns_on", upstreams=[NEW]))["hub"]["new_files"] == [OLD]
+    assert (await office.tunnel("dns_on"))["hub"]["new_files"] == [HUB]
+
+
+async def test_a_group_that_is_kept_from_it_on_purpose_causes_no_warning(office):
+    for group in ("contractors", "staff"):
+        await office.tunnel("access_allow", group=group, to=[OLD], default="none")
+    await add(office, "eve", group="contractors", client={"dns": []})
+    hub = (await office.tunnel("dns_on", upstreams=[OLD]))["hub"]
+    assert hub["closed_groups"] == ["staff"]
+    assert hub["warnings"] == []
 
 
 async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):

@@ -34,11 +34,11 @@ USUAL_MTU = 1420
 SMALLER_MTUS = (1380, 1340, 1280, 1200, 1000, 576)
 """The sizes that are tried after a full-sized packet was lost."""
 USUAL_PORT = 443
-MAX_NAME_SERVERS = 3
 ABOUT_HUB_DNS = (
     "That is the hub. nefia tunnel dns show says whether its name server runs, and whether the "
     "upstreams answer. If so, let the leader's firewall admit port 53 from the tunnel."
 )
+MAX_NAME_SERVERS = 3
 """A resolver asks no more (resolv.conf(5))."""
 EXAMPLE_NAME = "example.com"
 AFTER_FAILURE = "An earlier step has failed."

@@ -121,7 +121,7 @@ class Answers:
     def settle_upstreams(self, *, is_new: bool) -> None:
         """Leave the addresses in `dns_upstream`, with commas. Only a new hub is offered DNS."""
         names_servers = any(map(ip_of, self.dns or ()))
-        if self.dns_upstream is None and (self.dns is not None or not (is_new and self.may_ask)):
+        if self.dns_upstream is None and (names_servers or not (is_new and self.may_ask)):
             return
         question = "The name servers that the hub asks for its devices, or none"
         parse = _parse_first_upstreams if is_new else _parse_upstreams

@@ -72,6 +72,8 @@ def show_summary(
     if joining := {f"{parse_address(each['address'])[1]}/tcp" for each in invitations.values()}:
         between = ", ".join([f"{raft_port}/tcp", f"{raft_port}/udp", *sorted(joining)])
         lines.append(f"Between the machines, admit {between}.")
+    if any(str(each.ip) in ClientFile.of(hub).dns for each in file.addresses):
+        lines.append(f"On each machine, admit 53/udp and 53/tcp from {tunnel.interface}.")
     commands = {node_id: _join_command(each) for node_id, each in invitations.items()}
     where = "In the container" if is_container() else "On the machine"
     for node_id, command in commands.items():

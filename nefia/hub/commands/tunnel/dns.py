@@ -87,7 +87,11 @@ def on(
         raise click.UsageError("--upstream is empty. Leave it out to keep the upstreams.")
     if allow:
         _require_groups(setup, service, allow)
-    result = setup.answer(api.DnsOn(service, upstream or (), forwards, domain, force)).result
+    request = api.DnsOn(service, upstream or (), forwards, domain, force)
+    if allow and request == api.DnsOn(service) and (hub := setup.call(api.DnsShow(service))).dns:
+        result = api.DnsResult(hub, changed=False)  # A bare request would change the new files.
+    else:
+        result = setup.answer(request).result
     try:
         result.changed |= _open_to_groups(setup, result.hub, allow)
     except NefiaError as error:
