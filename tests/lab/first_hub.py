@@ -16,6 +16,7 @@ from io import FileIO
 from pathlib import Path
 
 from tests.lab.company import FORWARDED, NAME, Company
+from tests.lab.hub import await_endpoints
 from tests.lab.machines.base import COMMAND_SECONDS, Machine
 from tests.lab.procedures import VIRTUAL_IP, YAML, first_config
 from tests.manual.pages import blocks, commands, prose
@@ -135,6 +136,8 @@ def follow_page(company: Company, raft: dict[str, str]) -> list[str]:
         machine.type(command)
     assert "has joined already" in others[0].type(joins[0])
     company.connect(invite_laptop(company, printed_link(told)), CONNECT)
+    # A hub that does not know where the laptop is could not call it after a crash.
+    await_endpoints(company.site, company.laptop.run("wg", "show", "laptop", "public-key").split())
     company.site.healthy()
     return [SETUP, *joins, CONNECT]
 
