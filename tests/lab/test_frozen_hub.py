@@ -1,11 +1,13 @@
+"""Devices follow the hub away from a frozen daemon, and stay when that daemon runs again."""
+
 import pytest
 
 from tests.lab import faults
-from tests.lab.hosts import needs_hosts
 from tests.lab.hub import Hub
 from tests.lab.links import Link
+from tests.lab.tunnels import needs_wireguard
 
-pytestmark = [pytest.mark.netns, needs_hosts]
+pytestmark = [pytest.mark.netns, needs_wireguard]
 
 
 def test_devices_outlive_a_frozen_hub(site):
