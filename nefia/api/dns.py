@@ -41,7 +41,7 @@ def parse_name(text: str) -> str:
     if not is_valid or len(name) > MAX_NAME_CHARACTERS:
         raise InvalidArgument(
             f"{quoted(text)} is no DNS name",
-            hint=f"write up to {MAX_NAME_CHARACTERS} ASCII letters, digits, hyphens and dots",
+            hint=f"write one like ad.example.com, in up to {MAX_NAME_CHARACTERS} characters",
         )
     return name
 
@@ -137,7 +137,7 @@ class DnsOn(Change[DnsResult]):
     domain: str = ""
     """The domain of the devices' names. At first it is `vpn.internal`."""
     force: bool = False
-    """Accept a new upstream that does not answer the leader."""
+    """Accept a new upstream that does not answer the leader, or a domain that an upstream knows."""
 
     def check(self) -> Self:
         self.upstreams = _parse_ips(self.upstreams)

@@ -120,6 +120,7 @@ class TestOneLeader:
         assert hub.dig("dc.ad.example.com") == [SERVER]
         assert leader.call("tunnel_show", name="laptop")["peer"]["outdated"] == []
         assert "does not answer" in leader.refused(*ON, "--upstream", SERVER)
+        assert "would hide all names" in leader.refused(*ON, "--domain", INTRANET)
         hub.server.keep("dnsmasq", "-k", "--conf-file=/dev/null", "--no-resolv")
         at_leisure(lambda: hub.server.run("ss", "-Hltn", "sport = :53"), "it listens")
         assert "answers REFUSED" in leader.refused(*ON, "--upstream", SERVER)
@@ -139,7 +140,7 @@ class TestOneLeader:
             assert hub.dig(*question.split()) == []
 
         assert INTRANET in hub.old.queries
-        assert not re.search(r"devices\.example|\.arpa", hub.old.queries)
+        assert not re.search(r"\.devices\.example|\.arpa", hub.old.queries)
         assert INTRANET not in leader.log_text
 
     def test_a_servers_name_hides_the_upstreams_records_but_no_subdomain(self, hub: DnsHub):

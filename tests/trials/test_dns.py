@@ -52,7 +52,9 @@ def connect(site: Site, node: Machine, name: str, device: Host) -> None:
     """Add a device in the office, which leaves its system's name server alone."""
     file = site.directory / f"{name}.conf"
     file.touch(0o600)
-    file.write_text(node.cli("tunnel", "add", name, "--dns=").stdout.replace(NAME, VIRTUAL_IP))
+    file.write_text(
+        node.cli("tunnel", "add", name, "--dns=", "--route=").stdout.replace(NAME, VIRTUAL_IP)
+    )
     device.run("wg-quick", "up", str(file))
 
 

@@ -7,6 +7,7 @@ a hub that does not answer. If only the first was made, the result warns of that
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 import trio
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.dns import settings
 from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, readiness, resolver_of
 from nefia.hub.dns.service import DnsService
-from nefia.hub.dns.upstreams import upstreams_of
+from nefia.hub.dns.upstreams import is_domain_known, upstreams_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.reach import Reach
@@ -62,6 +63,8 @@ class DnsActions:
             directory = reach.directory
             new = settings.switched_on(directory, reach.hub, request)
             warnings = await self._check_nodes(directory.dns, new, force=request.force)
+            if request.domain:
+                warnings += await self._check_domain(directory, new, force=request.force)
             changed = await self._store(directory, new, request.request_id)
             await self._await_effect(new.service, new)
             is_bare = not (request.upstreams or request.forwards or request.domain)
@@ -120,17 +123,35 @@ class DnsActions:
                 warnings.append(str(each.closed_port))
         return warnings
 
+    async def _check_domain(
+        self, before: PeerDirectory, new: TunnelDns, *, force: bool
+    ) -> list[str]:
+        """Return warnings about a new domain, or raise Conflict if it is in use."""
+        former = before.dns.domain if before.dns else api.DEFAULT_DOMAIN
+        if new.domain == former:
+            return []
+        if not force and await is_domain_known(self._node.history.clock, new):
+            raise Conflict(
+                f"an upstream knows {new.domain}, and the hub would hide all names in it",
+                hint=f"choose an unused one, such as devices.{new.domain}; --force takes it anyway",
+            )
+        warnings = [f"Names in {new.domain} are no longer forwarded."]
+        if former in (before.defaults.client.dns or ()):
+            warnings.append(f"Files still search {former}. See nefia tunnel defaults --dns.")
+        return warnings
+
     async def _ask_nodes(self, dns: TunnelDns) -> dict[str, Readiness | None]:
         """Ask all members but the witnesses. One that does not answer has None."""
         node = self._node
         found: dict[str, Readiness | None] = {}
+        silent = node.takeover.cannot_vote()
 
         async def ask(member: str) -> None:
-            try:
-                asked = replace(dns, servers=())
-                found[member] = await node.calls.ask(member, CHECK_DNS, asked, CHECK_SECONDS)
-            except NefiaError:
-                found[member] = None
+            found[member] = None
+            if member not in silent:
+                with suppress(NefiaError):
+                    asked = replace(dns, servers=())
+                    found[member] = await node.calls.ask(member, CHECK_DNS, asked, CHECK_SECONDS)
 
         async with trio.open_nursery() as nursery:
             for member in node.configuration.ids:

@@ -9,7 +9,6 @@ import structlog
 from nefia.admin.actions.action import performs
 from nefia.api import probes as api
 from nefia.api.remarks import answers
-from nefia.api.remarks.dns import UpstreamsFail
 from nefia.api.tunnels import Hub
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, ServiceFailed
@@ -21,7 +20,7 @@ from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers.address_reuse import reusable_addresses
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.peers.reach import Reach
+from nefia.hub.peers.reach import DNS_PORTS, Reach
 from nefia.hub.service import Tunnel
 from nefia.state.tunnels.validation import Span, host_at, is_key, span_of
 
@@ -38,7 +37,6 @@ OUTAGE_CODES = {
         answers.NameServerSilent,
         answers.HandshakesUnanswered,
         answers.DevicesSilent,
-        UpstreamsFail,
     )
 }
 
@@ -119,7 +117,11 @@ class Probing:
         if await self._hubs.in_thread(lambda: reach.closes_member_port(*asked, used)):
             return api.RuleVerdict(allowed=False, remedy=ABOUT_MEMBER_PORTS, is_member_port=True)
         allowed = await self._hubs.in_thread(lambda: reach.allows(*asked))
-        return api.RuleVerdict(allowed, "" if allowed else reach.remedy(*asked))
+        if allowed:
+            return api.RuleVerdict(allowed=True, remedy="")
+        group, address, ports = asked
+        needed = DNS_PORTS if ports in DNS_PORTS else (ports,)  # Large answers come over TCP.
+        return api.RuleVerdict(allowed=False, remedy=reach.remedy(group, address, *needed))
 
     @performs(api.NameServerCheck)
     async def check_name_servers(self, request: api.NameServerCheck) -> api.DroppedNameServers:

@@ -19,6 +19,7 @@ from pathlib import Path
 from nefia.config.tunnel.wg_quick import Interface, WireguardPeer
 from nefia.hub import ports
 from nefia.hub.dns.messages import DNS_PORT
+from nefia.hub.dns.upstreams import upstreams_for
 from nefia.hub.peers.dns_names import HUB, Names, is_in_domain, single_addresses
 from nefia.state.records import TunnelDns
 
@@ -34,6 +35,7 @@ TEST_SECONDS = 5.0
 _OPTIONS = (
     "--keep-in-foreground",
     "--log-facility=-",
+    "--no-ident",
     # It reads none of the host's own settings.
     "--conf-file=/dev/null",
     "--no-resolv",
@@ -86,13 +88,8 @@ def servers_file(dns: TunnelDns, hub: Iterable[Interface]) -> str:
         # Otherwise an upstream's IPv6 address for that name would lead devices elsewhere.
         if not any(is_in_domain(name, domain) for domain in own):
             lines.append(f"server=/{name}/\n")
-            lines += [f"server=/*.{name}/{address}\n" for address in _upstreams_below(name, dns)]
+            lines += [f"server=/*.{name}/{address}\n" for address in upstreams_for(name, dns)]
     return "".join(lines)
-
-
-def _upstreams_below(name: str, dns: TunnelDns) -> tuple[str, ...]:
-    domains = (each.name for each in dns.forwards if is_in_domain(name, each.name))
-    return dns.upstreams_by_domain[max(domains, key=len, default="")]
 
 
 def own_domains(dns: TunnelDns, hub: Iterable[Interface]) -> list[str]:

@@ -7,6 +7,7 @@ asks by itself, for the name servers of each upstream's domain.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 import trio
@@ -15,6 +16,7 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks.dns import UpstreamFails, UpstreamsFail
 from nefia.base.clock import NodeClock
 from nefia.hub.dns import messages
+from nefia.hub.peers.dns_names import is_in_domain
 from nefia.state.records import TunnelDns
 
 ATTEMPTS = 3
@@ -30,6 +32,19 @@ class Upstream(NamedTuple):
 
 def upstreams_of(dns: TunnelDns) -> list[Upstream]:
     return [Upstream(domain, ip) for domain, ips in dns.upstreams_by_domain.items() for ip in ips]
+
+
+def upstreams_for(name: str, dns: TunnelDns) -> tuple[str, ...]:
+    domains = (each.name for each in dns.forwards if is_in_domain(name, each.name))
+    return dns.upstreams_by_domain[max(domains, key=len, default="")]
+
+
+async def is_domain_known(clock: NodeClock, dns: TunnelDns) -> bool:
+    """Tell whether the devices' domain exists for the first upstream that answers."""
+    for server in upstreams_for(dns.domain, dns):
+        with suppress(OSError):
+            return await ask(clock, server, dns.domain) == messages.NO_ERROR
+    return False
 
 
 async def ask(clock: NodeClock, server: str, name: str) -> int:

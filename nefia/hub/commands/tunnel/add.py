@@ -93,6 +93,8 @@ def add(
         note(f"{what} Nothing was changed, and its configuration is not written again.")
     else:
         note(what)
+        if peer.dns_name:
+            note(f"Its DNS name is {peer.dns_name}.")
         handout.explain(peer)
         if client and not request.client:
             note("Its settings are only in this configuration, since a member runs an old version.")

@@ -16,6 +16,7 @@ from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.commands.confirmation import confirm
+from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import send
 
@@ -62,10 +63,10 @@ def _forwards(
     "--domain",
     default="",
     metavar="DOMAIN",
-    help=f"The domain of the devices' names. At first it is {api.DEFAULT_DOMAIN}.",
+    help=f"An unused domain for the devices' names. At first it is {api.DEFAULT_DOMAIN}.",
 )
 @list_option("--allow", "GROUPS", as_stored, "Add the access rules that let these groups ask.")
-@click.option("--force", is_flag=True, help="Accept an upstream that does not answer now.")
+@click.option("--force", is_flag=True, help="Accept a silent upstream, or a domain in use.")
 @service_option
 @changing
 @pass_setup
@@ -125,6 +126,7 @@ def _open_to_groups(setup: Setup, hub: api.HubDns, groups: tuple[str, ...] | Non
     for group in groups or ():
         rule = AccessAllow(group=group, to=(hub.dns.address,), ports=PORTS, service=hub.service)
         changed |= send(setup, rule).result.changed
+        note(f"The access rules let {group} reach port 53 of {hub.dns.address}.")
     if changed:
         hub.closed_groups = setup.call(api.DnsShow(hub.service)).closed_groups
     return changed
@@ -162,7 +164,10 @@ def name(setup: Setup, name: str, addresses: tuple[str, ...], service: str) -> N
 @pass_setup
 def unname(setup: Setup, name: str, service: str) -> None:
     """Delete a server's name."""
-    _show_result(setup.answer(api.DnsName(name, (), service)).result)
+    result = setup.answer(api.DnsName(name, (), service)).result
+    if not result.changed:
+        note(f"No server is called {name}.")
+    _show_result(result)
 
 
 @dns.command()
@@ -182,6 +187,7 @@ def off(setup: Setup, service: str, yes: bool) -> None:
         if not yes:
             confirm("Switch the hub's DNS off, and delete its settings and the servers' names?")
     _show_result(setup.answer(api.DnsOff(service)).result)
+    check_name_servers(setup, service)
 
 
 def _show_result(result: api.DnsResult) -> None:

@@ -9,7 +9,7 @@ from msgspec import to_builtins
 
 from nefia.api import tunnels as api
 from nefia.api.plain_settings import plain_settings
-from nefia.base.text import format_days
+from nefia.base.text import format_days, ip_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
 from nefia.cli.output import line, note, show, show_data, write_data
@@ -133,6 +133,8 @@ def defaults(setup: Setup, /, **asked: Any) -> None:
             line(f"{name + ':':<23}{value}")
     if request.client:
         note_pitfalls(ClientFile.of(hub))
+        if request.client.dns and not any(map(ip_of, request.client.dns)):
+            note("warning: --dns replaces the whole list, so new files now have no name server.")
         check_name_servers(setup, hub.service)
         note("Devices keep their files. nefia tunnel list --outdated shows which need a new one.")
 
