@@ -23,9 +23,10 @@ import httpx2
 import trio
 
 from benchmarks.measure import machine
+from tests.lab.laptops import Tunnel
 from tests.lab.machines.namespace import NamespaceMachine, namespaces
 from tests.lab.site import Site
-from tests.lab.tunnels import PORT, new_pair, write_tunnel
+from tests.lab.tunnels import PORT
 from tests.waiting import until
 
 SIZES = (100, 10_000)
@@ -38,18 +39,9 @@ OPENID = {"issuer": "http://127.0.0.1:9", "client_id": "nefia", "staff": ["*"]}
 
 def form(site: Site) -> NamespaceMachine:
     """Start the hubs, and return the one that runs the tunnel and the portal."""
-    interface = {
-        "PrivateKey": new_pair().private,
-        "ListenPort": str(PORT),
-        "Address": "10.77.0.1/16",
-    }
-    file = write_tunnel(site.directory, interface)
-    tunnel = {"config": str(file), "endpoint": f"192.0.2.10:{PORT}"}
+    tunnel = Tunnel(site.directory, prefix=16).service(endpoint=f"192.0.2.10:{PORT}")
     portal = {"url": f"http://{LISTEN}", "listen": LISTEN, "user": "nobody", "openid": OPENID}
-    return site.form(
-        {"name": "wg0", "kind": "wireguard", **tunnel},
-        {"name": "portal", "kind": "portal", "edit_access": True, **portal},
-    )
+    return site.form(tunnel, {"name": "portal", "kind": "portal", "edit_access": True, **portal})
 
 
 def portal_pid(hub: NamespaceMachine) -> int:

@@ -23,12 +23,13 @@ from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import rsa, serialization
 from tests.lab import faults
 from tests.lab.hosts import Host
+from tests.lab.laptops import Tunnel
 from tests.lab.machines.namespace import NamespaceMachine, namespaces
 from tests.lab.network import VIRTUAL_IP, Network
+from tests.lab.observer import Check
 from tests.lab.services import virtual_ip
 from tests.lab.site import Site
 from tests.lab.tcp import connects, listen
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.opened import Opened
 from tests.tls.certificates import Recipe, bake, write
 from tests.waiting import at_leisure
@@ -109,15 +110,9 @@ class Company:
         listen(self.server, WEB, SSH)
         self.tls = _certify(site.directory / "tls", host)
         self.provider_tls = _certify(directory / "provider", PROVIDER)
-        self.tunnel = self._tunnel_service()
+        self.tunnel = Tunnel(site.directory).service(source=VIRTUAL_IP, gateway=True)
         self.portal = self._portal_service()
         self.services = [virtual_ip(), self.tunnel, self.portal]
-
-    def _tunnel_service(self) -> dict[str, Any]:
-        interface = {"PrivateKey": new_pair().private, "ListenPort": str(PORT)}
-        file = write_tunnel(self.site.directory, interface | {"Address": f"{HUB_IN_TUNNEL}/24"})
-        settings = {"config": str(file), "source": VIRTUAL_IP, "gateway": True}
-        return {"name": "wg0", "kind": "wireguard", **settings}
 
     def _portal_service(self) -> dict[str, Any]:
         secret = self.directory / "client-secret"
@@ -151,7 +146,6 @@ class Company:
     def form(self) -> None:
         self.site.form(*self.services)
         self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
-        self.site.add_client(VIRTUAL_IP)  # A recorded downtime does not wait for the portal.
 
     def hub(self) -> NamespaceMachine:
         """Wait until a node runs all services and the portal listens, and return that node."""
@@ -204,6 +198,12 @@ def company_at(
     kind = namespaces(raft=RAFT | timeouts, release=release)
     with Site(directory / "nodes", kind, backbone=INSIDE) as site:
         yield Company(site, directory, host)
+
+
+def watch_portal(site: Site) -> None:
+    """Add a client of the portal, where one more device in the tunnel would spoil the subject."""
+    site.observer.waive(Check.WRONG_DOWNTIME, because="a downtime does not count the portal")
+    site.add_client(VIRTUAL_IP, WEB)
 
 
 def link_in(output: str) -> str:

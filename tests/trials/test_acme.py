@@ -19,6 +19,7 @@ from tests.lab.site import Site
 from tests.lab.tunnels import needs_wireguard
 from tests.manual.machines import manual_site
 from tests.portal.pebble import FINALIZE, ORDER, STEPS, Pebble
+from tests.trials.portal_company import watch_portal
 from tests.waiting import until
 
 pytestmark = [needs_wireguard, needs("pebble")]
@@ -47,7 +48,7 @@ class AcmePortal:
         for node in others:
             node.join(first)
         site.cluster.wait_healthy()
-        site.add_client(VIRTUAL_IP)
+        watch_portal(site)
 
     def served(self) -> str | None:
         """Return the serial number of the certificate, if a visitor can verify it."""
@@ -98,9 +99,14 @@ def test_ten_failovers_keep_the_certificate_and_order_nothing(site: Site):
         assert "charset_normalizer" not in Path(f"/proc/{node.pid}/maps").read_text()
 
 
-@pytest.mark.parametrize("step", STEPS)
-def test_the_next_leader_finishes_a_renewal_that_was_cut_off(site: Site, step):
+def test_the_next_leader_finishes_a_renewal_that_was_cut_off_at_any_step(site: Site):
     portal = AcmePortal(site)
+    for step in STEPS:
+        print(f"the leader dies at {step}")
+        _die_at(site, portal, step)
+
+
+def _die_at(site: Site, portal: AcmePortal, step: str) -> None:
     leader = site.serving()
     old = portal.served()
     before = portal.pebble.requests.copy()

@@ -83,9 +83,11 @@ class Staff:
     @contextmanager
     def blocking(self, account: str) -> Iterator[float]:
         self.provider.block(account)
-        yield time.monotonic()
-        self.provider.admit(account, "everybody", "interns")
-        self.sign_in(account).context.close()
+        try:
+            yield time.monotonic()
+        finally:
+            self.provider.admit(account, "everybody", "interns")
+            self.sign_in(account).context.close()
 
 
 @pytest.fixture(scope="module")
@@ -189,15 +191,19 @@ def test_a_lost_group_takes_effect_and_can_come_back(company: Company, staff: St
 
 def test_an_outage_of_the_provider_removes_nobody(company: Company, staff: Staff):
     staff.provider.stop()
-    _keeps_everybody(company, "recheck_failed")
-    staff.provider.start()
+    try:
+        _keeps_everybody(company, "recheck_failed")
+    finally:
+        staff.provider.start()
     _recovers(company)
 
 
 def test_an_outage_of_its_directory_removes_nobody(company: Company, staff: Staff):
     staff.provider.set_directory(is_up=False)
-    _keeps_everybody(company, "recheck_grace")
-    staff.provider.set_directory(is_up=True)
+    try:
+        _keeps_everybody(company, "recheck_grace")
+    finally:
+        staff.provider.set_directory(is_up=True)
     _recovers(company)
 
 

@@ -120,7 +120,7 @@ def test_status_warns_only_of_a_real_outage(tmp_path, sized, pytestconfig):
         hub.nefia("tunnel access allow staff any --default none --yes")
         hub.nefia(f"tunnel access allow contractors {SERVERS[0]} --port 22/tcp")
         for name in ("cat", "dan"):
-            hub.add_client(name, "--group contractors")
+            hub.add_device(name, "--group contractors")
 
         chance = random.Random(pytestconfig.option.seed)
         end = time.monotonic() + 60 * sized(1, 10, 60)

@@ -35,6 +35,7 @@ from tests.trials.portal_company import (
     company_at,
     link_in,
     private_key_in,
+    watch_portal,
 )
 from tests.waiting import LIMIT_SECONDS, as_soon_as, at_leisure, until
 
@@ -83,6 +84,7 @@ FETCH = """async ([url, form]) => {
 def company(tmp_path, timeouts):
     with company_at(tmp_path, timeouts) as opened:
         opened.form()
+        watch_portal(opened.site)
         yield opened
 
 

@@ -23,6 +23,7 @@ from tests.trials.portal_company import (
     company_at,
     link_in,
     private_key_in,
+    watch_portal,
 )
 from tests.waiting import until
 
@@ -272,6 +273,7 @@ def test_the_daily_jobs_take_effect_on_a_real_client(tmp_path, timeouts, width):
     with company_at(tmp_path, timeouts) as company, Browser(company) as browser:
         company.portal["edit_access"] = True
         company.form()
+        watch_portal(company.site)
         company.nefia("tunnel", "access", "allow", "sales", SERVER, "--port", f"{WEB}/TCP")
         company.nefia("tunnel", "log", "keep", "30d")
         desk = HelpDesk(browser, width)

@@ -109,16 +109,17 @@ def company(tmp_path, timeouts):
 def test_ssh_outlasts_the_maintenance_of_each_machine_and_a_dead_one(company: Company, width):
     browser = company.site.add(Browser(company))
     browser.accept(link_in(company.nefia("tunnel", "invite", "phone")))
+    company.site.add_client(SERVER, on=company.phone)
     with ssh_from(company.phone, company.directory, "cat", address=SSH_SERVER) as session:
         desk = Caretaker(browser, width)
         assert echoes(session)
         desk.eventually_sees("survives the failure of 1 machine", "machines")
-        desk.check_the_list_of_devices()
-        desk.follow("Machines")
         first = company.hub()
         for machine in (first, *company.site.others(first)):
             desk.maintain(machine)
             assert echoes(session), f"after the maintenance of {machine}"
         desk.find_a_dead_machine()
         assert echoes(session)
+        desk.eventually_sees("survives the failure of 1 machine", "machines")
+        desk.check_the_list_of_devices()  # The last failover takes room there.
         desk.keep_strangers_out()

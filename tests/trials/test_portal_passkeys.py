@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab import faults
 from tests.trials.portal_browser import PHONE, Browser, click, expect, needs_browser
-from tests.trials.portal_company import NAME, Company, company_at
+from tests.trials.portal_company import NAME, Company, company_at, watch_portal
 
 pytestmark = needs_browser
 
@@ -24,6 +24,7 @@ AUTHENTICATOR = {
 def company(tmp_path, timeouts):
     with company_at(tmp_path, timeouts, host=NAME) as opened:
         opened.form()
+        watch_portal(opened.site)
         yield opened
 
 

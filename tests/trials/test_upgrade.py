@@ -87,8 +87,7 @@ def serving(cluster):
 
     def leader_serves():
         leader = cluster.wait_healthy()
-        listed = leader.ask("service_list") or {"services": []}
-        return [each["state"] for each in listed["services"]] == ["running"] and leader
+        return leader.runs_services() and leader
 
     return until(leader_serves, "the leader runs the service")
 

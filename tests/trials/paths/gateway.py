@@ -23,10 +23,10 @@ from pathlib import Path
 from nefia.config import alert_channels
 from tests.alerts.servers import WebServer
 from tests.lab.hosts import Host
+from tests.lab.laptops import Tunnel
 from tests.lab.network import VIRTUAL_IP, Network
 from tests.lab.services import virtual_ip
 from tests.lab.site import Site
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.waiting import at_leisure
 
 TUNNEL = "10.77.0.0/24"
@@ -84,18 +84,16 @@ class Gateway:
         self.site = site
         self._add_office()
         self.chat = self._start_chat()
-        own = {"PrivateKey": new_pair().private, "ListenPort": str(PORT)}
-        file = write_tunnel(site.directory, own | {"Address": f"{HUB_IN_TUNNEL}/24"})
-        tunnel = {"config": str(file), "source": VIRTUAL_IP, "gateway": nat}
-        self.leader = site.form(virtual_ip(), {"name": "wg0", "kind": "wireguard", **tunnel})
+        tunnel = Tunnel(site.directory).service(source=VIRTUAL_IP, gateway=nat)
+        self.leader = site.form(virtual_ip(), tunnel)
         """The node that led at first."""
         self.standbys = site.others(self.leader)
         if not nat:
             self.servers.shell(f"ip route add {TUNNEL} via {self.leader.cables[1].ip}")
         self.nefia(f"tunnel defaults --route {OFFICE} --dns {NAME_SERVER}")
         self.clients: list[Asker] = []
-        self.ann = self.add_client("ann")
-        self.bob = self.add_client("bob")
+        self.ann = self.add_device("ann")
+        self.bob = self.add_device("bob")
         self.await_health()
         self.first_term = self.leader.status()["term"]
 
@@ -135,7 +133,7 @@ class Gateway:
     def stop_name_server(self) -> None:
         os.kill(self._name_server, signal.SIGKILL)
 
-    def add_client(self, name: str, options: str = "") -> Asker:
+    def add_device(self, name: str, options: str = "") -> Asker:
         """Connect a device with the file that `nefia tunnel add` prints, and start its traffic."""
         client = Asker(name, self.site.add_host(101 + len(self.clients)), self.site.directory)
         self.clients.append(client)
