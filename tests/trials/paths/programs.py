@@ -64,14 +64,15 @@ def is_answered(target):
 
 
 def ask(*targets):
-    def repeat(target):
-        while True:
-            began = time.monotonic()
-            os.write(1, f"{began} {target} {is_answered(target)}\n".encode())
-            time.sleep(max(0, began + 1 - time.monotonic()))
+    """A question does not wait for the last, since the warnings' delays assume one each second."""
 
-    for target in targets:
-        threading.Thread(target=repeat, args=(target,)).start()
+    def once(target):
+        os.write(1, f"{time.monotonic()} {target} {is_answered(target)}\n".encode())
+
+    while True:
+        for target in targets:
+            threading.Thread(target=once, args=(target,)).start()
+        time.sleep(1)
 
 
 def scan(network, *ports):
