@@ -22,7 +22,7 @@ from tests.lab import faults
 from tests.lab.machines.base import Machine
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP
-from tests.lab.services import command
+from tests.lab.services import web_server
 from tests.lab.site import Site
 from tests.lab.sizes import Sample, judge, size_of
 from tests.lab.tunnels import needs_wireguard
@@ -92,8 +92,8 @@ def test_memory_and_descriptors_stay_level(workdir, timeouts, sized):
     every_seconds = sized(15, 20, 60)
     with Site(workdir, namespaces(raft=timeouts | RAFT)) as site:
         site.configure(task_retention="1m")
-        form_readme_hub(site, command("app", "sleep", "1d", check=["true"]))
-        site.add_client(VIRTUAL_IP)
+        form_readme_hub(site, web_server() | {"check": ["true"]})
+        site.add_client(VIRTUAL_IP, 80)
         judged = site.machines[:-1]
         pids = [(node.pid, node.guard_pid) for node in judged]
         samples = []
