@@ -92,7 +92,8 @@ class Machine(Node, Opened):
         """End all its processes and its network at once, without a packet."""
         if self.is_on:
             self.is_on = False
-            for cable in self.cables:
+            # The link to the other machines goes first, so that they hear of no lost carrier.
+            for cable in reversed(self.cables):
                 with suppress(AssertionError):  # A test may have deleted the interface.
                     cable.pull()
         self._power.close()
