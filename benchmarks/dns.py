@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import count, pairwise
 from pathlib import Path
 from statistics import median
@@ -30,12 +31,19 @@ from tests.lab.dns import (
     resolvers_on,
     seconds_until,
 )
+from tests.lab.machines.base import Kind
 from tests.lab.machines.namespace import namespaces
 from tests.lab.site import Site
 from tests.lab.tunnels import HUB_IN_TUNNEL, new_pair
 
 MARGIN_SECONDS = 0.3
 """The laptop also asks for this long before and after a move."""
+
+
+@contextmanager
+def hub_on(kind: Kind) -> Iterator[DnsHub]:
+    with tempfile.TemporaryDirectory(prefix="nefia-") as name, Site(Path(name), kind) as site:
+        yield DnsHub(site)
 
 
 def move(hub: DnsHub, fault: str, *, has_dns: bool) -> tuple[float, float]:
@@ -99,21 +107,19 @@ def changes(hub: DnsHub) -> Iterator[tuple[str, float]]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=positive, default=100, help="begin no round after these")
+    parser.add_argument("--seconds", type=positive, default=90, help="begin no round after these")
     parser.add_argument("--devices", type=positive, default=6000, help="for the changes")
     options = parser.parse_args()
     print(machine())
-    with (
-        tempfile.TemporaryDirectory(prefix="nefia-") as directory,
-        Site(Path(directory), namespaces(raft={})) as site,
-    ):
-        hub = DnsHub(site)
+    with hub_on(namespaces(raft={})) as hub:
         columns = "move", "rounds", "without DNS (s)", "with (s)", "ratio", "DNS later, at most (s)"
         print(table(columns, moves(hub, options.seconds)), flush=True)
+    with hub_on(namespaces()) as hub:  # Raft's timeouts have no part in these.
         with hub.client.away(because="wireguard-go stands still while it adds so many"):
-            add_absent_devices(site.settle(), options.devices)
+            add_absent_devices(hub.site.settle(), options.devices)
         print(table((f"change among {options.devices} devices", "right after (s)"), changes(hub)))
-        print(f"dnsmasq takes {memory_mib(resolvers_on(site.leader().host)[0]):.1f} MiB.")
+        [pid] = resolvers_on(hub.site.leader().host)
+        print(f"dnsmasq takes {memory_mib(pid):.1f} MiB.")
 
 
 if __name__ == "__main__":
