@@ -67,6 +67,7 @@ RIGHT_BY_ACTION = {
     "queue_remove_all": {"state": '"done"'},
     "tunnel_access_check": {"address": '"10.1.0.1"', "ports": '"53/udp"'},
     "tunnel_access_apply": {"policy": '{"default":"none","names":{"a":["::1"]}}'},
+    "tunnel_dns_name": {"name": '"a"'},
     "tunnel_access_name": {"name": '"a"', "networks": '["::1"]'},
     "tunnel_access_who": {"to": '"hub"'},
     "tunnel_log_keep": {"retention": '"24h"'},

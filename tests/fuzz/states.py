@@ -47,7 +47,7 @@ from nefia.state.records import (
 )
 from nefia.state.restore import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
-from tests.state.wire_records import POLICY
+from tests.state.wire_records import DNS, POLICY
 from tests.state.words import Words
 
 T = TypeVar("T")
@@ -123,6 +123,8 @@ ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
     "client": CLIENTS,
+    "dns": (DNS, None, replace(DNS, domain="a\nb")),
+    "name_servers": (None, (), ("10.0.0.1",), ("a\nb",)),
     "unset": ((), (), ("dns",), ("expires", "owner"), ("lifetime",), ("",)),
     "claims": ((), ("staff",)),
     "periods": ((), (), (Period(1, "a", 1_000),), (Period(9, "", -1),)),
