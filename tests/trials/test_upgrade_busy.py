@@ -15,6 +15,7 @@ from tests.lab.jobs import JOB
 from tests.lab.machines.namespace import NamespaceMachine
 from tests.lab.moves import Moves
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP
+from tests.lab.observer import Check
 from tests.lab.office_hub import OfficeHub
 from tests.lab.services import command
 from tests.lab.site import Site
@@ -80,6 +81,7 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         hub.form(*hub.services(nat_source=VIRTUAL_IP), reactor, worker(workdir))
         hub.await_endpoints()
         site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
+        site.observer.waive(Check.WRONG_DOWNTIME, because="0.6.0 counts its wait for a job")
         moves = Moves(site)
         with hub.traffic(IPV4) as traffic:
             for machine in moves.in_turn():
