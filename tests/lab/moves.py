@@ -35,7 +35,8 @@ class Moves:
         """Move the services, by default to the next in turn. Return the machine that runs them."""
         following, *_, old = self.in_turn()
         with faults.switchover(old, to or following):
-            return self.site.serving(but=old)
+            pass
+        return self.site.serving(but=old)
 
     def restart(self, machine: Machine) -> None:
         with faults.stop(machine):
