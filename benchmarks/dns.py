@@ -31,6 +31,7 @@ from tests.lab.dns import (
     resolvers_on,
     seconds_until,
 )
+from tests.lab.hub import SERVER
 from tests.lab.machines.base import Kind
 from tests.lab.machines.namespace import namespaces
 from tests.lab.site import Site
@@ -96,7 +97,7 @@ def changes(hub: DnsHub) -> Iterator[tuple[str, float]]:
         return time.monotonic() - began
 
     address = ["10.77.0.3"]
-    assert hub.dig(INTRANET), "the old answer is not in the cache"
+    seconds_until(hub.laptop, INTRANET, [SERVER])  # The old answer is then in the cache.
     yield "another upstream", timed("dns_on", INTRANET, [MOVED], upstreams=[hub.new.ip])
     yield "new", timed("add", "a.vpn.internal", address, name="a", public_key=new_pair().public)
     yield "renamed", timed("rename", "b.vpn.internal", address, name="a", new_name="b")

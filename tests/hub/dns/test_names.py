@@ -37,6 +37,7 @@ def test_no_device_adds_a_line_or_shares_a_name(called):
     text = dnsmasq.hosts_file(Names(DNS, called), [ip_interface("10.77.0.1/24")], devices)
 
     line = r"[0-9.]+ ([a-z0-9-]{1,63})\.vpn\.internal"
+    assert re.fullmatch(f"({line}\n)*", text)
     labels = [re.fullmatch(line, each)[1] for each in text.splitlines()]
     assert len(labels) == len(devices) + 2
     assert len(set(labels)) == len(labels)
