@@ -174,7 +174,7 @@ DAEMONS = (
         BROWSER + SSH + OIDC_PROVIDER,
     ),
     trial("acme", "test_acme.py", (*NETWORK, debian("pebble")), sample="failovers"),
-    trial("leavers", "test_leavers.py", BROWSER + LEMONLDAP, sample="failover"),
+    trial("leavers", "test_leavers.py test_lifetime.py", BROWSER + LEMONLDAP, sample="failover"),
     trial("queue", "test_queue.py", (*NETWORK, debian("jq"))),
     trial("reactor", "test_reactor.py test_noisy_sender.py"),
     trial(
