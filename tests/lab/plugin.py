@@ -30,10 +30,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     option("--release", metavar="COMMIT", help="run it in the fixture `site`, not this checkout")
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "trial: in tests/trials/, and run by a stage that names it")
-
-
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.is_relative_to(TRIALS):
         item.add_marker("trial")
