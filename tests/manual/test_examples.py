@@ -194,7 +194,7 @@ def step_by_step(reader: Reader, site: Site) -> None:
 
 
 @scenario
-def install(reader: Reader, site: Site) -> None:
+def plain_cluster(reader: Reader, site: Site) -> None:
     example = reader.take().text
     for node in reader.nodes:
         node.adopt(example)
@@ -528,7 +528,7 @@ ALSO_NEEDS = {
     "docs/guides/cloud-and-bgp.md": needs("exabgp", "bird"),
     "docs/guides/connection-tracking.md": needs("conntrackd"),
 }
-ON_BARE_MACHINES, DESTRUCTIVE = "docs/start/install.md", "docs/operate/lost-quorum.md"
+ON_BARE_MACHINES, DESTRUCTIVE = "docs/start/plain-cluster.md", "docs/operate/lost-quorum.md"
 
 
 def follow_page(reader: Reader, page: str) -> None:
