@@ -22,6 +22,7 @@ REFUSED_MODULES = {
     "cluster",
     "conditions",
     "connection_log",
+    "dns",
     "grants",
     "name_servers",
     "lost_machine",

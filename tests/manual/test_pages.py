@@ -35,7 +35,7 @@ WITH_OTHER_NAMES = {
     "docs/reference/metrics.md",  # tests/daemon/http/ compares its metrics with the real ones
 }
 FOREIGN_NAMES = {
-    *("CAP_IPC_LOCK", "CAP_SYS_NICE", "CAP_SYS_RESOURCE", "HTTPS_PROXY"),
+    *("CAP_IPC_LOCK", "CAP_NET_BIND_SERVICE", "CAP_SYS_NICE", "CAP_SYS_RESOURCE", "HTTPS_PROXY"),
     *("vrrp_priority", "vrrp_rt_priority"),
     *("bin_t", "lib_t"),
     *("accept_redirects", "fq_codel"),

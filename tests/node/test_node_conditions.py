@@ -65,7 +65,13 @@ def test_a_declaration_names_only_what_exists() -> None:
 
 def test_a_condition_about_another_member_is_the_same_whoever_reports_it() -> None:
     naming = {code for code, kind in ALERTING.items() if "node" in kind.__struct_fields__}
-    about_itself = {"disk_hangs", "not_a_voter", "certificate_needs_operator", "hook_link_missing"}
+    about_itself = {
+        "disk_hangs",
+        "not_a_voter",
+        "certificate_needs_operator",
+        "hook_link_missing",
+        "tunnel_dns_port_closed",
+    }
     assert {code for code in naming if ALERTING[code].scope == "node"} == about_itself
 
 
