@@ -214,8 +214,12 @@ class TestOneLeader:
             with hub.new.silent():
                 await_problem(leader, "its devices cannot resolve names outside the VPN")
                 assert hub.dig("laptop.vpn.internal") == ["10.77.0.2"]
-                assert "nefia tunnel dns show" in leader.refused("tunnel", "test", "laptop")
+                assert "its upstream is silent" in leader.refused("tunnel", "test", "laptop")
         hub.site.healthy()
+
+    def test_ending_the_upstreams_of_a_mistyped_domain_warns(self, hub: DnsHub):
+        told = hub.switch_on().ok(*ON, "--upstream-for", "typo.example.com=")
+        assert "typo.example.com has no upstreams of its own" in told
 
     @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
     def test_a_dead_or_hung_resolver_is_restarted(self, hub: DnsHub, fault):

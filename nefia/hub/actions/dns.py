@@ -63,6 +63,7 @@ class DnsActions:
             directory = reach.directory
             new = settings.switched_on(directory, reach.hub, request)
             warnings = await self._check_nodes(directory.dns, new, force=request.force)
+            warnings += settings.unknown_forwards(directory.dns, request)
             if request.domain:
                 warnings += await self._check_domain(directory, new, force=request.force)
             changed = await self._store(directory, new, request.request_id)

@@ -51,6 +51,13 @@ def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelD
     return new
 
 
+def unknown_forwards(old: TunnelDns | None, asked: api.DnsOn) -> list[str]:
+    """Warn of each domain whose upstreams are to end, although it has none. It may be a typo."""
+    known = {each.name for each in old.forwards} if old else set()
+    ended = {domain for domain, addresses in asked.forwards.items() if not addresses}
+    return [f"{domain} has no upstreams of its own." for domain in sorted(ended - known)]
+
+
 def _require_harmless_domain(domain: str, hub: Hub) -> None:
     """The hub denies every name in its domain that it does not have."""
     hint = f"choose a domain that nothing else uses, such as {api.DEFAULT_DOMAIN}"

@@ -245,6 +245,9 @@ class _Path:
             if isinstance(error, ConnectionRefusedError):
                 remedy = f"Check that a name server listens there. {remedy}"
             if server in self._probe.hub_addresses:
+                if _answers_by_itself(server):
+                    detail = f"{subject} answers, but its upstream is silent about {name}."
+                    return Step("dns", FAILED, detail, "See nefia tunnel dns show.")
                 remedy = ABOUT_HUB_DNS
             return self._unanswered("dns", subject, server, "53/udp", error, remedy)
         self._reached.append(server)
@@ -416,3 +419,13 @@ def _how_to_admit(device: Peer) -> str:
 
 def _version(address: str) -> int:
     return 6 if ":" in address else 4
+
+
+def _answers_by_itself(hub: str) -> bool:
+    """The hub never forwards a question about its own address."""
+    address = ip_address(hub)
+    try:
+        packets.resolve(hub, address.reverse_pointer, address.version)
+    except OSError:
+        return False
+    return True
