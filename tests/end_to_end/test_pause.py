@@ -10,8 +10,10 @@ from tests.end_to_end.paused_leader import capture, make_pausable, paused
 from tests.guard.addresses import known_mac
 from tests.lab import faults
 from tests.lab.hosts import needs_hosts
+from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP, VIRTUAL_IPV6
 from tests.lab.remotes import Remotes
+from tests.lab.site import Site
 from tests.lab.tunnels import PORT, needs_wireguard
 from tests.lab.virtual_ip_watch import lists
 from tests.waiting import IN_GUEST, at_leisure, until
@@ -59,32 +61,33 @@ def test_a_woken_leader_fences_at_once_and_no_warning_stays(workdir) -> None:
 
 
 @needs_wireguard
-def test_clients_are_taken_back_when_the_old_leader_returns(site) -> None:
+def test_clients_are_taken_back_when_the_old_leader_returns(workdir) -> None:
     """One client has the wrong MAC address and one has roamed, and the successor saw neither."""
-    remotes = Remotes(site)
-    address, tunnel = remotes.services()
-    # Only the announcements and keepalives of a start can reach a remote host by themselves.
-    remotes.form(address | {"announce_interval": "1h"}, tunnel | {"keepalive": "1h"})
-    captured, roamed, _ = remotes.hosts
-    old = site.cluster.wait_healthy()
-    old.kill()
-    new = site.serving(but=old)
+    with Site(workdir, namespaces(raft={})) as site:
+        remotes = Remotes(site)
+        address, tunnel = remotes.services()
+        # Only the announcements and keepalives of a start can reach a remote host by themselves.
+        remotes.form(address | {"announce_interval": "1h"}, tunnel | {"keepalive": "1h"})
+        captured, roamed, _ = remotes.hosts
+        old = site.cluster.wait_healthy()
+        old.kill()
+        new = site.serving(but=old)
 
-    def has_heard_all():
-        peers = new.status()["services"][1]["detail"].get("peers", ())
-        return sum(bool(peer["latest_handshake"]) for peer in peers) == len(remotes.hosts)
+        def has_heard_all():
+            peers = new.status()["services"][1]["detail"].get("peers", ())
+            return sum(bool(peer["latest_handshake"]) for peer in peers) == len(remotes.hosts)
 
-    until(has_heard_all, "the new hub has its peers")
+        until(has_heard_all, "the new hub has its peers")
 
-    def running_seconds():
-        return new.status()["services"][0]["since_ms"] / 1000
+        def running_seconds():
+            return new.status()["services"][0]["since_ms"] / 1000
 
-    at_leisure(lambda: running_seconds() > ANNOUNCED_AFTER_SECONDS[-1] + 1, "the start is over")
-    wrong = ("lladdr", WRONG_MAC, "dev", "eth0", "nud", "reachable")
-    captured.run("sysctl", "-qw", "net.ipv4.neigh.eth0.base_reachable_time_ms=3600000")
-    captured.run("ip", "neighbour", "replace", VIRTUAL_IP, *wrong)
-    hub_key = roamed.run("wg", "show", "wg0", "peers").strip()
-    roamed.run("wg", "set", "wg0", "peer", hub_key, "endpoint", f"192.0.2.99:{PORT}")
-    old.start()
-    until(lambda: known_mac(captured, VIRTUAL_IP) not in (WRONG_MAC, ""), "the MAC is right")
-    until(lambda: VIRTUAL_IP in roamed.run("wg", "show", "wg0", "endpoints"), "it roams back")
+        at_leisure(lambda: running_seconds() > ANNOUNCED_AFTER_SECONDS[-1] + 1, "the start is over")
+        wrong = ("lladdr", WRONG_MAC, "dev", "eth0", "nud", "reachable")
+        captured.run("sysctl", "-qw", "net.ipv4.neigh.eth0.base_reachable_time_ms=3600000")
+        captured.run("ip", "neighbour", "replace", VIRTUAL_IP, *wrong)
+        hub_key = roamed.run("wg", "show", "wg0", "peers").strip()
+        roamed.run("wg", "set", "wg0", "peer", hub_key, "endpoint", f"192.0.2.99:{PORT}")
+        old.start()
+        until(lambda: known_mac(captured, VIRTUAL_IP) not in (WRONG_MAC, ""), "the MAC is right")
+        until(lambda: VIRTUAL_IP in roamed.run("wg", "show", "wg0", "endpoints"), "it roams back")

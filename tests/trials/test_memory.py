@@ -253,16 +253,13 @@ def test_small_machines_keep_the_virtual_ip_under_an_endless_producer(workdir, s
         stack.callback(producer.join)
         stack.callback(ended.set)
 
-        def is_full() -> bool:
-            assert_stays_up(site, "while the state fills", seconds // 2)
-            return heard["overloaded"] > 0
-
-        until(is_full, "the producer has filled the state", 300)
+        assert_stays_up(site, "while the state fills", seconds // 2)
         for victims in ([site.leader()], site.machines):
             with killed(victims):
                 until(lambda: not holders(site.machines, VIRTUAL_IP), "the virtual IP is gone")
             assert_stays_up(site, f"after the kill of {victims}", seconds // 4)
 
         leader = site.cluster.wait_healthy()
+        assert heard["overloaded"], "the producer has not filled the state"
         assert leader.call("queue_stats")["queues"]["default"]["pending"] >= heard["ok"]
         assert "state_limit" in leader.status()["warning"]
