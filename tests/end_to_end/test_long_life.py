@@ -61,14 +61,12 @@ async def rewrite_snapshot(node):
 
 def fall_behind(site, leader, follower):
     """Let the follower miss entries that the leader then drops, and wait until it has caught up."""
-    installed = follower.log_text.count("snapshot_installed")
     with faults.partition(follower):
         for number in range(5):
             leader.call("queue_push", payload=number)
         leader.call("snapshot")
         # Otherwise TCP would still deliver those entries.
         until(lambda: not is_connected(leader, follower), "the leader gives the connection up")
-    until(lambda: follower.log_text.count("snapshot_installed") > installed, "an installation")
     site.cluster.wait_equal()
 
 
@@ -94,9 +92,13 @@ def test_twenty_snapshots_with_a_full_connection_log(workdir):
             leader.ok("cluster", "add-peer", "--id", node.node_id, "--addr", node.address)
         site.cluster.wait_equal()
         memory = [memory_kib(follower.pid)]  # It has got its first snapshot to join.
-        for _ in range(SNAPSHOTS - 1):
+        for _ in range(3 * SNAPSHOTS):
             fall_behind(site, leader, follower)
-            memory.append(memory_kib(follower.pid))
+            # The leader's other connections may outlast the partition, and deliver the entries.
+            if follower.log_text.count("snapshot_installed") > len(memory):
+                memory.append(memory_kib(follower.pid))
+            if len(memory) == SNAPSHOTS:
+                break
         print("MiB after each snapshot:", *(each // 1024 for each in memory))
         assert follower.log_text.count("snapshot_installed") >= SNAPSHOTS
         assert follower.status()["state_size"]["used_bytes"] >= room_bytes(STATE_LIMIT_MIB << 20)

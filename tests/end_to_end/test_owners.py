@@ -105,5 +105,5 @@ def test_each_file_that_others_can_change_is_named_with_the_remedy(
         assert [line for line in expected if line not in refused.stderr] == []
     for line in expected:
         remedy = line.partition("; ")[2].removesuffix(": ").split()
-        assert files.daemon.run(remedy).returncode == 0
+        assert files.daemon.execute(remedy).returncode == 0
     files.daemon.ok("config", "check")

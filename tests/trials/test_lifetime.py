@@ -65,5 +65,5 @@ def test_a_shorter_lifetime_binds_a_device_and_a_longer_one_gives_nothing_back(c
 
     assert "is in force" in push(machines[0], old="720h", new="2160h")
     time.sleep(BINDING_SECONDS)
-    # A node converts the cluster's time to a date anew for each answer.
+    # A node converts the cluster's time to a date again for each answer.
     assert [*map(expiry_on, machines)] == pytest.approx(expiries, abs=2)
