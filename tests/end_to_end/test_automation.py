@@ -20,7 +20,11 @@ from tests.lab.tcp import connects
 from tests.manual.machines import CLUSTER, ManualMachine, manual_site
 from tests.waiting import until
 
-pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg", "wireguard-go")]
+pytestmark = [
+    pytest.mark.end_to_end,
+    pytest.mark.netns,
+    needs(*TOOLS, "wg", "wireguard-go", "dnsmasq"),
+]
 
 SERVICES = """services:
   - {name: reactor, kind: reactor, listen: "0.0.0.0:9500"}
@@ -140,7 +144,7 @@ def operate(run) -> None:
         *("config push --yes", "config history", "config diff", "config rollback 1 --dry-run"),
         *("cert ca", "cert issue --node a", "cert inspect a/cluster-cert.pem", "cert operator-key"),
         *(f"cluster {verb}" for verb in ("status", "members", "history", "why", "watch")),
-        "cluster conditions",
+        *("cluster conditions", "cluster backups"),
         *("cluster drain node-2", "cluster resume node-2", "cluster transfer-leader --to node-1"),
         *(f"service {verb} reactor" for verb in ("reload", "stop", "start", "restart")),
         *("service list", "cluster snapshot", "snapshot save s", "snapshot inspect s"),
@@ -149,17 +153,34 @@ def operate(run) -> None:
         run(command)
 
 
-def set_up_alerts(run, machine: ManualMachine) -> None:
-    machine.host.keep(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "8000")
-    until(lambda: connects(machine.host, "127.0.0.1", 8000), "the web server listens")
+def set_up_alerts(run, site: Site) -> None:
+    for machine in site.machines:  # Each server tests the channel.
+        machine.host.keep(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "8000")
+        until(partial(connects, machine.host, "127.0.0.1", 8000), "the web server listens")
     run("alerts add --heartbeat http://127.0.0.1:8000/ --name pulse")
     for command in ("list", "test pulse", "remove pulse"):
         run(f"alerts {command}")
 
 
+def answer_dns(run) -> None:
+    assert run("tunnel dns on --upstream 192.0.2.53 --force")["changed"]
+    for command in ("name files 192.0.2.100", "show", "unname files", "off --yes"):
+        run(f"tunnel dns {command}")
+
+
 def give_access(run, machine: ManualMachine) -> None:
     for command in ("allow staff any --default any", "default none", "show", "revoke staff any"):
         run(f"tunnel access {command}")
+    for command in (
+        "name wiki 10.1.0.3",
+        "who wiki",
+        "unname wiki",
+        "include a b",
+        "uninclude a b",
+    ):
+        run(f"tunnel access {command}")
+    machine.install("/run/home/policy", json.dumps(run("tunnel access export")), 0o600)
+    assert run("tunnel access apply policy")["changed"] is False
     run("tunnel access off --yes")
     for command in ("keep 30d", "show", "off --yes"):
         run(f"tunnel log {command}")
@@ -215,7 +236,8 @@ def test_every_command_prints_only_json(tmp_path) -> None:
         add_clients(script, first, second)
         use_the_state(partial(script.run, first))
         operate(partial(script.run, first))
-        set_up_alerts(partial(script.run, first), first)
+        set_up_alerts(partial(script.run, first), site)
+        answer_dns(partial(script.run, first))
         give_access(partial(script.run, first), first)
         back_up(partial(script.run, first), first)
         change_members(script, first, second)

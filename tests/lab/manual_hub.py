@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from tests.lab.hub import await_endpoints
 from tests.lab.laptops import Tunnel
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.procedures import VIRTUAL_IP, YAML, first_config, form_cluster
@@ -40,6 +41,8 @@ class ManualHub:
         form_cluster(*self.site.machines)
         self.connect()
         self.site.healthy()
+        # A hub that does not know where the remote host is could not call it after a crash.
+        await_endpoints(self.site, [self._laptop.keys.public])
         return self.site.powered
 
     def configure(self, raft: dict[str, str], services: str = SERVICES) -> None:
