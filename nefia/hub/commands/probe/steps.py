@@ -248,7 +248,7 @@ class _Path:
                 if _answers_by_itself(server):
                     detail = f"{subject} answers, but its upstream is silent about {name}."
                     return Step("dns", FAILED, detail, "See nefia tunnel dns show.")
-                remedy = ABOUT_HUB_DNS
+                remedy = f"{ABOUT_HUB_DNS} If the address is wrong, run: {change}"
             return self._unanswered("dns", subject, server, "53/udp", error, remedy)
         self._reached.append(server)
         if found.code not in (messages.NO_ERROR, messages.NO_SUCH_NAME):
