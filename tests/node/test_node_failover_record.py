@@ -116,6 +116,17 @@ async def test_a_crash_loop_is_one_downtime_unless_its_runs_last(services, run_s
     await only_record(services, crashes[0] if run_seconds < 1 else crashes[-1])
 
 
+async def test_a_first_crash_does_not_continue_an_operators_restart(services):
+    one, other = services.guards["n1"].services
+    await services.cluster.ask("n1", "service_restart", name=one.config.name)
+    await trio.sleep(1)
+    since = trio.current_time()
+    other.fail()
+    await trio.sleep(0.1)
+    await services.cluster.ask("n1", "transfer_leader")
+    await only_record(services, since)
+
+
 @pytest.mark.parametrize("leaves", [False, True])
 async def test_a_switchover_counts_from_the_first_stop(services, leaves):
     services.guards["n1"].services[0].stop_seconds = 1.5

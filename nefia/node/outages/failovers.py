@@ -143,12 +143,12 @@ class FailoverRecorder:
             self._see(raft.term, raft.node_id, self._clock.now())
             self._member_health.update(serving_term=raft.term)
 
-    def services_down(self, since: float, *, has_failed: bool = False) -> None:
+    def services_down(self, since: float, *, has_failed_again: bool = False) -> None:
         """Note that they do not all run here. `since` is in the past if this process was frozen."""
         if term := self._member_health.own.serving_term:
             up_since = self._sightings[term].at
             since = max(since, up_since)
-            if has_failed and self._before_run and since - up_since < BRIEF_RUN_SECONDS:
+            if has_failed_again and self._before_run and since - up_since < BRIEF_RUN_SECONDS:
                 since = self._before_run.at
             self._see(term, self._replica.raft.node_id, since).is_open = False
             self._member_health.update(serving_term=0)
