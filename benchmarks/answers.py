@@ -18,9 +18,9 @@ from functools import partial
 from ipaddress import ip_network
 
 from benchmarks.per_packet import add_rounds_option, compare, udp_pair
-from nefia.guard.linux import nftables as nft
 from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind
 from nefia.hub.answers.table import AnswerTable, Watched
+from nefia.linux import nftables as nft
 from tests.hub.access.access_network import SERVER, AccessNetwork
 
 PACKETS, POLLS = 10_000, 1000

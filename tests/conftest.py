@@ -14,9 +14,9 @@ import trio
 from hypothesis import HealthCheck, settings
 
 from nefia.guard.ipc import LOCK_NAME
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.processes import recorded_cgroup
+from nefia.guard.processes import recorded_cgroup
 from nefia.hub.commands.probe import client
+from nefia.linux import cgroups
 from tests import fork_server, tiers
 from tests.lab import trusted
 from tests.node.simulated import run_simulated

@@ -23,6 +23,7 @@ LAYERS = {
     "nefia": 0,  # the version
     "nefia.base": 1,
     "nefia.api": 2,
+    "nefia.linux": 2,
     "nefia.raft": 2,
     "nefia.state": 3,
     "nefia.config": 4,

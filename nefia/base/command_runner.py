@@ -1,7 +1,7 @@
 """Runs an operator's command to its end, for health checks, validators, the Reactor and tasks.
 
 The runner blocks, so each caller gives it a thread. Only the guard starts commands in another way,
-because it must never block and has no threads (`guard.linux.processes`).
+because it must never block and has no threads (`guard.processes`).
 
 What becomes of the processes that a command has started depends on how it ends:
 

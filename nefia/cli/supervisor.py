@@ -32,7 +32,7 @@ from nefia.base.log_format import LogFormat, choose_log_format
 from nefia.base.system import module_command, signal_name
 from nefia.cli import output
 from nefia.guard.ipc import LOCK_NAME
-from nefia.guard.linux.syscalls import is_locked
+from nefia.linux.syscalls import is_locked
 
 CONFIG = Path("/etc/nefia/nefia.yaml")
 GUARD_LOCK = Path("/var/lib/nefia") / LOCK_NAME

@@ -39,17 +39,17 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds import systemd
 from nefia.guard.kinds.factory import from_section
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.processes import (
+from nefia.guard.logger import GuardLog
+from nefia.guard.loop import GuardLoop
+from nefia.guard.processes import (
     Children,
     guard_mark,
     kill_leftovers,
     recorded_cgroup,
 )
-from nefia.guard.linux.syscalls import raise_priority, verify_timers
-from nefia.guard.logger import GuardLog
-from nefia.guard.loop import GuardLoop
 from nefia.guard.watchdog import Watchdog
+from nefia.linux import cgroups
+from nefia.linux.syscalls import raise_priority, verify_timers
 
 POLL_SECONDS = 0.01
 EXIT_SECONDS = 2.0

@@ -1,6 +1,6 @@
 """What all of an operator's commands have in common: account, environment and error text.
 
-The guard starts its commands by `linux.processes`, and the daemon by `base.command_runner`.
+The guard starts its commands by `processes`, and the daemon by `base.command_runner`.
 """
 
 from __future__ import annotations

@@ -76,13 +76,13 @@ from nefia.guard.kinds.factory import (
     with_abandoned,
 )
 from nefia.guard.lifecycle import ServiceSpec
-from nefia.guard.linux import nftables
-from nefia.guard.linux.processes import CLOSED, Child, Children
-from nefia.guard.linux.syscalls import BootTimer, KillTimer, boottime
 from nefia.guard.logger import MAX_LINE_BYTES, GuardLog
 from nefia.guard.plan import Plan
+from nefia.guard.processes import CLOSED, Child, Children
 from nefia.guard.state_machine import TenureMachine
 from nefia.guard.watchdog import Watchdog
+from nefia.linux import nftables
+from nefia.linux.syscalls import BootTimer, KillTimer, boottime
 
 MAX_ROUNDS = 64
 """The rounds of effects that are performed before other events get their turn."""

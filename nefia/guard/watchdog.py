@@ -27,15 +27,15 @@ from typing import NoReturn
 from nefia.base.linux import orphans_not_adopted, set_process_title
 from nefia.base.protection import lock_memory
 from nefia.guard.kinds import systemd
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.processes import MAX_KILL_PASSES, Children, kill_leftovers
-from nefia.guard.linux.syscalls import (
+from nefia.guard.logger import GuardLog
+from nefia.guard.processes import MAX_KILL_PASSES, Children, kill_leftovers
+from nefia.linux import cgroups
+from nefia.linux.syscalls import (
     BootTimer,
     boottime,
     raise_priority,
     signal_on_close,
 )
-from nefia.guard.logger import GuardLog
 
 TITLE = "nefia-watchdog"
 ANSWER_SECONDS = 0.5

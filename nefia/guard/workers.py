@@ -17,8 +17,8 @@ from functools import cache
 from queue import SimpleQueue
 
 from nefia.base.errors import EXIT_FAILED
-from nefia.guard.linux.syscalls import raise_priority
 from nefia.guard.plan import KernelLock
+from nefia.linux.syscalls import raise_priority
 
 THREAD_STACK_BYTES = 256 * 1024
 """The guard locks all of its memory, which would include a stack of the usual 8 MiB."""

@@ -17,11 +17,11 @@ from nefia.base.execute import execute
 from nefia.base.text import ip_of, parse_address
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, unpacked
 from nefia.hub.dnat import Packet, diversions
 from nefia.hub.gateway.iptables import has_legacy_table
 from nefia.hub.hubs import tunnels_of
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink, unpacked
 from nefia.node.node import Node
 
 INTERVAL_SECONDS = 10.0

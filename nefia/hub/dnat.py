@@ -23,9 +23,9 @@ import trio
 from attrs import frozen
 
 from nefia.base.execute import Execute
-from nefia.guard.linux import nftables as nft
 from nefia.hub.gateway import iptables
 from nefia.hub.gateway.chains import FAMILIES
+from nefia.linux import nftables as nft
 
 MAX_DEPTH = 16
 """The kernel allows no more nested jumps."""

@@ -21,7 +21,7 @@ from nefia.api.services import ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.service_base import RETRY
-from nefia.guard.linux.syscalls import KillTimer
+from nefia.linux.syscalls import KillTimer
 from nefia.services.interface import Tenure
 
 PROGRAM_STOP_SECONDS = 10.0

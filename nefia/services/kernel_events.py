@@ -8,7 +8,7 @@ from collections.abc import Collection
 
 import trio
 
-from nefia.guard.linux.netlink import LINK_EVENTS, NETLINK_NETFILTER, NETLINK_ROUTE, each_message
+from nefia.linux.netlink import LINK_EVENTS, NETLINK_NETFILTER, NETLINK_ROUTE, each_message
 
 # The groups of linux/rtnetlink.h and linux/netfilter/nfnetlink.h.
 _ADDRESS_EVENTS, _ROUTE_EVENTS, _NFTABLES_EVENTS = 0x10 | 0x100, 0x40 | 0x400, 1 << 6

@@ -10,7 +10,7 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     LINK_EVENTS,
     NETLINK_ROUTE,
     Link,

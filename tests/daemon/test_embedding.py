@@ -25,7 +25,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
-from nefia.guard.linux.syscalls import KillTimer
+from nefia.linux.syscalls import KillTimer
 from nefia.raft.effects import Write
 from nefia.storage.file_store import FileStore
 from nefia.storage.interface import Ended

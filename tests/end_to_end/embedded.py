@@ -25,7 +25,7 @@ from pathlib import Path
 import trio
 
 import nefia
-from nefia.guard.linux.syscalls import KillTimer
+from nefia.linux.syscalls import KillTimer
 from nefia.services import embedded
 from tests import ROOT
 

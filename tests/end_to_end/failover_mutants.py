@@ -57,7 +57,7 @@ MUTANTS = {
         "kill_stubborn",
     ),
     "nobody sweeps behind a killed guard": Mutant(
-        "nefia/guard/linux/processes.py",
+        "nefia/guard/processes.py",
         "    if group is not None and cgroups.is_populated(group):",
         "    return False\n    if False:",
         "guard",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.guard.linux.netlink import DUMP, attribute, message, packed
+from nefia.linux.netlink import DUMP, attribute, message, packed
 from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE
 from tests.lab.cluster import new_cluster
 from tests.lab.network import VIRTUAL_IP

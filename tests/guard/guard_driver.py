@@ -31,7 +31,7 @@ from nefia.guard.ipc import (
     encode,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from tests import fork_server
 from tests.lab.hosts import Host
 from tests.waiting import LIMIT_SECONDS, until

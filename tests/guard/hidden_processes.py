@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.guard.linux import cgroups
+from nefia.linux import cgroups
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, shell
 from tests.processes import lives, pid_in
@@ -71,7 +71,7 @@ def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
     """Remove a mechanism from the guards that start from now on."""
     program = (
         "import sys; from nefia.guard import __main__ as launch, loop; "
-        "from nefia.guard.linux import cgroups, processes, syscalls; "
+        "from nefia.guard import processes; from nefia.linux import cgroups, syscalls; "
         f"{mechanism}; sys.exit(launch.main(sys.argv[1:]))"
     )
     monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", program))

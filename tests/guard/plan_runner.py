@@ -28,10 +28,10 @@ from nefia.guard import workers
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.kinds.virtual_ip import service as address
-from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, KernelLock, Plan, Step
 from nefia.hub.link.device import Device
 from nefia.hub.link.routes import Routes, routed_networks
+from nefia.linux.syscalls import boottime
 from nefia.services.guarded.hook_script import build_hook_script
 from nefia.state.records import PeerSighting
 from tests.lab.hosts import Host

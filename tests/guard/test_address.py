@@ -14,8 +14,8 @@ from nefia.guard.ipc import MAX_LEASE_SECONDS
 from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.kinds.virtual_ip.announcements import advertisement_frame, arp_frames
 from nefia.guard.kinds.virtual_ip.service import ANNOUNCED_AFTER_SECONDS
-from nefia.guard.linux.netlink import packed
 from nefia.guard.plan import Do
+from nefia.linux.netlink import packed
 from tests.guard.addresses import known_mac, mac_of
 from tests.guard.plan_runner import Runner
 from tests.lab.hosts import Host, Switch, needs_hosts

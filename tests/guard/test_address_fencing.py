@@ -73,7 +73,7 @@ TWO_SERVICES = """
 import subprocess
 from nefia.config.schema.services import AddressConfig
 from nefia.guard.kinds.virtual_ip import service as address
-from nefia.guard.linux import syscalls
+from nefia.linux import syscalls
 plans = [address.plan_of(AddressConfig(name="ip", address=f"192.0.2.{n}/24")) for n in (10, 20)]
 def perform(plan, *phases):
     plan.renew(syscalls.boottime() + 60)

@@ -11,8 +11,8 @@ import pytest
 
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Ask, Statuses
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.processes import recorded_cgroup
+from nefia.guard.processes import recorded_cgroup
+from nefia.linux import cgroups
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
 from tests.guard.guard_driver import guard, hook, shell
 from tests.guard.hidden_processes import (

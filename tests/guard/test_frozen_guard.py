@@ -16,9 +16,9 @@ from nefia.config.schema.services import HookConfig
 from nefia.guard.effects import FenceResources, SetKillTimer
 from nefia.guard.ipc import Fenced, Over
 from nefia.guard.lifecycle import ServiceSpec
-from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
+from nefia.linux.syscalls import boottime
 from nefia.services.guard_client.client import open_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.guard.hidden_processes import NO_WATCHDOG, without

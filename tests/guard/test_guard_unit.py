@@ -31,7 +31,7 @@ from nefia.guard.ipc import (
     encode,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from nefia.services.guard_client.client import UNIT_ONLY
 from tests import ROOT
 from tests.lab.hosts import Host, needs_hosts

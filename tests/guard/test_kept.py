@@ -24,7 +24,7 @@ from nefia.guard.ipc import (
     Statuses,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from tests.guard.addresses import V4, Neighbours
 from tests.guard.guard_driver import LEADER, guard, shell
 from tests.guard.hidden_processes import NO_CGROUPS, without

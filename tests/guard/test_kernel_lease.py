@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from nefia.guard.linux.nftables import table_name
+from nefia.linux.nftables import table_name
 from tests import ROOT
 from tests.lab.hosts import Host, needs_hosts
 
@@ -20,8 +20,8 @@ import os, re, socket, subprocess, time
 from nefia.guard import workers
 from nefia.guard.kinds import kernel_lease
 from nefia.guard.kinds.wireguard_lease import TunnelLease
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.syscalls import boottime as now
+from nefia.linux import nftables as nft
+from nefia.linux.syscalls import boottime as now
 from nefia.guard.plan import KernelLock
 
 def sh(line):
@@ -276,7 +276,7 @@ def test_a_lease_of_25_ms_lets_packets_pass(host: Host) -> None:
 
 OLD_KERNEL = """
 import errno
-from nefia.guard.linux import netlink
+from nefia.linux import netlink
 
 def request(self, content, request=netlink.Netlink.request):
     is_get_element = content[4:8] == nft.message(10 << 8 | 13, 0)[4:8]

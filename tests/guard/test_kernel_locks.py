@@ -17,7 +17,7 @@ from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.guard.ipc import Answered, Ask, End, Fence, Fenced, Gone, HubFacts, Over, Start, Statuses
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.kinds.kernel_lease import LATE_MS
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from tests.guard.addresses import BOTH, V4, V6, Neighbours
 from tests.guard.guard_driver import LEADER, guard, shell
 from tests.guard.hidden_processes import without
@@ -31,7 +31,7 @@ ADDRESS = AddressConfig(name="ip", addresses=tuple(BOTH), interface="eth0")
 WITH_LOCKS = f"""
 import os, socket, time
 from nefia.guard import state_machine
-from nefia.guard.linux import netlink
+from nefia.linux import netlink
 state_machine.KEPT_BUDGET *= {SLOWDOWN}  # Or an emulated guard is too slow for its kill timer.
 class Locking(socket.socket):
     def send(self, data, *flags):
@@ -167,7 +167,7 @@ def test_a_fence_silences_the_addresses_without_the_network_lock_but_only_with_t
 
 
 def test_idle_services_make_no_commit(scene):
-    generation = "from nefia.guard.linux.nftables import generation; print(generation())"
+    generation = "from nefia.linux.nftables import generation; print(generation())"
     scene.start(ADDRESS)
     first, end = scene.lan.node.run(sys.executable, "-c", generation), boottime() + 2 * LEASE
     scene.renewing(lambda: boottime() > end, "two leases pass")

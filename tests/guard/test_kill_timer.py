@@ -11,7 +11,7 @@ import pytest
 pytestmark = pytest.mark.realtime
 
 DO = (
-    "import math, os, signal, time; from nefia.guard.linux.syscalls import KillTimer, boottime; "
+    "import math, os, signal, time; from nefia.linux.syscalls import KillTimer, boottime; "
     "timer = KillTimer(); timer.set(boottime() + 0.2); {}"
 )
 

@@ -27,8 +27,8 @@ from nefia.guard.ipc import (
     Over,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.linux.processes import EXIT_TOO_LATE, MAX_OUTPUT_BYTES, Children
-from nefia.guard.linux.syscalls import boottime
+from nefia.guard.processes import EXIT_TOO_LATE, MAX_OUTPUT_BYTES, Children
+from nefia.linux.syscalls import boottime
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.guard.hidden_processes import NO_CGROUPS, NO_WATCHDOG, detaching, without

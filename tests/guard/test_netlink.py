@@ -11,7 +11,7 @@ from ipaddress import ip_interface
 
 import pytest
 
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     ACK,
     MAX_ANSWER_BYTES,
     NETLINK_ROUTE,
@@ -58,7 +58,7 @@ def test_without_file_descriptors_it_still_knows(netlink: Netlink) -> None:
     """A failed lookup must not count as absence, so a lookup needs no new file descriptor."""
     program = (
         "import resource, socket\n"
-        "from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink\n"
+        "from nefia.linux.netlink import NETLINK_ROUTE, Netlink\n"
         "netlink = Netlink(NETLINK_ROUTE)\n"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))\n"
         "try:\n"
@@ -74,7 +74,7 @@ def test_a_failed_lookup_is_no_absence(netlink: Netlink, monkeypatch: pytest.Mon
     def refuse(*_of: object) -> None:
         raise PermissionError
 
-    monkeypatch.setattr("nefia.guard.linux.netlink.fcntl.ioctl", refuse)
+    monkeypatch.setattr("nefia.linux.netlink.fcntl.ioctl", refuse)
     with pytest.raises(PermissionError):
         netlink.find_link("lo")
 
@@ -101,7 +101,7 @@ def test_a_long_list_is_read_to_its_end() -> None:
     lines = "\n".join(f"address add 10.9.{n // 250}.{n % 250}/32 dev lo" for n in range(count))
     last = f"10.9.{(count - 1) // 250}.{(count - 1) % 250}/32"
     program = (
-        "from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink\n"
+        "from nefia.linux.netlink import NETLINK_ROUTE, Netlink\n"
         "netlink = Netlink(NETLINK_ROUTE)\n"
         "found = {str(each) for each in netlink.dump_addresses()}\n"
         f"for address in ('127.0.0.1/8', '10.9.0.0/32', '{last}', '10.9.255.255/32'):\n"

@@ -12,7 +12,7 @@ import pytest
 from attrs import evolve
 
 from nefia.base import procfs
-from nefia.guard.linux import processes
+from nefia.guard import processes
 
 
 def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,8 +15,8 @@ pytestmark = [needs_hosts, pytest.mark.realtime]
 HEAD = """
 import socket, subprocess, time
 from nefia.guard.kinds.wireguard_lease import TunnelLease
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.syscalls import boottime as now
+from nefia.linux import nftables as nft
+from nefia.linux.syscalls import boottime as now
 from nefia.guard import workers
 from nefia.guard.plan import KernelLock
 

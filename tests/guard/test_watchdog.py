@@ -14,9 +14,9 @@ import trio
 from nefia.base.errors import GuardLost
 from nefia.guard.ipc import LOCK_NAME, Ask, Gone, LeaseHeld, Over, Statuses
 from nefia.guard.kinds import systemd
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.syscalls import boottime, is_locked
 from nefia.guard.watchdog import TITLE
+from nefia.linux import cgroups
+from nefia.linux.syscalls import boottime, is_locked
 from nefia.services.guard_client import client as guard_client
 from nefia.services.guard_client.client import open_guard
 from nefia.services.interface import Remains

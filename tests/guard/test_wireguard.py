@@ -18,9 +18,9 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import MAX_HOOK_BYTES, read_tunnel_file
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.wireguard_lease import TunnelLease
-from nefia.guard.linux import nftables
-from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Plan, Run, Step
+from nefia.linux import nftables
+from nefia.linux.netlink import Netlink
 from nefia.services.guarded.hook_script import build_hook_script
 from tests.guard.plan_runner import Runner
 from tests.guard.tunnels import (

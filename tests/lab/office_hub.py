@@ -12,7 +12,6 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from functools import partial
 from typing import Any, Self
 
-from nefia.guard.linux.netlink import packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import (
     ASSURED,
@@ -22,6 +21,7 @@ from nefia.hub.connections.connection import (
     Connection,
 )
 from nefia.hub.link.matches import label
+from nefia.linux.netlink import packed
 from tests.lab.conversations import (
     BULK_BYTES,
     Conversation,

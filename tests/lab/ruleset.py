@@ -13,7 +13,7 @@ from tests.lab.tunnels import longest_gap
 from tests.waiting import at_leisure
 
 COMMAND = {"name": "app", "kind": "command", "run": ["sleep", "infinity"]}
-GENERATION = "from nefia.guard.linux.nftables import generation; print(generation())"
+GENERATION = "from nefia.linux.nftables import generation; print(generation())"
 LOAD_SECONDS = 600
 TABLES = {
     # All virtual IPs share the two tables that are named after the first.

@@ -15,7 +15,7 @@ import sys
 import time
 
 from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, probe
-from nefia.guard.linux.netlink import packed, unpacked
+from nefia.linux.netlink import packed, unpacked
 
 EVERY_PROTOCOL, ETH_IPV4, TIMESTAMPS, FORCE_BUFFER = 3, 0x0800, 35, 33
 PORT = 51820

@@ -7,7 +7,7 @@ from functools import partial
 from tests.mutants.mistakes import split_brain
 
 SERVICE = "nefia/guard/kinds/virtual_ip/service.py"
-NETLINK = "nefia/guard/linux/netlink.py"
+NETLINK = "nefia/linux/netlink.py"
 MONITOR = "nefia/services/virtual_ip/conflict_monitor.py"
 LEASE = "nefia/guard/kinds/kernel_lease.py"
 KERNEL = "tests/guard/test_kernel_lease.py::"
@@ -22,7 +22,7 @@ _mutant = partial(split_brain, "fencing")
 FENCING_MUTANTS = (
     _mutant(
         "the nftables lease of an address drops nothing",
-        "nefia/guard/linux/nftables.py",
+        "nefia/linux/nftables.py",
         "_verdict(_DROP)",
         "_verdict(_ACCEPT)",
         FENCING + "test_the_lease_silences_the_addresses_and_without_it_they_answer",
@@ -113,7 +113,7 @@ FENCING_MUTANTS = (
     ),
     _mutant(
         "the daemon's sandbox keeps it from fencing",
-        "nefia/guard/linux/cgroups.py",
+        "nefia/linux/cgroups.py",
         "if error.errno == errno.EROFS:",
         "if False:",
         WATCHDOG + "test_the_daemon_fences_for_an_unkillable_guard_and_says_what_may_remain",

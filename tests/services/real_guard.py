@@ -10,7 +10,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from nefia.services.guard_client.client import GuardClient
 from nefia.services.interface import Tenure
 from tests.waiting import LIMIT_SECONDS

@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import AddressConfig
 from nefia.guard.kinds.virtual_ip.address_table import AddressTable
-from nefia.guard.linux.netlink import Address, packed
+from nefia.linux.netlink import Address, packed
 from nefia.services.links import Links
 from nefia.services.virtual_ip import conflict_monitor
 from nefia.services.virtual_ip.claims import Claim

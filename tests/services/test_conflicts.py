@@ -9,7 +9,7 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import AddressConfig
-from nefia.guard.linux.netlink import Address, packed
+from nefia.linux.netlink import Address, packed
 from nefia.services.links import Links
 from nefia.services.virtual_ip import conflict_monitor
 from nefia.services.virtual_ip.claims import Claim

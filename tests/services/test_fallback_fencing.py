@@ -13,7 +13,7 @@ from nefia.config.schema.services import AddressConfig
 from nefia.guard import watchdog
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.kinds.virtual_ip import service as address
-from nefia.guard.linux.processes import guard_mark
+from nefia.guard.processes import guard_mark
 from nefia.services.guard_client import fallback_fencing
 
 

@@ -21,7 +21,7 @@ from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import CommandConfig, HookConfig, WireguardConfig
 from nefia.guard.ipc import SOCKET_NAME, VERSION, GuardHello, encode
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from nefia.services.guard_client import client as guard_client
 from nefia.services.guard_client.client import (
     RETRY_SECONDS,

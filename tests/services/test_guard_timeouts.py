@@ -16,7 +16,7 @@ import trio
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
 from nefia.guard.ipc import FromGuard, GuardHello
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from nefia.services.guard_client import connection as guard_connection
 from nefia.services.guard_client.client import RECEIVE_SECONDS, UNIT_ONLY, open_guard
 from nefia.services.guard_client.connection import GuardConnection

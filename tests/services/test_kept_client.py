@@ -13,7 +13,7 @@ import trio
 
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
-from nefia.guard.linux.syscalls import boottime
+from nefia.linux.syscalls import boottime
 from nefia.services.guard_client import client
 from nefia.services.guard_client.client import open_guard
 from nefia.services.guarded import external_service

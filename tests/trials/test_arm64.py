@@ -14,7 +14,7 @@ import pytest
 
 from nefia.base import linux, privileges, protection, streams
 from nefia.config.files import view
-from nefia.guard.linux import netlink, syscalls, wireguard
+from nefia.linux import netlink, syscalls, wireguard
 from nefia.services.virtual_ip import claims
 from tests import ROOT
 from tests.lab.hosts import needs
@@ -67,7 +67,7 @@ exec qemu-aarch64-static -L {root} {root}/usr/bin/python3.11 "$@"
 """
 PROGRAM = """
 import platform, nefia.daemon.startup, nefia.hub.feature, nefia.portal.process
-from nefia.guard.linux import netlink, syscalls
+from nefia.linux import netlink, syscalls
 assert platform.machine() == "aarch64"
 syscalls.verify_timers()
 assert netlink.Netlink(netlink.NETLINK_ROUTE).describe_link(1).names == ["lo"]

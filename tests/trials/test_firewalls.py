@@ -160,7 +160,7 @@ def assert_idle(leader: NspawnMachine) -> None:
     """Nothing changes the ruleset, and no firewall program runs."""
     at_leisure(lambda: "nefia_answers" in "".join(rules(leader)), "the watch's table is back")
     time.sleep(IDLE_SECONDS / 2)
-    ask = "from nefia.guard.linux.nftables import generation; print(generation())"
+    ask = "from nefia.linux.nftables import generation; print(generation())"
     before = leader.host.run(sys.executable, "-c", ask)
     began = time.monotonic()
     while time.monotonic() < began + IDLE_SECONDS:

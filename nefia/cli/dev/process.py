@@ -21,7 +21,7 @@ from nefia.base.linux import pidfd_open
 from nefia.base.system import module_command
 from nefia.cli.node_client import NodeClient
 from nefia.config.validation.ownership import why_not_root_only
-from nefia.guard.linux.syscalls import die_with
+from nefia.linux.syscalls import die_with
 
 ANSWER_SECONDS = 0.25
 SILENCE_SECONDS = 1.0

@@ -32,8 +32,8 @@ from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
 from nefia.cli.tasks.remote import RemoteCommand
 from nefia.cli.tasks.result import CommandResult
 from nefia.guard.commands import environment_for
-from nefia.guard.linux.processes import EXIT_NOT_RUN, MARK, OWN_VARIABLES
-from nefia.guard.linux.syscalls import GroupDeathSignal
+from nefia.guard.processes import EXIT_NOT_RUN, MARK, OWN_VARIABLES
+from nefia.linux.syscalls import GroupDeathSignal
 
 MAX_OUTPUT_BYTES = 15 * 1024
 """How much of the end of the output is stored. It fits into an error too, with its first line."""

@@ -52,11 +52,11 @@ from itertools import count
 
 from nefia.guard import workers
 from nefia.guard.ipc import PlanStatus
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, set_link_up
-from nefia.guard.linux.nftables import Table
-from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import KernelLock
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink, set_link_up
+from nefia.linux.nftables import Table
+from nefia.linux.syscalls import boottime
 
 TICK_MS = 10
 """The kernel's longest tick, and the shortest timeout: a shorter one may mean "never"."""

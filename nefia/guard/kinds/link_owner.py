@@ -14,8 +14,8 @@ from contextlib import closing
 from pathlib import Path
 
 from nefia.config.tunnel.wg_quick import TunnelFile, read_tunnel_file
-from nefia.guard.linux import wireguard
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Link, Netlink
+from nefia.linux import wireguard
+from nefia.linux.netlink import NETLINK_ROUTE, Link, Netlink
 
 MARK = "nefia"
 """The alias of nefia's links, which `ip link` shows."""

@@ -24,9 +24,9 @@ from pathlib import Path
 
 from nefia.base.protection import OOM_SCORE
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.syscalls import is_locked
 from nefia.guard.plan import Do, Plan, Run
+from nefia.linux import cgroups
+from nefia.linux.syscalls import is_locked
 
 GATES = Path("/run/nefia-units")
 """The directory of the start gates. Only root may enter it: anybody who could lock a file there

@@ -28,10 +28,10 @@ from nefia.guard.ipc import HubFacts, PlanStatus
 from nefia.guard.kinds import link_owner
 from nefia.guard.kinds.link_owner import IN_KERNEL, IN_USERSPACE, MARK
 from nefia.guard.kinds.wireguard_lease import TunnelLease, remove_lease
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link, set_alias
-from nefia.guard.linux.syscalls import detach_thread_from_files, is_locked
 from nefia.guard.plan import Do, KernelLock, Plan, Run, Step
 from nefia.guard.workers import start_thread
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link, set_alias
+from nefia.linux.syscalls import detach_thread_from_files, is_locked
 
 CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
 """The stages of the script."""

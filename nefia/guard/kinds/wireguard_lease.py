@@ -52,8 +52,8 @@ from enum import Enum, auto
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from nefia.guard.kinds.kernel_lease import HAS_EXPIRED, Lease
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import Table, number, table_name
+from nefia.linux import nftables as nft
+from nefia.linux.nftables import Table, number, table_name
 
 _PORT = struct.Struct(">H")
 _SOURCE_PORT, _DESTINATION_PORT = 0, 2

@@ -26,7 +26,6 @@ from hashlib import blake2b
 from itertools import islice
 
 from nefia.api import access as api
-from nefia.guard.linux import nftables as nft
 from nefia.hub.access import pieces, targets
 from nefia.hub.access.pieces import (
     IPV4,
@@ -40,6 +39,7 @@ from nefia.hub.access.pieces import (
 )
 from nefia.hub.access.spans import Spans
 from nefia.hub.link import matches
+from nefia.linux import nftables as nft
 from nefia.state.records import FlatRule
 from nefia.state.tunnels.validation import span_of
 

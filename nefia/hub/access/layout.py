@@ -63,9 +63,6 @@ from attrs import evolve, frozen
 
 from nefia.api import access as api
 from nefia.base.text import WILDCARDS
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import packed
-from nefia.guard.linux.nftables import UNEQUAL
 from nefia.hub.access.group_chains import (
     UNLESS_EITHER,
     UNLESS_LINK_LOCAL,
@@ -99,6 +96,9 @@ from nefia.hub.access.pieces import (
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.targets import DNS_PORT, LINK_LOCAL
 from nefia.hub.link import matches
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import packed
+from nefia.linux.nftables import UNEQUAL
 from nefia.state.records import flatten
 
 HOOKS = {"input": nft.INPUT, "forward": nft.FORWARD, "postrouting": nft.POSTROUTING}

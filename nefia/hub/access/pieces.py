@@ -9,10 +9,10 @@ from ipaddress import ip_network
 from typing import NamedTuple
 
 from nefia.api import access as api
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import attribute
-from nefia.guard.linux.nftables import REGISTER, UNEQUAL, nest, number
 from nefia.hub.link import matches
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import attribute
+from nefia.linux.nftables import REGISTER, UNEQUAL, nest, number
 
 DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
 PROTOCOLS = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}

@@ -14,12 +14,12 @@ import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
-from nefia.guard.linux.nftables import nest, number
 from nefia.hub.access.layout import HOOKS, Layout
 from nefia.hub.access.pieces import AddressSet, IntervalSet, named
 from nefia.hub.link.kept_table import KeptTable, in_table_name
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
+from nefia.linux.nftables import nest, number
 
 PREFIX = "nefia_access"
 PRIORITY = -10_010

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from attrs import frozen
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Netlink, unpacked
 from nefia.hub.gateway import chains
 from nefia.hub.link.route_lookup import link_state, way_to
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Netlink, unpacked
 
 SYSCTLS = Path("/proc/sys/net")
 FULL_SHARE = 0.98

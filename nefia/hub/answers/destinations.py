@@ -8,7 +8,7 @@ from enum import Enum
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple, TypeAlias
 
-from nefia.guard.linux.netlink import Interface
+from nefia.linux.netlink import Interface
 from nefia.state.records import ClientSettings
 
 Network: TypeAlias = IPv4Network | IPv6Network

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from nefia.api.remarks import Coded, Remark
 from nefia.api.remarks.answers import DevicesSilent, HandshakesUnanswered, RemoteDevicesSilent
-from nefia.guard.linux.netlink import Interface
 from nefia.hub.answers.remote_devices import RemoteDevices, RemoteOutage
 from nefia.hub.answers.silent_devices import Outage, SilentDevices
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.endpoints import recently_connected
+from nefia.linux.netlink import Interface
 from nefia.state.records import PeerSighting
 
 

@@ -12,12 +12,12 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 from nefia.config.tunnel.wg_quick import WireguardPeer
-from nefia.guard.linux.netlink import packed
 from nefia.hub.access import verdict
 from nefia.hub.access.member_ports import MemberPorts, is_member_port
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.targets import DNS_PORT
 from nefia.hub.answers.table import Question
+from nefia.linux.netlink import packed
 
 _PROTOCOLS: dict[int, str] = {socket.IPPROTO_TCP: "tcp", socket.IPPROTO_UDP: "udp"}
 

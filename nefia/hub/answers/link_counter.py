@@ -7,7 +7,7 @@ import struct
 from contextlib import closing
 from typing import NamedTuple
 
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, attributes_in, message
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink, attributes_in, message
 
 # linux/rtnetlink.h and linux/if_link.h.
 _GET_LINK, _STATISTICS = 18, 23

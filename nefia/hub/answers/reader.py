@@ -9,14 +9,14 @@ from typing import NamedTuple
 from attrs import field, frozen
 
 from nefia.config.tunnel.wg_quick import TunnelFile
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Interface, Netlink, packed
 from nefia.hub.answers.blocked_ports import OpenPorts
 from nefia.hub.answers.destinations import Destination, Kind, destinations_of
 from nefia.hub.answers.link_counter import packets_of
 from nefia.hub.answers.table import AnswerTable, OuterPacket, Question, Watched
 from nefia.hub.link.route_lookup import way_to
 from nefia.hub.peers.admission import PeerRegistry
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import NETLINK_ROUTE, Interface, Netlink, packed
 
 PUBLIC_IPV6 = packed("2001:db8::1")
 """Only a default route leads to this address. Nothing is sent to it."""

@@ -16,7 +16,6 @@ from ipaddress import IPv6Address, ip_address, ip_network
 
 from attrs import frozen
 
-from nefia.guard.linux.netlink import Interface
 from nefia.hub.answers.silent_devices import (
     AFTER_MOVE_SECONDS,
     DEVICES_AFTER_MOVE,
@@ -26,6 +25,7 @@ from nefia.hub.answers.silent_devices import (
     stopped_together,
 )
 from nefia.hub.link.device import PeerStatus
+from nefia.linux.netlink import Interface
 
 SILENT_PER_HEARD = 6
 """Nearly all have stopped if there are this many silent devices for each that is still heard."""

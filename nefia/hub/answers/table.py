@@ -78,15 +78,15 @@ from typing import NamedTuple
 
 from attrs import frozen
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import CREATE, attribute, attributes_in, each_attribute
-from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, nest, number
 from nefia.hub.access.pieces import IPV4, IPV6, Version, named
 from nefia.hub.access.targets import DNS_PORT
 from nefia.hub.answers.destinations import Destination, Kind, Network
 from nefia.hub.link import matches
 from nefia.hub.link.kept_table import KeptTable, in_table_name
 from nefia.hub.link.matches import ACK, RST, SYN
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import CREATE, attribute, attributes_in, each_attribute
+from nefia.linux.nftables import EQUAL, REGISTER, UNEQUAL, nest, number
 
 PREFIX = "nefia_answers/"
 KEPT_SECONDS = 10

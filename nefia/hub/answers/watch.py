@@ -11,7 +11,6 @@ from nefia.api.remarks import answers as shown
 from nefia.base.text import listed
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
-from nefia.guard.linux.netlink import unpacked
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.answers import causes
 from nefia.hub.answers.destinations import Kind
@@ -21,6 +20,7 @@ from nefia.hub.answers.silence import Verdict
 from nefia.hub.answers.silent_networks import Outage, SilentNetworks
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.peers.admission import Admission, PeerRegistry
+from nefia.linux.netlink import unpacked
 
 MAX_REMARKS = 8
 """The most destinations of one tunnel that status names."""

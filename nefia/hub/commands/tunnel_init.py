@@ -329,7 +329,7 @@ def _free_addresses(
 
 def _own_addresses() -> dict[Interface, str]:
     """Map this machine's addresses to their interfaces."""
-    from nefia.guard.linux.netlink import named_addresses
+    from nefia.linux.netlink import named_addresses
 
     with suppress(OSError):
         return {address: name for name, _, address in named_addresses()}

@@ -11,7 +11,7 @@ from attrs import field, frozen
 from msgspec import Meta, Struct
 
 from nefia.config.tunnel.wg_quick import WireguardPeer
-from nefia.guard.linux.netlink import packed
+from nefia.linux.netlink import packed
 
 Path: TypeAlias = bytes
 """One direction of a connection, which conntrack calls a tuple: the protocol's number, the source

@@ -21,17 +21,6 @@ from functools import cache, lru_cache
 from pathlib import Path as FilePath
 from typing import NamedTuple
 
-from nefia.guard.linux.netlink import (
-    CREATE,
-    DUMP,
-    MAX_ANSWER_BYTES,
-    NETLINK_NETFILTER,
-    attribute,
-    attributes_in,
-    each_message,
-    message,
-)
-from nefia.guard.linux.nftables import nest
 from nefia.hub.connections.connection import (
     ASSURED,
     CLOSE_WAIT,
@@ -44,6 +33,17 @@ from nefia.hub.connections.connection import (
     destination_of,
     source_of,
 )
+from nefia.linux.netlink import (
+    CREATE,
+    DUMP,
+    MAX_ANSWER_BYTES,
+    NETLINK_NETFILTER,
+    attribute,
+    attributes_in,
+    each_message,
+    message,
+)
+from nefia.linux.nftables import nest
 
 SYSCTLS = FilePath("/proc/sys/net/netfilter")
 BUFFER_BYTES = 8 * 1024 * 1024

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 import trio
 
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Address, Netlink
 from nefia.hub.connections.connection import Connection, Path
 from nefia.hub.connections.conntrack import Conntrack, changes_in
+from nefia.linux.netlink import NETLINK_ROUTE, Address, Netlink
 
 DATAGRAMS_AT_ONCE = 16
 """Each change to a thread and back may wait for a core."""

@@ -6,8 +6,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
-from nefia.guard.linux.netlink import Address
 from nefia.hub.connections.connection import Connection, Devices, Path, destination_of, source_of
+from nefia.linux.netlink import Address
 
 MAX_COPIES = 131_072
 """The cap for all tunnels of a node, however large its conntrack table is."""

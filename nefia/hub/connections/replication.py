@@ -14,7 +14,6 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.container import how_to_turn_on
 from nefia.base.errors import Conflict, NewerFormat, NotFound, PeerUnreachable
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
-from nefia.guard.linux.netlink import packed, unpacked
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import Connection, destination_of
 from nefia.hub.connections.copy import COPY_CONNECTIONS, Batch, Receipt
@@ -22,6 +21,7 @@ from nefia.hub.connections.kernel import Kernel
 from nefia.hub.connections.ledger import Caps
 from nefia.hub.connections.succession import Succession
 from nefia.hub.connections.table import ConnectionsTable, Rules
+from nefia.linux.netlink import packed, unpacked
 from nefia.node.node import Node
 from nefia.services.kernel_events import ruleset_events
 

@@ -22,11 +22,11 @@ from nefia.api.remarks.gateways import ConnectionsAtRisk
 from nefia.api.services import StandbyCopy
 from nefia.base.clock import sleep
 from nefia.config.tunnel.wg_quick import WireguardPeer
-from nefia.guard.linux.netlink import packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import Connection, Devices, Path
 from nefia.hub.connections.copy import Batch, Copy, Receipt
 from nefia.hub.connections.serving import Serving, Surroundings
+from nefia.linux.netlink import packed
 
 INSERT_SECONDS = 2.0
 """How long a tunnel's start waits for the insertion. If that takes longer, it goes on meanwhile."""

@@ -39,11 +39,11 @@ from ipaddress import ip_network
 
 from attrs import frozen
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import UNEQUAL
 from nefia.hub.connections.connection import GATEWAY_LABEL, HUB_LABEL
 from nefia.hub.link import matches
 from nefia.hub.link.kept_table import KeptTable
+from nefia.linux import nftables as nft
+from nefia.linux.nftables import UNEQUAL
 
 NAME = "nefia_connections"
 _BEFORE_ACCESS_RULES = -10_020

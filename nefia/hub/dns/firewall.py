@@ -12,8 +12,8 @@ from contextlib import suppress
 import trio
 
 from nefia.base.execute import execute
-from nefia.guard.linux import nftables as nft
 from nefia.hub.gateway import chains, iptables
+from nefia.linux import nftables as nft
 
 _IPTABLES_DROPS = re.compile(r"(?m)^(:INPUT DROP|-A INPUT -j (DROP|REJECT))")
 

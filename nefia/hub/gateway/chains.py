@@ -8,11 +8,11 @@ from shlex import quote
 import trio
 
 from nefia.base.execute import Execute
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import Chain
 from nefia.hub.access import tables as access
 from nefia.hub.connections.table import NAME as CONNECTIONS_TABLE
 from nefia.hub.gateway.table import PREFIX
+from nefia.linux import nftables as nft
+from nefia.linux.nftables import Chain
 
 FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
 _COMMENT = re.compile(r' comment ".*"$')

@@ -17,7 +17,7 @@ import trio
 from attrs import frozen
 
 from nefia.base.execute import Execute
-from nefia.guard.linux.nftables import INET, Chain
+from nefia.linux.nftables import INET, Chain
 
 CHAIN = Chain(INET, "firewalld", "filter_FORWARD")
 """With its older back end, firewalld has no such chain, and `iptables` admits the tunnel."""

@@ -9,10 +9,10 @@ from attrs import define, field, frozen
 
 from nefia.base.container import is_container
 from nefia.base.execute import Execute
-from nefia.guard.linux.nftables import INET, Chain
 from nefia.hub.gateway import chains, firewalld, iptables
 from nefia.hub.gateway.firewalld import Firewalld
 from nefia.hub.gateway.iptables import Default, Iptables
+from nefia.linux.nftables import INET, Chain
 
 
 @frozen

@@ -19,7 +19,7 @@ from typing import TypeAlias
 from attrs import frozen
 
 from nefia.base.execute import Execute
-from nefia.guard.linux.nftables import Chain
+from nefia.linux.nftables import Chain
 
 CHAINS = {4: Chain(2, "filter", "FORWARD"), 6: Chain(10, "filter", "FORWARD")}
 """Where iptables-nft keeps the chain."""

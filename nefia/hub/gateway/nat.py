@@ -13,7 +13,7 @@ from attrs import frozen
 
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     DUMP,
     IPV4_BYTES,
     NETLINK_ROUTE,

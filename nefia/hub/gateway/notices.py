@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from nefia.api.remarks.gateways import GatewayLinkWithoutSource, GatewaySourceOverridden
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
-from nefia.guard.linux.netlink import unpacked
 from nefia.hub.gateway.nat import Exit, Survey
+from nefia.linux.netlink import unpacked
 
 
 def of_running(

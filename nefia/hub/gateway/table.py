@@ -46,12 +46,12 @@ import socket
 import struct
 from collections.abc import Iterator
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import IPV4_BYTES, attribute, attributes_in
-from nefia.guard.linux.nftables import REGISTER, UNEQUAL, number
 from nefia.hub.gateway.nat import Translation
 from nefia.hub.link import matches
 from nefia.hub.link.kept_table import KeptTable, in_table_name
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import IPV4_BYTES, attribute, attributes_in
+from nefia.linux.nftables import REGISTER, UNEQUAL, number
 
 PREFIX = "nefia_gateway/"
 _COUNTING = {"arrived": -10_000, "passed": 10_000}

@@ -18,10 +18,10 @@ import trio
 from nefia.base.clock import NodeClock
 from nefia.config.schema.services import MAIN_TABLE, ServiceConfig
 from nefia.config.tunnel.client_routes import PRIVATE_NETWORKS, is_within
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.hub.gateway.nat import Exit
 from nefia.hub.link.route_lookup import Way, link_state, way_to
 from nefia.hub.link.route_watch import RouteWatch
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.replication.replica import Replica
 from nefia.services.checks.eligibility import Condition
 from nefia.state.records import ClientSettings, TunnelDns

@@ -13,7 +13,7 @@ import trio
 
 from nefia.config.tunnel.former_hooks import NAT_TABLE
 from nefia.config.tunnel.wg_quick import TunnelFile
-from nefia.guard.linux import nftables as nft
+from nefia.linux import nftables as nft
 from nefia.state.tunnels.validation import is_host
 
 SYSCTLS = Path("/proc/sys/net")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import attributes_in
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import attributes_in
 
 _HANDLE = 3
 

@@ -6,8 +6,8 @@ import socket
 import struct
 import sys
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, number
+from nefia.linux import nftables as nft
+from nefia.linux.nftables import EQUAL, REGISTER, UNEQUAL, number
 
 SYN, RST, ACK = 0x02, 0x04, 0x10
 LABEL_BYTES = 16

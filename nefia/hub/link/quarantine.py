@@ -13,9 +13,9 @@ from __future__ import annotations
 import struct
 from contextlib import suppress
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import Table, table_name
 from nefia.hub.link import matches
+from nefia.linux import nftables as nft
+from nefia.linux.nftables import Table, table_name
 
 _CHAIN = "starting"
 _AFTER_TRACKING = -199

@@ -8,7 +8,7 @@ import struct
 import sys
 from typing import NamedTuple
 
-from nefia.guard.linux.netlink import IPV4_BYTES, Netlink, attribute, attributes_in, message
+from nefia.linux.netlink import IPV4_BYTES, Netlink, attribute, attributes_in, message
 
 # linux/rtnetlink.h, linux/if_link.h and linux/if.h.
 _GET_LINK, _GET_ROUTE, _FIB_MATCH = 18, 26, 0x2000

@@ -23,13 +23,13 @@ from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
-from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.census import Census
 from nefia.hub.peers.dns_names import Names, label_of
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_search import PeerSearch
+from nefia.linux.netlink import named_addresses
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,

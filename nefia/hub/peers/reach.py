@@ -20,13 +20,13 @@ from nefia.api.probes import MAX_NAMED_DEVICES
 from nefia.api.tunnels import Hub
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.client_routes import is_within
-from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.access import verdict
 from nefia.hub.access.member_ports import MemberPorts, is_member_port
 from nefia.hub.access.targets import DNS_PORT
 from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.linux.netlink import named_addresses
 from nefia.state.records import ClientSettings, PeerState, TunnelAccess
 from nefia.state.tunnels.validation import Span, is_host, span_of
 

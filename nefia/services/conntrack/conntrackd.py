@@ -24,13 +24,13 @@ from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import ServiceFailed
 from nefia.base.execute import execute
 from nefia.config.schema.services import CONNTRACK_PROGRAMS
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     NETLINK_ROUTE,
     Interface,
     Netlink,
     add_altname,
 )
-from nefia.guard.linux.nftables import Table
+from nefia.linux.nftables import Table
 
 DIRECTORY = Path("/run/nefia-flows")
 CONFIGURATION = DIRECTORY / "conntrackd.conf"

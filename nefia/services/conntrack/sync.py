@@ -22,7 +22,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import with_flows
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, named_addresses
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink, named_addresses
 from nefia.net.resolver import Resolver
 from nefia.node.node import Node
 from nefia.services.conntrack import conntrackd

@@ -14,10 +14,10 @@ import structlog
 
 from nefia.config import ServiceConfig
 from nefia.guard.ipc import LOCK_NAME
-from nefia.guard.linux.cgroups import is_populated
-from nefia.guard.linux.processes import guard_mark, recorded_cgroup
-from nefia.guard.linux.syscalls import is_locked
+from nefia.guard.processes import guard_mark, recorded_cgroup
 from nefia.guard.watchdog import fence_in_place_of_guard
+from nefia.linux.cgroups import is_populated
+from nefia.linux.syscalls import is_locked
 from nefia.services.kinds import kind_of
 
 _log = structlog.get_logger("nefia.guard")

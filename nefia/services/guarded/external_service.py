@@ -34,7 +34,7 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds import link_owner
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
 from nefia.services.guarded.hook_script import build_hook_script

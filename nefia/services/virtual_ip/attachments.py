@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from nefia.base.text import printable
 from nefia.config.schema.services import AddressConfig
 from nefia.guard.kinds.virtual_ip.address_table import AddressTable, configured
-from nefia.guard.linux.netlink import IPV4_BYTES, Address, unpacked
+from nefia.linux.netlink import IPV4_BYTES, Address, unpacked
 from nefia.node.placement.member_health import MAX_NETWORKS, MAX_REASON_CHARACTERS, Attachment
 
 

@@ -28,7 +28,7 @@ from nefia.guard.kinds.virtual_ip.address_table import (
 )
 from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, announce, probe
 from nefia.guard.kinds.virtual_ip.records import DIRECTORY, in_use
-from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
+from nefia.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
 from nefia.node.placement.member_health import Attachment
 from nefia.services.links import Links
 from nefia.services.virtual_ip.attachments import attachments

@@ -20,7 +20,7 @@ from attrs import define
 
 from nefia.api.services import AddressConflict
 from nefia.base.clock import NodeClock, sleep
-from nefia.guard.linux.netlink import unpacked
+from nefia.linux.netlink import unpacked
 from nefia.services.virtual_ip.claims import Claim
 
 WARNING_SECONDS = 300.0

@@ -21,7 +21,7 @@ def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
     if not addresses:
         return
     from nefia.guard.kinds.virtual_ip.address_table import AddressTable, configured
-    from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+    from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 
     tunnels = {each.created_interface for each in services}
     with closing(Netlink(NETLINK_ROUTE)) as netlink:  # Unlike `socket`, it also finds altnames.

@@ -13,10 +13,10 @@ from random import Random
 
 import pytest
 
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import ACK, NETLINK_NETFILTER, Netlink, message
 from nefia.hub.access import layout, tables
 from nefia.hub.link import matches
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import ACK, NETLINK_NETFILTER, Netlink, message
 from tests.hub.access.access_network import HUB, SERVER, WITNESS, AccessNetwork, restriction
 from tests.lab.hosts import Host, needs_hosts
 from tests.waiting import LIMIT_SECONDS, until

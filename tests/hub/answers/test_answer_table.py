@@ -16,7 +16,6 @@ from attrs import evolve
 
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
-from nefia.guard.linux.netlink import packed
 from nefia.hub.answers import silence
 from nefia.hub.answers.destinations import MAX_NETWORKS
 from nefia.hub.answers.devices import Devices
@@ -26,6 +25,7 @@ from nefia.hub.answers.watch import Hub, Watch
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.matches import ACK, SYN
 from nefia.hub.peers.admission import Admission, PeerRegistry
+from nefia.linux.netlink import packed
 from nefia.state.records import ClientSettings, TunnelDefaults
 from tests.hub.access.access_network import HUB, SERVER, AccessNetwork, restriction
 from tests.lab.hosts import needs_hosts

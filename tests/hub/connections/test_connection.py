@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from nefia.guard.linux.netlink import packed
 from nefia.hub.connections.connection import (
     ASSURED,
     CLOSE_WAIT,
@@ -14,6 +13,7 @@ from nefia.hub.connections.connection import (
     Connection,
 )
 from nefia.hub.link.matches import label
+from nefia.linux.netlink import packed
 from tests.hub.connections.samples import DEVICES, devices, tcp
 
 FROM_DEVICE = tcp(1, 40_000)

@@ -14,7 +14,6 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import OutcomeUnknown, PeerUnreachable
-from nefia.guard.linux.netlink import Address, packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import (
     ASSURED,
@@ -28,6 +27,7 @@ from nefia.hub.connections.copy import BATCH_SIZE, COPY_CONNECTIONS, Batch, Copy
 from nefia.hub.connections.feed import Feed
 from nefia.hub.connections.ledger import MAX_FILLED, Caps, Ledger, Refusal
 from nefia.hub.link.matches import label
+from nefia.linux.netlink import Address, packed
 from nefia.state.codec import Malformed
 from tests.hub.connections.samples import DEVICES, NODE, SERVER, VIRTUAL_IP, devices, path, tcp
 

@@ -10,11 +10,11 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from nefia.guard.linux.netlink import packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import ESTABLISHED
 from nefia.hub.connections.conntrack import Timeouts, changes_in, insertion
 from nefia.hub.connections.kernel import own_networks
+from nefia.linux.netlink import packed
 from tests.hub.access.access_network import HUB, AccessNetwork
 from tests.hub.connections.gateway import FAMILIES, HUB_PORT, SOURCES, TCP, UDP, Gateway
 from tests.lab.conversations import socket_on

@@ -8,7 +8,6 @@ from ipaddress import ip_address
 
 import pytest
 
-from nefia.guard.linux.netlink import attributes_in
 from nefia.hub.connections.connection import (
     CLOSE_WAIT,
     ESTABLISHED,
@@ -17,6 +16,7 @@ from nefia.hub.connections.connection import (
     source_of,
 )
 from nefia.hub.connections.conntrack import Timeouts, _deletion, _replacement, insertion
+from nefia.linux.netlink import attributes_in
 
 NESTED = 0x8000
 HEADERS_BYTES = 20

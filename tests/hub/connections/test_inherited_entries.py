@@ -17,8 +17,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from nefia.guard.linux.netlink import attributes_in, each_message
 from nefia.hub.connections.conntrack import Timeouts, changes_in, insertion
+from nefia.linux.netlink import attributes_in, each_message
 from tests.hub.access.access_network import AccessNetwork
 from tests.hub.connections.gateway import TCP, UDP, Gateway
 from tests.lab.hosts import needs_hosts

@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 import trio
 
-from nefia.guard.linux.netlink import packed
 from nefia.hub.connections.serving import Serving
 from nefia.hub.link.route_watch import RouteWatch
+from nefia.linux.netlink import packed
 from tests.hub.connections.stub_node import Node
 from tests.lab.hosts import Host, needs_hosts
 from tests.node.simulated import at_once

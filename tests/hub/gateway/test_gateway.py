@@ -8,10 +8,10 @@ from itertools import count
 
 import pytest
 
-from nefia.guard.linux.nftables import INET, Chain
 from nefia.hub.gateway import chains, firewalld, firewalls, iptables
 from nefia.hub.gateway.firewalld import Firewalld
 from nefia.hub.gateway.iptables import Iptables
+from nefia.linux.nftables import INET, Chain
 
 pytestmark = pytest.mark.trio
 

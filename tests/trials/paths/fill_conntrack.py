@@ -10,8 +10,8 @@ import socket
 import time
 from pathlib import Path
 
-from nefia.guard.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute, message
-from nefia.guard.linux.nftables import nest, number
+from nefia.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute, message
+from nefia.linux.nftables import nest, number
 
 LIFE_SECONDS = 300
 MAX_ENTRIES = 2**20

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from nefia.guard.linux import cgroups
+from nefia.linux import cgroups
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.procedures import status_of
 from tests.lab.site import Site

@@ -192,7 +192,7 @@ def test_without_cgroup_kill_a_stubborn_unit_overlaps(site: Site, signs: Signs):
     """Even without the fence unit, a guard that runs ends a unit in time."""
     with without(site, NO_FENCE_UNIT):
         assert not signs.overlaps(faults.freeze)
-    no_kill = Patch("nefia/guard/linux/cgroups.py", '_write(group / "cgroup.kill", b"1")', "pass")
+    no_kill = Patch("nefia/linux/cgroups.py", '_write(group / "cgroup.kill", b"1")', "pass")
     with without(site, NO_FENCE_UNIT, no_kill):
         assert "stubborn" in signs.overlaps(faults.freeze)
         for machine in site.machines:
@@ -236,7 +236,7 @@ def test_without_nftables_the_addresses_overlap(site: Site, signs: Signs, timeou
     if timeouts:
         pytest.skip("with long timeouts, the addresses expire before a successor has them")
     site.observer.waive(Check.TWO_OWNERS, because="nftables no longer silences the old leader")
-    accept = Patch("nefia/guard/linux/nftables.py", "_verdict(_DROP)", "_verdict(_ACCEPT)")
+    accept = Patch("nefia/linux/nftables.py", "_verdict(_DROP)", "_verdict(_ACCEPT)")
     with without(site, accept):
         site.observer.owners.overlaps.clear()
         assert signs.overlaps(frozen) >= {VIRTUAL_IP, VIRTUAL_IPV6}

@@ -7,7 +7,7 @@ from functools import cached_property
 
 from nefia.config.schema.services import AddressConfig
 from nefia.guard.ipc import MAX_LEASE_SECONDS
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     IPV4_BYTES,
     Address,
     Netlink,

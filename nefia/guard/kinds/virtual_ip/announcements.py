@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 
-from nefia.guard.linux.netlink import IPV4_BYTES, packed
+from nefia.linux.netlink import IPV4_BYTES, packed
 
 ETH_ARP, ETH_IPV6 = 0x0806, 0x86DD
 ICMPV6, SOLICITATION, ADVERTISEMENT = 58, 135, 136

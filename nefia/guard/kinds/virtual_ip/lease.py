@@ -40,9 +40,9 @@ from typing import ClassVar, NamedTuple
 
 from nefia.guard.kinds.kernel_lease import HAS_EXPIRED, IS_HELD, Lease
 from nefia.guard.kinds.virtual_ip.address_table import is_link_local
-from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import Address
-from nefia.guard.linux.nftables import Table
+from nefia.linux import nftables as nft
+from nefia.linux.netlink import Address
+from nefia.linux.nftables import Table
 
 _AFTER_SOURCE_NAT = 500
 """This priority also drops packets whose source is translated to a virtual IP."""

@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from nefia.config.schema.services import AddressConfig, RouteConfig
-from nefia.guard.linux.syscalls import is_locked
+from nefia.linux.syscalls import is_locked
 
 DIRECTORY = Path("/run/nefia-addresses")
 

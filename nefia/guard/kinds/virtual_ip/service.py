@@ -31,7 +31,9 @@ from nefia.guard.kinds.virtual_ip.address_table import (
 from nefia.guard.kinds.virtual_ip.announcements import announce
 from nefia.guard.kinds.virtual_ip.lease import AddressLease, remove_tables
 from nefia.guard.kinds.virtual_ip.records import Record, abandoned, in_use
-from nefia.guard.linux.netlink import (
+from nefia.guard.plan import Do, KernelLock, Plan
+from nefia.guard.state_machine import KEPT_BUDGET
+from nefia.linux.netlink import (
     IPV4_BYTES,
     NETLINK_ROUTE,
     Address,
@@ -44,9 +46,7 @@ from nefia.guard.linux.netlink import (
     packed,
     promote_secondaries,
 )
-from nefia.guard.linux.syscalls import boottime
-from nefia.guard.plan import Do, KernelLock, Plan
-from nefia.guard.state_machine import KEPT_BUDGET
+from nefia.linux.syscalls import boottime
 
 EXPIRY_SECONDS = 1.0
 """The kernel removes an address up to this long after its lifetime has run out."""

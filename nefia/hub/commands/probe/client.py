@@ -25,7 +25,7 @@ from nefia.base.linux import enter_network, unshare_network
 from nefia.base.program_output import cause_of_failure
 from nefia.base.text import parse_address
 from nefia.cli.node_client import poll_until
-from nefia.guard.linux.syscalls import die_with
+from nefia.linux.syscalls import die_with
 
 COMMAND_SECONDS = 5.0
 HANDSHAKE_SECONDS = 7.0

@@ -12,7 +12,7 @@ from contextlib import closing
 from itertools import islice
 from typing import NamedTuple
 
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     DUMP,
     NETLINK_GENERIC,
     Netlink,

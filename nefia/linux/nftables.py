@@ -15,7 +15,7 @@ import threading
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from nefia.guard.linux.netlink import (
+from nefia.linux.netlink import (
     APPEND,
     CREATE,
     DUMP,

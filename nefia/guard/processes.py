@@ -31,9 +31,9 @@ from nefia.guard import STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
-from nefia.guard.linux import cgroups
-from nefia.guard.linux.cgroups import ServiceGroups
-from nefia.guard.linux.syscalls import GroupDeathSignal, boottime, die_with
+from nefia.linux import cgroups
+from nefia.linux.cgroups import ServiceGroups
+from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
 
 OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR})
 """The variables that nefia gives to services. They hold no secrets."""
