@@ -35,6 +35,9 @@ class Span:
     def overlaps(self, other: Span) -> bool:
         return self.began < other.ended and other.began < self.ended
 
+    def seconds_within(self, other: Span) -> float:
+        return max(0.0, min(self.ended, other.ended) - max(self.began, other.began))
+
 
 class Client(Opened):
     """`Site.add_client` makes one."""

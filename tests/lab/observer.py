@@ -142,13 +142,13 @@ class Observer(Opened):
     def _wrong_downtimes(self) -> Iterator[str]:
         if self.clients:
             self._read_history()
+        downtimes = [*self._downtimes.values()]
         for client in self.clients:
-            for recorded in [*self._downtimes.values()]:
-                around = Span(recorded.began - EDGE_SECONDS, recorded.ended + EDGE_SECONDS)
+            for recorded in downtimes:
                 core = Span(min(recorded.began + EDGE_SECONDS, recorded.ended), recorded.ended)
                 if any(each.overlaps(core) for each in client.absences):
                     continue
-                seen = sum(each.seconds for each in client.outages if each.overlaps(around))
+                seen = seconds_seen_of(recorded, downtimes, client.outages)
                 if _are_far_apart(recorded.seconds, seen):
                     yield (
                         f"the history has {recorded.seconds:.1f} s until {_clock(recorded.ended)}, "
@@ -196,6 +196,19 @@ def _recorded_downtimes(events: list[dict[str, Any]]) -> Iterator[Span]:
             # If some services were still down, the record does not tell when the outage ended.
             if data.get("downtime_ms") is not None and not data.get("down"):
                 yield Span(ended - data["downtime_ms"] / 1000, ended)
+
+
+def seconds_seen_of(recorded: Span, downtimes: Sequence[Span], outages: Sequence[Span]) -> float:
+    """Return how long a client was unserved around one of the recorded downtimes.
+
+    A switchover may follow a failover at once. Then the failover's outage comes close to both
+    records, so the time that another record accounts for is left out.
+    """
+    around = Span(recorded.began - EDGE_SECONDS, recorded.ended + EDGE_SECONDS)
+    nearby = [each for each in outages if each.overlaps(around)]
+    others = [each for each in downtimes if each is not recorded and not each.overlaps(recorded)]
+    accounted_for = sum(outage.seconds_within(other) for outage in nearby for other in others)
+    return sum(each.seconds for each in nearby) - accounted_for
 
 
 def _are_far_apart(one: float, other: float) -> bool:

@@ -8,10 +8,11 @@ import time
 import pytest
 
 from tests.lab import faults
+from tests.lab.clients import Span
 from tests.lab.hosts import needs_hosts
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP, VIRTUAL_IPV6
-from tests.lab.observer import FAR_SECONDS, LASTING_SECONDS, Check
+from tests.lab.observer import FAR_SECONDS, LASTING_SECONDS, Check, seconds_seen_of
 from tests.lab.services import command, virtual_ip, web_server
 from tests.lab.site import Site
 from tests.releases.installed import install
@@ -120,3 +121,13 @@ def test_each_fault_moves_the_services_and_the_observer_agrees_with_its_record(s
             client.await_service()
         assert record["data"]["from"] == old.node_id, fault.__name__
         print(fault.__name__, record["data"]["downtime_ms"], client.outages[-1].seconds)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("outages", [[Span(10, 14), Span(14.25, 14.5)], [Span(10, 14.5)]])
+def test_an_outage_counts_for_its_neighbour_only_if_it_has_no_record(outages):
+    failover = Span(10, 14)
+    switchover = Span(14.25, 14.5)
+    assert seconds_seen_of(failover, [failover, switchover], outages) >= 4
+    assert seconds_seen_of(switchover, [failover, switchover], outages) <= 0.5
+    assert seconds_seen_of(switchover, [switchover], outages) > 4
