@@ -129,7 +129,7 @@ class PlacementRecords:
         # Failures do not count while a push is installed, since that may be their remedy.
         return services.has_no_failure or services.is_held
 
-    def faults_of(self, node_id: str) -> Faults:
+    def strikes_of(self, node_id: str) -> Faults:
         """Return the node's faults, including one that slow disks have not yet let commit."""
         committed = self.health.placement.faults.get(node_id, Faults())
         noted = self._noted.get(node_id, committed)
@@ -151,7 +151,7 @@ class PlacementRecords:
     def _now_ms(self) -> int:
         return self.replica.cluster_ms(self._clock.now())
 
-    async def note_fault(self, node_id: str, *, is_suspect: bool) -> None:
+    async def note_strike(self, node_id: str, *, is_suspect: bool) -> None:
         """Count a fault against the node. `is_suspect` means that it may recur at once."""
         placement = self.health.placement
         now_ms = self._now_ms()
@@ -169,6 +169,9 @@ class PlacementRecords:
             # The node that was preferred to the others has failed, so priorities count again.
             commands += [Remember(PASSED_OVER, each, "") for each in sorted(placement.passed_over)]
         await self.write(*commands)
+
+    note_fault = note_strike
+    faults_of = strikes_of
 
     # When a leadership begins.
 
@@ -204,9 +207,9 @@ class PlacementRecords:
             self._blamed_predecessor = unreleased
             # A crash is over once the node is back, but the reason for a resignation may last.
             has_resigned = isinstance(self.raft.campaign_cause, causes.ToldToCampaign)
-            nursery.start_soon(partial(self.note_fault, unreleased, is_suspect=has_resigned))
+            nursery.start_soon(partial(self.note_strike, unreleased, is_suspect=has_resigned))
         elif called not in ("", self.raft.node_id):
-            nursery.start_soon(partial(self.note_fault, called, is_suspect=True))
+            nursery.start_soon(partial(self.note_strike, called, is_suspect=True))
 
     async def note_resignation(self, node_id: str, cause: Cause) -> None:
         """Record a fault for a predecessor that has resigned without ever holding a tenure.
@@ -215,7 +218,7 @@ class PlacementRecords:
         """
         is_for_results = isinstance(cause, causes.MajoritySilent | causes.ServiceNotWorking)
         if is_for_results and node_id != self._blamed_predecessor:
-            await self.note_fault(node_id, is_suspect=True)
+            await self.note_strike(node_id, is_suspect=True)
 
     # While it lasts.
 
@@ -282,7 +285,7 @@ class PlacementRecords:
             if extent is not _Extent.OPEN:
                 self._unblamed.discard(node_id)
             if extent is _Extent.ITS_OWN:
-                await self.note_fault(node_id, is_suspect=True)
+                await self.note_strike(node_id, is_suspect=True)
         await self._record_weight()
 
     def _extent_of_failure(self, node_id: str, *, by_weight: bool) -> _Extent:
@@ -318,7 +321,7 @@ class PlacementRecords:
             return
         self.overtakers = ahead
         if ahead:
-            await self.note_fault(self.raft.node_id, is_suspect=False)
+            await self.note_strike(self.raft.node_id, is_suspect=False)
 
     def _voters_ahead_of(self, own: Eligibility) -> set[str]:
         """Return the voters with a higher priority that are eligible, or no less able."""
@@ -334,7 +337,7 @@ class PlacementRecords:
 
     async def service_failed(self) -> None:
         """Record that a service with `on_failure: yield` has failed on this leader."""
-        await self.note_fault(self.raft.node_id, is_suspect=True)
+        await self.note_strike(self.raft.node_id, is_suspect=True)
         self.has_yielded = True
         self.health.notify()
 
@@ -351,7 +354,7 @@ class PlacementRecords:
         attempts = health.placement.attempts.get(service, Attempts())
         more = attempts.with_node(health.node_id, health.own.settings, has_run=has_run)
         if more != attempts:
-            await self.note_fault(health.node_id, is_suspect=False)
+            await self.note_strike(health.node_id, is_suspect=False)
             await self.write(more.stored_for(service))
         self.to_move.add(service)
         health.notify()
