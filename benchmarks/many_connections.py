@@ -40,7 +40,7 @@ from benchmarks.measure import (
     table,
 )
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.lab.conversations import Conversation, lost_among, socket_on, udp_pair
+from tests.lab.conversations import Conversation, bound_socket, lost_among, udp_pair
 from tests.lab.machines.namespace import namespaces
 from tests.lab.moves import Moves
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP
@@ -83,7 +83,7 @@ def churn(office: OfficeHub) -> Iterator[None]:
 
     with ExitStack() as stack:
         listeners = [
-            stack.enter_context(socket_on(office.server, IPV4.server)) for _ in range(LISTENERS)
+            stack.enter_context(bound_socket(office.server, IPV4.server)) for _ in range(LISTENERS)
         ]
         for each in listeners:
             each.listen()
@@ -97,7 +97,7 @@ def takeover(office: OfficeHub, event: str, connections: int) -> float:
     await_copies(office, connections)
     laptop, server = udp_pair(
         office.laptops[0].new_socket(socket.SOCK_DGRAM),
-        socket_on(office.server, IPV4.server, socket.SOCK_DGRAM),
+        bound_socket(office.server, IPV4.server, socket.SOCK_DGRAM),
     )
     with closing(Conversation(server, laptop)) as stream:
         time.sleep(SETTLE_SECONDS)

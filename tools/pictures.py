@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests import ROOT
 from tests.trials.portal_browser import Browser, expect
-from tests.trials.portal_company import SERVER, WEB, Company, company_at
+from tests.trials.portal_company import SERVER, WEB, PortalCompany, company_at
 from tests.waiting import until
 
 HTTP_PORT = 9780
@@ -30,7 +30,7 @@ UNUSED = {
 }
 
 
-def add_devices(company: Company) -> dict[str, str]:
+def add_devices(company: PortalCompany) -> dict[str, str]:
     """Return each device's file by its name."""
     company.nefia("tunnel", "access", "allow", "staff", "10.88.0.0/24")
     company.nefia("tunnel", "access", "allow", "contractors", SERVER, "--port", f"{WEB}/TCP")
@@ -41,7 +41,7 @@ def add_devices(company: Company) -> dict[str, str]:
     return files
 
 
-def connect(company: Company, file: str) -> None:
+def connect(company: PortalCompany, file: str) -> None:
     """One phone plays all devices. Each still counts as connected when the next has its turn."""
     company.connect_phone(file)
     until(company.phone_reaches, "the device reaches the server")

@@ -17,8 +17,8 @@ from typing import Any
 
 from attrs import frozen
 
-from tests.end_to_end.failovers import drain
 from tests.lab import faults, web_service
+from tests.lab.faults import drain
 from tests.lab.machines.base import Machine
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import BACKBONE, VIRTUAL_IP

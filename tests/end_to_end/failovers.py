@@ -86,14 +86,6 @@ def hang_disk(leader: Daemon) -> Iterator[float]:
     leader.start()
 
 
-@contextmanager
-def drain(node: Daemon) -> Iterator[float]:
-    began = time.monotonic()
-    node.call("drain", id=node.node_id, forward=True)
-    yield began
-    node.call("resume", id=node.node_id, forward=True)
-
-
 @frozen
 class FailoverKind:
     fault: Fault
@@ -112,7 +104,7 @@ KINDS = {
     "disk": FailoverKind(hang_disk),
     "sigterm": FailoverKind(faults.stop),
     "transfer": FailoverKind(faults.switchover),
-    "drain": FailoverKind(drain),
+    "drain": FailoverKind(faults.drain),
     "kill_no_udp": FailoverKind(kill_without_udp, needs_site=True),
     "cut": FailoverKind(faults.partition, needs_site=True),
     "cut_incoming": FailoverKind(partial(faults.partition, only="incoming"), needs_site=True),

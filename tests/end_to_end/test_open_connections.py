@@ -18,7 +18,7 @@ import pytest
 
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.ledger import Caps
-from tests.lab.conversations import Conversation, lost_among, socket_on, tcp_pair, udp_pair
+from tests.lab.conversations import Conversation, bound_socket, lost_among, tcp_pair, udp_pair
 from tests.lab.gateways import run_conntrackd
 from tests.lab.hosts import TOOLS, Host, needs
 from tests.lab.laptops import Laptop
@@ -123,7 +123,7 @@ def test_a_client_with_a_fixed_port_reaches_the_next_leaders_container(site):
         hub.run("ip", "address", "add", "172.17.0.1/16", "dev", "docker0")
         hub.run("nft", PUBLISHED_PORTS % ip)
         container.run("sh", "-ec", f"ip address add {ip}/16 dev eth0; ip link set eth0 up")
-        listeners[machine] = site.add(socket_on(container, ip, UDP, 5060))
+        listeners[machine] = site.add(bound_socket(container, ip, UDP, 5060))
     forget_connections(office)
     client = site.add(office.laptops[0].new_socket(UDP))
 
@@ -249,7 +249,7 @@ def test_an_inherited_connection_is_subject_to_the_present_rules(site):
     allow_server(site)
     laptop, server = udp_pair(
         office.laptops[0].new_socket(UDP),
-        socket_on(office.server, IPV4.server, UDP),
+        bound_socket(office.server, IPV4.server, UDP),
     )
     with closing(Conversation(server, laptop, echo=True, idle=True)) as call:
         Moves(site).switch_over()
@@ -339,7 +339,7 @@ def test_no_client_gets_a_port_of_the_hub(site, nat_source):
     def seen_as(kind: int, port: int) -> tuple[str, int]:
         with (
             office.laptops[0].new_socket(kind, port) as laptop,
-            socket_on(office.server, IPV4.server, kind) as server,
+            bound_socket(office.server, IPV4.server, kind) as server,
         ):
             if kind == UDP:
                 return udp_pair(laptop, server)[1].getpeername()
@@ -352,7 +352,7 @@ def test_no_client_gets_a_port_of_the_hub(site, nat_source):
         ip, translated = seen_as(kind, port)
         assert ip == expected
         assert translated != port
-    with socket_on(hub.host, "0.0.0.0", port=443) as later:
+    with bound_socket(hub.host, "0.0.0.0", port=443) as later:
         later.listen()
         os.kill(site.serving().pid, signal.SIGHUP)
         at_leisure(lambda: seen_as(socket.SOCK_STREAM, 443)[1] != 443, "a new port is found")
@@ -369,7 +369,7 @@ def test_no_client_gets_a_port_of_the_hub(site, nat_source):
 def test_a_gateway_clamps_the_mss_of_a_pc_behind_a_peer(site):
     """Such a PC announces the MSS of its Ethernet, which the laptop's route imitates."""
     office = working(site)
-    with socket_on(office.server, IPV4.server) as listener:
+    with bound_socket(office.server, IPV4.server) as listener:
         laptop = office.laptops[0]
         laptop.host.run("ip", "route", "replace", IPV4.server, "dev", "wg0", "advmss", "1460")
         office.server.run("nft", NO_ICMP)

@@ -9,7 +9,7 @@ import shutil
 import socket
 
 from tests.kernel.unit_machine import needs_guest
-from tests.lab.conversations import socket_on
+from tests.lab.conversations import bound_socket
 from tests.lab.machines.namespace import NamespaceMachine
 from tests.lab.network import DUAL_STACK
 from tests.lab.office_hub import OfficeHub
@@ -50,7 +50,7 @@ def tables_of_tenure(host):
 
 def calls(host, laptop):
     """Give the link something to send, and return whether any packet has left the host."""
-    with socket_on(host, "0.0.0.0", socket.SOCK_DGRAM) as sender:
+    with bound_socket(host, "0.0.0.0", socket.SOCK_DGRAM) as sender:
         sender.sendto(b"?", (laptop.address(), 9))
     return "packets 0 " not in host.run("nft", "list", "table", "inet", "sent")
 

@@ -21,7 +21,9 @@ BULK_BYTES = 2000 if IN_GUEST else 16_000
 POLL_SECONDS = 0.2
 
 
-def socket_on(host: Host, ip: str, kind: int = socket.SOCK_STREAM, port: int = 0) -> socket.socket:
+def bound_socket(
+    host: Host, ip: str, kind: int = socket.SOCK_STREAM, port: int = 0
+) -> socket.socket:
     """Return a socket of that host, which is bound to `ip`."""
     made = host.call(socket.socket, socket.AF_INET6 if ":" in ip else socket.AF_INET, kind)
     made.settimeout(LIMIT_SECONDS)

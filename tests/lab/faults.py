@@ -168,6 +168,15 @@ def switchover(leader: Node, to: Node | None = None) -> Iterator[float]:
 
 
 @contextmanager
+def drain(node: Node) -> Iterator[float]:
+    """The operator keeps the services off this node, as for maintenance."""
+    began = time.monotonic()
+    node.call("drain", id=node.node_id, forward=True)
+    yield began
+    node.call("resume", id=node.node_id, forward=True)
+
+
+@contextmanager
 def stop(node: Node) -> Iterator[float]:
     """The daemon is stopped, and started afterwards, as in an upgrade."""
     began = time.monotonic()

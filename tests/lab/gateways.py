@@ -20,8 +20,8 @@ from typing import Any
 from nefia.services.conntrack.conntrackd import CONFIGURATION, LOCK
 from tests.lab.conversations import (
     Conversation,
+    bound_socket,
     forget_round_trips,
-    socket_on,
     talking,
     tcp_patterns,
 )
@@ -116,9 +116,9 @@ class Gateways:
         return talking(self._conversations())
 
     def _conversations(self) -> Iterator[tuple[str, Conversation]]:
-        on_client = partial(socket_on, self.client, "0.0.0.0")
+        on_client = partial(bound_socket, self.client, "0.0.0.0")
         for way, port in PORTS.items():
-            with socket_on(self.server, SERVER, port=port) as listener:
+            with bound_socket(self.server, SERVER, port=port) as listener:
                 listener.listen()
                 for name, each in tcp_patterns(on_client, listener, size=1000):
                     yield f"{name}, {way}", each

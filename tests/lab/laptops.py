@@ -9,7 +9,7 @@ from typing import Any
 
 from attrs import define, field
 
-from tests.lab.conversations import socket_on
+from tests.lab.conversations import bound_socket
 from tests.lab.hosts import Host, Switch
 from tests.lab.network import VIRTUAL_IP, Network
 from tests.lab.site import Site
@@ -87,11 +87,11 @@ class Laptop:
     def new_socket(
         self, kind: int = socket.SOCK_STREAM, port: int = 0, family: Family = IPV4
     ) -> socket.socket:
-        return socket_on(self.host, self.address(family), kind, port)
+        return bound_socket(self.host, self.address(family), kind, port)
 
     def reaches(self, host: Host, ip: str = IPV4.server) -> bool:
         """Tell whether it can open a TCP connection to this address of that host."""
-        with socket_on(host, ip) as listener, self.new_socket() as opener:
+        with bound_socket(host, ip) as listener, self.new_socket() as opener:
             listener.listen()
             opener.settimeout(0.5)
             return opener.connect_ex(listener.getsockname()) == 0

@@ -25,8 +25,8 @@ from nefia.linux.netlink import packed
 from tests.lab.conversations import (
     BULK_BYTES,
     Conversation,
+    bound_socket,
     forget_round_trips,
-    socket_on,
     talking,
     tcp_pair,
     tcp_patterns,
@@ -93,7 +93,7 @@ class OfficeHub(Hub):
 
     def _conversations(self, family: Family) -> Iterator[tuple[str, Conversation]]:
         on_laptop = partial(self.laptops[0].new_socket, family=family)
-        on_server = partial(socket_on, self.server, family.server)
+        on_server = partial(bound_socket, self.server, family.server)
         with on_server() as listener:
             listener.listen()
             yield "typing", Conversation(*tcp_pair(on_laptop(), listener), echo=True)

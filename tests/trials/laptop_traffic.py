@@ -12,8 +12,8 @@ from tests.lab.company import SERVER, Company
 from tests.lab.conversations import (
     BULK_BYTES,
     Conversation,
+    bound_socket,
     lost_among,
-    socket_on,
     tcp_pair,
     udp_pair,
 )
@@ -28,14 +28,14 @@ def open_connections(company: Company) -> Iterator[dict[str, Conversation]]:
     """Raises AssertionError unless all of them survive the block."""
     [address] = re.findall(r"inet (\S+)/", company.laptop.run("ip", "address", "show", "laptop"))
     with ExitStack() as stack:
-        listener = stack.enter_context(socket_on(company.server, SERVER))
+        listener = stack.enter_context(bound_socket(company.server, SERVER))
         listener.listen()
 
         def opened() -> tuple[socket.socket, socket.socket]:
-            return tcp_pair(socket_on(company.laptop, address), listener)
+            return tcp_pair(bound_socket(company.laptop, address), listener)
 
-        viewer = socket_on(company.laptop, address, socket.SOCK_DGRAM)
-        streamer = socket_on(company.server, SERVER, socket.SOCK_DGRAM)
+        viewer = bound_socket(company.laptop, address, socket.SOCK_DGRAM)
+        streamer = bound_socket(company.server, SERVER, socket.SOCK_DGRAM)
         traffic = {
             "typing": Conversation(*opened(), echo=True),
             "idle, server first": Conversation(*opened()[::-1], echo=True, idle=True),

@@ -14,7 +14,14 @@ from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import rsa, serialization
 from tests.lab.hosts import Host
 from tests.lab.tcp import connects
-from tests.trials.portal_company import CLIENT_SECRET, ISSUER, PROVIDER, WEB, Company, Provider
+from tests.trials.portal_company import (
+    CLIENT_SECRET,
+    ISSUER,
+    PROVIDER,
+    WEB,
+    PortalCompany,
+    Provider,
+)
 from tests.waiting import at_leisure
 
 PASSWORD = "a-password-of-the-trial"
@@ -49,7 +56,7 @@ def start_nginx(host: Host, directory: Path, tls: TlsFiles, locations: str) -> N
 class LemonLdap(Provider):
     """Its accounts are rows in SQLite. Its tokens survive `stop`."""
 
-    def __init__(self, company: Company) -> None:
+    def __init__(self, company: PortalCompany) -> None:
         super().__init__(company)
         directory = self._directory
         self._accounts = directory / "accounts.db"

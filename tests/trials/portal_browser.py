@@ -24,7 +24,7 @@ from tests.lab.hosts import needs
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.tunnels import needs_wireguard
 from tests.opened import Opened
-from tests.trials.portal_company import ISSUER, NAME, PROVIDER, Company, link_in
+from tests.trials.portal_company import ISSUER, NAME, PROVIDER, PortalCompany, link_in
 from tests.waiting import LIMIT_SECONDS, until
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def scan(page: Page) -> str:
 class Browser(Opened):
     """It trusts only the company's certificates. Closing it fails if a page has misbehaved."""
 
-    def __init__(self, company: Company) -> None:
+    def __init__(self, company: PortalCompany) -> None:
         self.company = company
         self.own_hosts = {NAME, VIRTUAL_IP}
         self.complaints: list[str] = []

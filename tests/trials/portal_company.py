@@ -56,7 +56,7 @@ def _certify(directory: Path, address: str) -> TlsFiles:
 class Provider(Opened):
     """npm's oidc-provider. `people` are the claims of each subject."""
 
-    def __init__(self, company: Company) -> None:
+    def __init__(self, company: PortalCompany) -> None:
         self._directory = company.directory / "provider"
         self._host = company.site.add_host(50)
         self._callback = f"{company.url}/openid/callback"
@@ -92,7 +92,7 @@ class Provider(Opened):
         return [secret for words in lines if words[:1] == ["issued"] for secret in words[1:]]
 
 
-class Company:
+class PortalCompany:
     """A test may change `services`, `tunnel` and `portal` before it calls `form`.
 
     `directory` is for files that the nodes do not write, and `host` is that of the portal's URL.
@@ -193,11 +193,11 @@ class Company:
 @contextmanager
 def company_at(
     directory: Path, timeouts: dict[str, str], *, host: str = VIRTUAL_IP, release: str | None = None
-) -> Iterator[Company]:
+) -> Iterator[PortalCompany]:
     """Yield a company on a new site. Its cluster is not formed yet."""
     kind = namespaces(raft=RAFT | timeouts, release=release)
     with Site(directory / "nodes", kind, backbone=INSIDE) as site:
-        yield Company(site, directory, host)
+        yield PortalCompany(site, directory, host)
 
 
 def watch_portal(site: Site) -> None:

@@ -11,7 +11,7 @@ import httpx2
 from tests.lab.network import VIRTUAL_IP
 from tests.portal.browser import Page
 from tests.trials.lemonldap import PASSWORD
-from tests.trials.portal_company import NAME, Company
+from tests.trials.portal_company import NAME, PortalCompany
 from tests.waiting import LIMIT_SECONDS
 
 
@@ -31,7 +31,7 @@ class _Resolver(httpx2.HTTPTransport):
 
 
 class Visitor:
-    def __init__(self, company: Company):
+    def __init__(self, company: PortalCompany):
         self._desk = company.desk
         self._url = company.url
         self._client = httpx2.Client(

@@ -27,7 +27,7 @@ from tests.trials.portal_company import (
     ISSUER,
     SERVER,
     URL,
-    Company,
+    PortalCompany,
     company_at,
     private_key_in,
 )
@@ -41,7 +41,7 @@ pytestmark = [*needs_browser, needs("nginx", "plackup")]
 RECHECK_SECONDS = 30
 
 
-def put_behind_nginx(company: Company) -> None:
+def put_behind_nginx(company: PortalCompany) -> None:
     del company.portal["tls_cert_file"], company.portal["tls_key_file"]
     company.portal["listen"] = PROXY_SOCKET
     manual = "".join(page.read_text() for page in (ROOT / "docs").rglob("portal*.md"))
@@ -114,7 +114,7 @@ def company(staff: Staff):
     staff.browser.check()
 
 
-def reconfigure(company: Company, **openid: Any) -> None:
+def reconfigure(company: PortalCompany, **openid: Any) -> None:
     """Give all hubs the first `openid` settings with these changes."""
     *others, portal = company.services
     for hub in company.site.machines:
@@ -122,22 +122,22 @@ def reconfigure(company: Company, **openid: Any) -> None:
         os.kill(hub.pid, signal.SIGHUP)
 
 
-def on_follower(company: Company, *arguments: str) -> str:
+def on_follower(company: PortalCompany, *arguments: str) -> str:
     done = company.site.others(company.hub())[0].cli(*arguments)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
 
-def kept_out(company: Company) -> set[str]:
+def kept_out(company: PortalCompany) -> set[str]:
     return {each["owner"] for each in company.peers().values() if each["state"] != "active"}
 
 
-def warnings(company: Company) -> set[str]:
+def warnings(company: PortalCompany) -> set[str]:
     """Return the codes of the leader's warnings about the provider."""
     return set(re.findall(r"recheck_\w+", str(company.hub().status())))
 
 
-def _cuts_off(company: Company, began: float, is_applied: Callable[[], object]) -> None:
+def _cuts_off(company: PortalCompany, began: float, is_applied: Callable[[], object]) -> None:
     at_leisure(is_applied, "the change is applied", RECHECK_SECONDS)
     at_leisure(lambda: not company.phone_reaches(), "the phone is cut off")
     seconds = time.monotonic() - began
@@ -145,7 +145,7 @@ def _cuts_off(company: Company, began: float, is_applied: Callable[[], object]) 
     print(f"cut off after {seconds:.1f} s of {RECHECK_SECONDS} s")
 
 
-def _keeps_everybody(company: Company, warning: str) -> None:
+def _keeps_everybody(company: PortalCompany, warning: str) -> None:
     """Watch for longer than the interval, and then under a new leader."""
     end = time.monotonic() + 1.2 * RECHECK_SECONDS
     at_leisure(lambda: kept_out(company) or time.monotonic() > end, "time", 2 * RECHECK_SECONDS)
@@ -156,12 +156,12 @@ def _keeps_everybody(company: Company, warning: str) -> None:
     assert not kept_out(company)
 
 
-def _recovers(company: Company) -> None:
+def _recovers(company: PortalCompany) -> None:
     at_leisure(lambda: not warnings(company), "the warnings end", RECHECK_SECONDS)
     assert not kept_out(company)
 
 
-def _only_anna_is_cut_off(company: Company, staff: Staff, began: float) -> None:
+def _only_anna_is_cut_off(company: PortalCompany, staff: Staff, began: float) -> None:
     _cuts_off(company, began, lambda: kept_out(company) == {"anna"})
     company.connect_phone(staff.files["bob"])
     at_leisure(company.phone_reaches, "a colleague reaches the server")
@@ -169,17 +169,19 @@ def _only_anna_is_cut_off(company: Company, staff: Staff, began: float) -> None:
     assert not any(company.phone_reaches() for _ in range(4)), "a new handshake fails too"
 
 
-def test_a_blocked_person_is_cut_off_within_the_interval(company: Company, staff: Staff):
+def test_a_blocked_person_is_cut_off_within_the_interval(company: PortalCompany, staff: Staff):
     with staff.blocking("anna") as began:
         _only_anna_is_cut_off(company, staff, began)
 
 
-def test_a_failover_does_not_delay_the_cut_beyond_the_interval(company: Company, staff: Staff):
+def test_a_failover_does_not_delay_the_cut_beyond_the_interval(
+    company: PortalCompany, staff: Staff
+):
     with staff.blocking("anna") as began, faults.kill(company.hub()):
         _only_anna_is_cut_off(company, staff, began)
 
 
-def test_a_lost_group_takes_effect_and_can_come_back(company: Company, staff: Staff):
+def test_a_lost_group_takes_effect_and_can_come_back(company: PortalCompany, staff: Staff):
     def all_of(field: str) -> set[str]:
         return {each[field] for each in company.peers().values()}
 
@@ -189,7 +191,7 @@ def test_a_lost_group_takes_effect_and_can_come_back(company: Company, staff: St
     at_leisure(lambda: all_of("group") == {"staff"}, "the group is back", RECHECK_SECONDS)
 
 
-def test_an_outage_of_the_provider_removes_nobody(company: Company, staff: Staff):
+def test_an_outage_of_the_provider_removes_nobody(company: PortalCompany, staff: Staff):
     staff.provider.stop()
     try:
         _keeps_everybody(company, "recheck_failed")
@@ -198,7 +200,7 @@ def test_an_outage_of_the_provider_removes_nobody(company: Company, staff: Staff
     _recovers(company)
 
 
-def test_an_outage_of_its_directory_removes_nobody(company: Company, staff: Staff):
+def test_an_outage_of_its_directory_removes_nobody(company: PortalCompany, staff: Staff):
     staff.provider.set_directory(is_up=False)
     try:
         _keeps_everybody(company, "recheck_grace")
@@ -207,7 +209,7 @@ def test_an_outage_of_its_directory_removes_nobody(company: Company, staff: Staf
     _recovers(company)
 
 
-def test_a_mistyped_client_that_is_rolled_back_costs_no_token(company: Company, staff: Staff):
+def test_a_mistyped_client_that_is_rolled_back_costs_no_token(company: PortalCompany, staff: Staff):
     reconfigure(company, client_id="nefai")
     at_leisure(lambda: "recheck_sign_in_due" in warnings(company), "status warns")
     assert on_follower(company, "portal", "rechecks").count("unchecked") == len(staff.files)
@@ -217,7 +219,9 @@ def test_a_mistyped_client_that_is_rolled_back_costs_no_token(company: Company, 
         _only_anna_is_cut_off(company, staff, began)
 
 
-def test_renamed_groups_cut_nobody_off_until_that_is_confirmed(company: Company, staff: Staff):
+def test_renamed_groups_cut_nobody_off_until_that_is_confirmed(
+    company: PortalCompany, staff: Staff
+):
     for account in staff.files:
         staff.provider.admit(account, "/everybody", "/interns")
     at_leisure(lambda: warnings(company) == {"recheck_grace"}, "status warns", 2 * RECHECK_SECONDS)
@@ -234,7 +238,7 @@ def test_renamed_groups_cut_nobody_off_until_that_is_confirmed(company: Company,
     at_leisure(lambda: not kept_out(company), "the next round admits them", RECHECK_SECONDS)
 
 
-def test_a_suspension_follows_to_another_issuer_and_back(company: Company, staff: Staff):
+def test_a_suspension_follows_to_another_issuer_and_back(company: PortalCompany, staff: Staff):
     on_follower(company, "person", "suspend", "bob")
     for issuers in ((ISSUER, f"{ISSUER}/new"), (f"{ISSUER}/new", ISSUER)):
         on_follower(company, "person", "move", *issuers, "--yes")

@@ -13,7 +13,7 @@ from tests.lab.procedures import edit
 from tests.lab.tunnels import needs_wireguard
 from tests.manual.machines import CLUSTER, ManualMachine, manual_site
 from tests.trials.lemonldap import LemonLdap
-from tests.trials.portal_company import Company
+from tests.trials.portal_company import PortalCompany
 from tests.trials.portal_visitor import Visitor
 from tests.waiting import at_leisure
 
@@ -27,7 +27,7 @@ BINDING_SECONDS = 10
 @pytest.fixture
 def company(tmp_path):
     with manual_site(tmp_path / "nodes") as site:
-        company = Company(site, tmp_path, VIRTUAL_IP)
+        company = PortalCompany(site, tmp_path, VIRTUAL_IP)
         company.portal["openid"]["lifetime"] = "2160h"
         first, *others = site.machines
         first.adopt(f"{CLUSTER}services: {json.dumps(company.services)}\n")
@@ -48,7 +48,9 @@ def expiry_on(node: Node) -> float:
     return datetime.fromisoformat(device["expires_at"]).timestamp()
 
 
-def test_a_shorter_lifetime_binds_a_device_and_a_longer_one_gives_nothing_back(company: Company):
+def test_a_shorter_lifetime_binds_a_device_and_a_longer_one_gives_nothing_back(
+    company: PortalCompany,
+):
     machines = company.site.machines
     leader = company.hub()
     anna = Visitor(company)

@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from tests.lab import faults
-from tests.lab.conversations import socket_on, tcp_pair
+from tests.lab.conversations import bound_socket, tcp_pair
 from tests.lab.hosts import TOOLS, Host, needs
 from tests.lab.links import Link
 from tests.lab.machines.namespace import namespaces
@@ -118,9 +118,9 @@ def test_a_failover_by_another_programs_upload_names_the_congested_link(site: Si
 
     form(site, narrow=3)
     first, second, _ = site.machines
-    with socket_on(second.host, second.ip) as listener:
+    with bound_socket(second.host, second.ip) as listener:
         listener.listen()
-        sender, receiver = tcp_pair(socket_on(first.host, first.ip), listener)
+        sender, receiver = tcp_pair(bound_socket(first.host, first.ip), listener)
     with sender, receiver:
         for step in (lambda: sender.send(bytes(1 << 16)), lambda: receiver.recv(1 << 16)):
             threading.Thread(target=until_closed, args=(step,), daemon=True).start()

@@ -30,7 +30,7 @@ from tests.trials.portal_company import (
     SSH,
     URL,
     WEB,
-    Company,
+    PortalCompany,
     Provider,
     company_at,
     link_in,
@@ -169,7 +169,9 @@ def test_a_contractor_reaches_one_port_through_failovers_and_reloads(company, br
     until(log.read_text, "the probes notice an open port")
 
 
-def _use(company: Company, link: str, start: threading.Barrier, retried: set, address: str) -> str:
+def _use(
+    company: PortalCompany, link: str, start: threading.Barrier, retried: set, address: str
+) -> str:
     """Submit the invitation's form until it is answered. Return the private key, or "" if the link
     is used."""
     company.desk.move_thread_here()
@@ -261,7 +263,7 @@ def _add_device(page: Page, name: str) -> str:
     return scan(page)
 
 
-def _cannot_touch(company: Company, page: Page, name: str) -> None:
+def _cannot_touch(company: PortalCompany, page: Page, name: str) -> None:
     """The person asks for another's device by its address, and with a valid form of their own."""
     before = company.peers()[name]
     page.goto(f"{URL}/mine/add")

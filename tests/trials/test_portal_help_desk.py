@@ -19,7 +19,7 @@ from tests.trials.portal_company import (
     SSH,
     URL,
     WEB,
-    Company,
+    PortalCompany,
     company_at,
     link_in,
     private_key_in,
@@ -256,7 +256,7 @@ class HelpDesk(Desk):
         expect(self.page.get_by_text("Outdated file", exact=True).first).to_be_visible()
 
 
-def freeze(company: Company) -> None:
+def freeze(company: PortalCompany) -> None:
     hub = company.hub()
     listener = hub.host.run("ss", "-Hltnp", "sport = :443")
     pid = int(re.search(r"pid=(\d+)", listener)[1])

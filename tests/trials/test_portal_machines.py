@@ -15,7 +15,7 @@ from tests.lab.hosts import needs
 from tests.lab.machines.base import Machine
 from tests.lab.ssh import SSH_PROGRAMS, ssh_from, start_sshd
 from tests.trials.portal_browser import VIEWPORTS, Browser, Desk, click, expect, needs_browser
-from tests.trials.portal_company import SERVER, URL, Company, company_at, link_in
+from tests.trials.portal_company import SERVER, URL, PortalCompany, company_at, link_in
 from tests.waiting import until
 
 pytestmark = [*needs_browser, needs(*SSH_PROGRAMS)]
@@ -106,7 +106,7 @@ def company(tmp_path, timeouts):
 
 
 @pytest.mark.parametrize("width", VIEWPORTS)
-def test_ssh_outlasts_the_maintenance_of_each_machine_and_a_dead_one(company: Company, width):
+def test_ssh_outlasts_the_maintenance_of_each_machine_and_a_dead_one(company: PortalCompany, width):
     browser = company.site.add(Browser(company))
     browser.accept(link_in(company.nefia("tunnel", "invite", "phone")))
     company.site.add_client(SERVER, on=company.phone)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab import faults
 from tests.trials.portal_browser import PHONE, Browser, click, expect, needs_browser
-from tests.trials.portal_company import NAME, Company, company_at, watch_portal
+from tests.trials.portal_company import NAME, PortalCompany, company_at, watch_portal
 
 pytestmark = needs_browser
 
@@ -29,7 +29,9 @@ def company(tmp_path, timeouts):
 
 
 @pytest.mark.parametrize("name", SCREENS)
-def test_a_passkey_outlasts_a_failover_but_no_revocation_or_suspension(company: Company, name):
+def test_a_passkey_outlasts_a_failover_but_no_revocation_or_suspension(
+    company: PortalCompany, name
+):
     page = company.site.add(Browser(company)).person(**SCREENS[name])
     devtools = page.context.new_cdp_session(page)
     devtools.send("WebAuthn.enable")

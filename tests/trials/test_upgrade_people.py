@@ -9,7 +9,7 @@ from tests.lab import faults
 from tests.lab.hosts import needs
 from tests.lab.tunnels import needs_wireguard
 from tests.trials.lemonldap import LemonLdap
-from tests.trials.portal_company import NAME, SERVER, SSH, WEB, Company, company_at
+from tests.trials.portal_company import NAME, SERVER, SSH, WEB, PortalCompany, company_at
 from tests.trials.portal_visitor import Visitor
 from tests.waiting import at_leisure
 
@@ -21,20 +21,20 @@ EVERYTHING = {WEB, SSH}
 OF_STAFF = {WEB}
 
 
-def hire(company: Company, provider: LemonLdap, account, *groups):
+def hire(company: PortalCompany, provider: LemonLdap, account, *groups):
     provider.admit(account, *groups)
     visitor = Visitor(company)
     assert visitor.sign_in(account).status == 200
     return visitor
 
 
-def upgrade(company: Company, hub):
+def upgrade(company: PortalCompany, hub):
     with faults.stop(hub):
         hub.release = None
     company.cluster.wait_healthy()
 
 
-def check(company: Company, files, kept_out):
+def check(company: PortalCompany, files, kept_out):
     """Check that these devices do not reach the server, and that all others do."""
     check_reach(company, files, {name: set() if name in kept_out else EVERYTHING for name in files})
 

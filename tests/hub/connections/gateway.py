@@ -12,7 +12,7 @@ from nefia.hub.connections.table import ConnectionsTable, Rules
 from nefia.hub.gateway.nat import Nat, survey
 from nefia.hub.gateway.table import GatewayTable
 from tests.hub.access.access_network import SERVER, AccessNetwork
-from tests.lab.conversations import socket_on, tcp_pair, udp_pair
+from tests.lab.conversations import bound_socket, tcp_pair, udp_pair
 
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 SOURCES = ("10.1.0.1", "fd01::1")
@@ -26,8 +26,8 @@ class Gateway:
     def __init__(self, network: AccessNetwork, stack: ExitStack) -> None:
         self.network = network
         self._stack = stack
-        stack.enter_context(socket_on(network.hub, "0.0.0.0", port=HUB_PORT)).listen()
-        stack.enter_context(socket_on(network.hub, "::", UDP, port=HUB_PORT + 1))
+        stack.enter_context(bound_socket(network.hub, "0.0.0.0", port=HUB_PORT)).listen()
+        stack.enter_context(bound_socket(network.hub, "::", UDP, port=HUB_PORT + 1))
         self.table = GatewayTable("wg0")
         self.on_hub(self.table.make, self.on_hub(survey, Nat(SOURCES)).translation)
         self.on_hub(ConnectionsTable().put, Rules(("wg0",), ("wg0",), SOURCES, ()))
@@ -40,8 +40,8 @@ class Gateway:
 
     def connect(self, family: str, kind: int, port: int = 0) -> tuple[socket.socket, socket.socket]:
         peer_ip, server_ip = FAMILIES[family]
-        peer = self._stack.enter_context(socket_on(self.network.peers, peer_ip, kind, port))
-        server = self._stack.enter_context(socket_on(self.network.server, server_ip, kind))
+        peer = self._stack.enter_context(bound_socket(self.network.peers, peer_ip, kind, port))
+        server = self._stack.enter_context(bound_socket(self.network.server, server_ip, kind))
         if kind == UDP:
             return udp_pair(peer, server)
         server.listen()

@@ -17,7 +17,7 @@ from nefia.hub.connections.kernel import own_networks
 from nefia.linux.netlink import packed
 from tests.hub.access.access_network import HUB, AccessNetwork
 from tests.hub.connections.gateway import FAMILIES, HUB_PORT, SOURCES, TCP, UDP, Gateway
-from tests.lab.conversations import socket_on
+from tests.lab.conversations import bound_socket
 from tests.lab.hosts import needs_hosts
 from tests.waiting import LIMIT_SECONDS
 
@@ -84,7 +84,7 @@ def test_events_tell_the_whole_life_of_a_connection(gateway):
 
 
 def test_a_connection_to_the_hub_is_labelled_but_not_for_a_copy(gateway):
-    with socket_on(gateway.network.peers, "10.77.0.11") as peer:
+    with bound_socket(gateway.network.peers, "10.77.0.11") as peer:
         peer.connect((HUB, HUB_PORT))
         [entry] = gateway.entries()
     assert not entry.is_worth_copying
