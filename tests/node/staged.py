@@ -38,7 +38,7 @@ from nefia.raft.log import Log
 from nefia.raft.progress import Progress
 from nefia.raft.timing import Options
 from nefia.state.cluster.clock import ClusterClock
-from nefia.state.cluster.placement import FAULTS, Attempts, Faults, text_of
+from nefia.state.cluster.placement import STRIKES, Attempts, Strikes, text_of
 from nefia.state.codec import FEATURES
 from nefia.state.commands import Change, Remember, validate
 from nefia.state.machine import Machine
@@ -334,8 +334,8 @@ class StagedNode:
             self.replica.apply(command)
         self.health.reload_state()
 
-    def set_faults(self, name, faults: Faults):
-        self.remember(Remember(FAULTS, name, text_of(faults)))
+    def set_strikes(self, name, strikes: Strikes):
+        self.remember(Remember(STRIKES, name, text_of(strikes)))
 
     def gave_up(self, names, service, *, has_run=False):
         digests = {name: self.health.report_of(name).settings for name in names}

@@ -20,7 +20,7 @@ from nefia.node.placement.member_health import (
 )
 from nefia.node.replication.decoding import PayloadDecoder
 from nefia.node.replication.forwarding import result_of
-from nefia.state.cluster.placement import FAULTS, Faults, PlacementState
+from nefia.state.cluster.placement import STRIKES, PlacementState, Strikes
 from nefia.state.codec import Malformed, batch_of, encode_change
 from nefia.state.commands import AdvanceTime, Change, NewTask, PushTasks, Remember
 from tests.node.cluster import Cluster
@@ -69,10 +69,10 @@ def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
 
 @pytest.mark.parametrize("name", ["count", "at_ms", "suspect_until_ms"])
 @pytest.mark.parametrize("number", [-5, 10**400], ids=["negative", "huge"])
-def test_absurd_fault_records_are_ignored(name: str, number: int) -> None:
+def test_absurd_strike_records_are_ignored(name: str, number: int) -> None:
     driver = Driver()
-    driver.do(Remember(FAULTS, "n", f'{{"{name}":{number}}}'))
-    assert PlacementState.of(driver.restored().service_lease).faults == {"n": Faults()}
+    driver.do(Remember(STRIKES, "n", f'{{"{name}":{number}}}'))
+    assert PlacementState.of(driver.restored().service_lease).strikes == {"n": Strikes()}
 
 
 async def test_a_long_readiness_is_not_decoded(cluster: Cluster, monkeypatch) -> None:

@@ -13,7 +13,7 @@ from nefia.api.status import Status
 from nefia.base.errors import CannotServe, NotLeader, NotMember, PeerUnreachable
 from nefia.daemon.http.probes import not_serving
 from nefia.raft.timing import Options
-from nefia.state.cluster.placement import FAULTS
+from nefia.state.cluster.placement import STRIKES
 from nefia.state.commands import Remember
 from tests.node.cluster import Cluster
 from tests.node.moving import known, moved, run_on
@@ -307,8 +307,8 @@ async def test_a_preferred_node_that_cannot_win_is_retried_with_backoff(
         nodes.cut("n2", other)
     services.prefer("n1", 60)
     await trio.sleep(100)
-    faults = nodes.up["n1"].node.member_health.placement.faults
-    assert {name: each.count for name, each in faults.items()} == {"n2": 2}
+    strikes = nodes.up["n1"].node.member_health.placement.strikes
+    assert {name: each.count for name, each in strikes.items()} == {"n2": 2}
     assert len(services.lives.lives) <= 5
 
 
@@ -347,7 +347,7 @@ async def test_a_node_that_has_just_started_neither_gets_the_lead_nor_counts_as_
     await cluster.restart("n2")
     await trio.sleep(5)
     assert services.lives.running() == before
-    assert "n2" not in cluster.up["n1"].node.member_health.placement.faults
+    assert "n2" not in cluster.up["n1"].node.member_health.placement.strikes
 
 
 async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> None:
@@ -355,7 +355,7 @@ async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> 
     await trio.sleep(1)
     with pytest.raises(CannotServe):
         await services.cluster.ask("n1", "transfer_leader", to="n2")
-    assert "n2" in services.cluster.up["n1"].node.member_health.placement.faults
+    assert "n2" in services.cluster.up["n1"].node.member_health.placement.strikes
 
 
 async def test_a_transfer_to_a_recently_failed_node_is_not_undone(services: ServiceCluster) -> None:
@@ -386,10 +386,10 @@ async def test_a_service_that_the_leader_adds_is_missed_on_others(services: Serv
     ['{"count": -9}', '{"count": 9999}', f'{{"suspect_until_ms": {10**400}}}'],
     ids=["negative", "many", "for ever"],
 )
-async def test_faults_that_no_leader_has_counted_crash_no_node(
+async def test_strikes_that_no_leader_has_counted_crash_no_node(
     services: ServiceCluster, lie: str
 ) -> None:
-    await services.cluster.up["n1"].node.replica.change(Remember(FAULTS, "n2", lie))
+    await services.cluster.up["n1"].node.replica.change(Remember(STRIKES, "n2", lie))
     await trio.sleep(6)
     for name in ("n2", "n1"):
         services.links_down[name].set(True)
@@ -397,7 +397,7 @@ async def test_faults_that_no_leader_has_counted_crash_no_node(
     await run_on(services, "n3")
 
 
-async def test_a_lost_lease_and_a_slow_clean_up_are_one_fault(services: ServiceCluster) -> None:
+async def test_a_lost_lease_and_a_slow_clean_up_are_one_strike(services: ServiceCluster) -> None:
     cluster = services.cluster
     cluster.pause("n1")
     leader = await cluster.new_leader("n1")
@@ -405,8 +405,8 @@ async def test_a_lost_lease_and_a_slow_clean_up_are_one_fault(services: ServiceC
     cluster.resume("n1")
     services.guards["n1"].vanish()
     await trio.sleep(3)
-    faults = cluster.up[leader].node.member_health.placement.faults["n1"]
-    assert (faults.count, bool(faults.suspect_until_ms)) == (1, True)
+    strikes = cluster.up[leader].node.member_health.placement.strikes["n1"]
+    assert (strikes.count, bool(strikes.suspect_until_ms)) == (1, True)
 
 
 async def test_a_new_voter_relieves_an_ineligible_leader(

@@ -26,14 +26,16 @@ async def test_a_lapse_does_not_undo_a_switchover(nodes, nursery):
     await resume(services)
     await trio.sleep(FIRST_FAILBACK_MS / 1000 + 3)
     assert (leader.node.leads, leader.raft.term) == (True, term)
-    assert not leader.node.member_health.placement.faults
+    assert not leader.node.member_health.placement.strikes
 
 
-async def test_a_transfer_that_a_lapse_has_prevented_is_no_fault_of_its_target(nodes, nursery):
+async def test_a_transfer_that_a_lapse_has_prevented_is_no_strike_against_its_target(
+    nodes, nursery
+):
     services = await formed(nodes, nursery, "a", "b")
     node = nodes.up["n1"].node
     await node.replica.change(Remember(SERVED, CALLED, "n2"))
     await lapse(services)
     await resume(services)
     await trio.sleep(1)
-    assert (node.member_health.placement.faults, node.member_health.placement.called) == ({}, "")
+    assert (node.member_health.placement.strikes, node.member_health.placement.called) == ({}, "")

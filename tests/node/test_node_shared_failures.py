@@ -5,7 +5,7 @@ import trio
 
 from nefia.admin.why import explain
 from nefia.config.schema.services import HookConfig
-from nefia.state.cluster.placement import FAULTS, Faults, text_of
+from nefia.state.cluster.placement import STRIKES, Strikes, text_of
 from nefia.state.commands import Remember
 from tests.node.moving import NODES, fail, leaders, run_on
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
@@ -55,7 +55,7 @@ async def test_a_shared_outage_moves_nothing(nodes, nursery, intervals, values):
         await outage(services, seconds)
         await trio.sleep(2)
     assert leaders(services) == ["n1"]
-    assert not nodes.up["n1"].node.member_health.placement.faults
+    assert not nodes.up["n1"].node.member_health.placement.strikes
 
 
 async def test_a_failure_of_the_leader_alone_waits_for_no_other_nodes_interval(nodes, nursery):
@@ -80,15 +80,15 @@ async def test_followers_that_are_repaired_later_are_not_suspect(nodes, nursery)
     services = await form(nodes, nursery, can_run_failures=1)
     await outage(services, 2)
     await fail(services, "upstream", "n2")
-    assert not nodes.up["n1"].node.member_health.placement.faults
+    assert not nodes.up["n1"].node.member_health.placement.strikes
 
 
 async def test_a_hold_off_is_short_and_explained(nodes, nursery):
     services = await form(nodes, nursery, can_run_failures=1)
     await nodes.ask("n1", "drain", id="n3")
     leader = nodes.up["n1"]
-    faults = Faults(2, leader.node.replica.cluster_ms(leader.clock.now()))
-    await leader.node.replica.change(Remember(FAULTS, "n2", text_of(faults)))
+    strikes = Strikes(2, leader.node.replica.cluster_ms(leader.clock.now()))
+    await leader.node.replica.change(Remember(STRIKES, "n2", text_of(strikes)))
     await fail(services, "upstream", "n2", "n1")
     await fail(services, "proxy", "n1")
     assert leaders(services) == ["n1"]

@@ -10,7 +10,7 @@ from nefia.admin.why import degradations, explain
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from nefia.node.placement.member_health import Attachment
-from nefia.state.cluster.placement import FAULTS, Faults, text_of
+from nefia.state.cluster.placement import STRIKES, Strikes, text_of
 from nefia.state.commands import Remember
 from tests.node.moving import run_on
 from tests.node.service_stubs import ServiceCluster
@@ -47,8 +47,8 @@ async def test_a_suspect_is_a_standby_unlike_a_node_that_lacks_services_or_is_dr
     await form(nodes, nursery, count=4)
     replica = nodes.up["n1"].node.replica
     now_ms = replica.cluster_ms(trio.current_time())
-    faults = Faults().with_another(now_ms, is_suspect=True).with_another(now_ms, is_suspect=True)
-    await replica.change(Remember(FAULTS, "n2", text_of(faults)))
+    strikes = Strikes().with_another(now_ms, is_suspect=True).with_another(now_ms, is_suspect=True)
+    await replica.change(Remember(STRIKES, "n2", text_of(strikes)))
     nodes.up["n3"].node.member_health.update(services=("a",))
     await nodes.ask("n1", "drain", id="n4")
     await trio.sleep(LONG)

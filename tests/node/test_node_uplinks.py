@@ -39,7 +39,7 @@ async def test_only_a_loss_of_its_own_costs_the_lead(nodes, nursery, monkeypatch
         await trio.sleep(3.5)
         assert {*filter(health.has_failed, NODES)} == lost
     assert leaders(services) == ["n1"]
-    assert not health.placement.faults
+    assert not health.placement.strikes
     lost.add("n1")
     await trio.sleep(5)
     assert leaders(services) in (["n1", "n2"], ["n1", "n3"])

@@ -14,7 +14,7 @@ from nefia.node.placement.detours import FetchedReport
 from nefia.node.placement.member_health import HealthReport
 from nefia.node.placement.picture import Stay
 from nefia.raft.leader_preference import Eligibility, FailedChecks
-from nefia.state.cluster.placement import CALLED, DRAINED, SERVED, YES, Faults
+from nefia.state.cluster.placement import CALLED, DRAINED, SERVED, YES, Strikes
 from nefia.state.commands import Remember
 from tests.node.staged import LOG_END, START_MS, TERM
 from tests.node.staged_switchover import SwitchingNode
@@ -79,7 +79,7 @@ async def test_an_unfit_leader_says_how_long_a_less_unfit_voter_has_to_wait(nurs
     node = SwitchingNode(nursery, "ab")
     fail_checks(node, "a", 2)
     fail_checks(node, "b", 1)
-    node.set_faults("b", Faults(2, START_MS))
+    node.set_strikes("b", Strikes(2, START_MS))
     assert status_of(node)[1] == [TakeoverDelayed("b", 4)]
     await trio.sleep(1.75)
     assert status_of(node)[1] == [TakeoverDelayed("b", 3)]
@@ -104,24 +104,24 @@ async def test_a_better_leader_is_one_that_answers_and_has_only_to_get_ready(nur
 # Switchovers.
 
 
-async def test_the_fault_and_the_target_are_recorded_before_a_switchover(nursery):
+async def test_the_strike_and_the_target_are_recorded_before_a_switchover(nursery):
     node = SwitchingNode(nursery)
     await running(nursery, node)
     with capture_logs() as logs:
         fail_checks(node, "a")
         await trio.sleep(0.01)
     assert (node.raft.leader_id, node.reasons, called(node)) == ("b", [DOWN], ["b"])
-    assert node.placement.faults == {"a": Faults(1, START_MS + 250, START_MS + 15_250)}
+    assert node.placement.strikes == {"a": Strikes(1, START_MS + 250, START_MS + 15_250)}
     assert logged(logs, "leader_makes_way") == [("b", "eth0 is down")]
 
 
-@pytest.mark.parametrize(("unfit", "faults"), [("b", {"a": Faults(1, START_MS)}), ("", {})])
-async def test_making_way_for_a_voter_that_is_only_less_unfit_is_a_fault(nursery, unfit, faults):
+@pytest.mark.parametrize(("unfit", "strikes"), [("b", {"a": Strikes(1, START_MS)}), ("", {})])
+async def test_making_way_for_a_voter_that_is_only_less_unfit_is_a_strike(nursery, unfit, strikes):
     node = SwitchingNode(nursery, "ab")
     fail_checks(node, "a", 2)
     fail_checks(node, unfit, 1)
     await running(nursery, node)
-    assert (node.raft.leader_id, node.placement.faults) == ("b", faults)
+    assert (node.raft.leader_id, node.placement.strikes) == ("b", strikes)
 
 
 @pytest.mark.parametrize(("failing", "ready_at"), [("a", 0.35), ("", 1)])
@@ -214,7 +214,7 @@ async def test_a_verdict_that_comes_during_a_search_is_recorded_before_the_switc
     failed = FailedChecks(can_run=1)
     node.report("a", reason="no router", failed=failed, latest=failed, turns=1)
     await trio.sleep(1)
-    assert (called(node), list(node.placement.faults)) == (["b"], ["a"])
+    assert (called(node), list(node.placement.strikes)) == (["b"], ["a"])
 
 
 async def test_a_leader_with_a_successor_at_hand_looks_for_no_detour(nursery):
@@ -311,7 +311,7 @@ async def test_a_failing_leader_resigns_and_allows_for_the_slowest_disk(
     assert (node.leader.head_start, node.services.stops) == (12, [])
 
 
-async def test_a_fault_does_not_turn_a_switchover_into_a_resignation(nursery):
+async def test_a_failure_does_not_turn_a_switchover_into_a_resignation(nursery):
     node = SwitchingNode(nursery)
     fail_checks(node, "a")
     node.surveyed("a", black_holes=("c",))
@@ -328,7 +328,7 @@ async def test_a_fault_does_not_turn_a_switchover_into_a_resignation(nursery):
         pytest.param(lambda node: setattr(node.leader, "began_at", 9), 0.5, id="settled lease"),
         pytest.param(lambda node: setattr(node.raft, "writing_since", 9.5), 0.05, id="slow write"),
         pytest.param(lambda node: setattr(node.raft, "writing_since", 9.55), 0.5, id="write"),
-        pytest.param(lambda node: node.surveyed("a", black_holes=("c",)), 0.05, id="fault"),
+        pytest.param(lambda node: node.surveyed("a", black_holes=("c",)), 0.05, id="black hole"),
     ],
 )
 async def test_a_leader_in_doubt_looks_at_its_results_more_often(nursery, arrange, seconds):

@@ -9,7 +9,7 @@ from nefia.api.remarks import causes
 from nefia.api.remarks.causes import FailedCheck
 from nefia.node.placement.member_health import HealthReport
 from nefia.raft.leader_preference import NOT_COUNTED, Ability, Eligibility, FailedChecks
-from nefia.state.cluster.placement import DRAINED, YES, Faults
+from nefia.state.cluster.placement import DRAINED, YES, Strikes
 from nefia.state.commands import Remember
 from tests.node.staged import MOMENT, StagedNode, configuration_of
 
@@ -23,7 +23,7 @@ async def test_each_graver_flaw_replaces_the_cause_of_the_one_before():
     node = StagedNode()
     node.run_everywhere("db", "vpn")
     assert verdict(node, "b") == (Ability.FIT, None)
-    node.set_faults("b", Faults(1, node.now_ms, node.now_ms + 1))
+    node.set_strikes("b", Strikes(1, node.now_ms, node.now_ms + 1))
     assert verdict(node, "b") == (Ability.SUSPECT, causes.FailedRecently())
     node.report("b", clock_ahead_s=-90)
     assert verdict(node, "b") == (Ability.SUSPECT, causes.ClockWrong(-90))
@@ -119,9 +119,9 @@ async def test_each_suspicion_ends_on_time_without_any_message(nursery):
     node.mesh.levels.clear()
     nursery.start_soon(node.health.run)
     await trio.sleep(1)
-    node.set_faults("a", Faults(1, 0, node.now_ms))
-    node.set_faults("b", Faults(1, 0, node.now_ms + 500))
-    node.set_faults("c", Faults(1, 0, node.now_ms + 15_000))
+    node.set_strikes("a", Strikes(1, 0, node.now_ms))
+    node.set_strikes("b", Strikes(1, 0, node.now_ms + 500))
+    node.set_strikes("c", Strikes(1, 0, node.now_ms + 15_000))
     assert node.health.suspect_seconds("c") == 15
     assert verdict(node, "a") == (Ability.FIT, None)
     for name, ends_at in (("b", 1.5), ("c", 16)):

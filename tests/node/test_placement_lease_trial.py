@@ -6,7 +6,7 @@ import trio
 from nefia.node.placement.lease_trial import LeaseTrial
 from nefia.node.placement.round_trips import RoundTrips
 from nefia.node.placement.survey_messages import Ping, Pong
-from nefia.state.cluster.placement import Faults
+from nefia.state.cluster.placement import Strikes
 from tests.node.staged import StagedNode
 
 
@@ -134,9 +134,9 @@ async def test_a_result_is_withdrawn_at_the_next_break_and_at_the_end_of_the_tri
 
 
 @pytest.mark.parametrize(("seconds_ago", "outlasted"), [(60, [4]), (3600, [2, 3, 4])])
-async def test_each_recent_fault_adds_a_setback_to_outlast(nursery, seconds_ago, outlasted):
+async def test_each_recent_strike_adds_a_setback_to_outlast(nursery, seconds_ago, outlasted):
     member = Member(nursery)
-    member.set_faults("a", Faults(2, member.now_ms - 1000 * seconds_ago))
+    member.set_strikes("a", Strikes(2, member.now_ms - 1000 * seconds_ago))
     await member.hear_of(1, 2, 3, 4)
     assert member.outlasted == outlasted
 
@@ -153,11 +153,11 @@ async def test_a_witness_must_hear_a_server_to_pass_the_lead_to(nursery, silent,
     assert member.outlasted == outlasted
 
 
-async def test_a_witness_allows_for_the_faults_of_the_server(nursery):
+async def test_a_witness_allows_for_the_strikes_of_the_server(nursery):
     member = Member(nursery)
     member.report("a", may_lead=False)
     member.follow("b")
-    member.set_faults("c", Faults(1, member.now_ms))
+    member.set_strikes("c", Strikes(1, member.now_ms))
     await member.hear_of(1, 2, 3)
     assert member.outlasted == [3]
 

@@ -10,7 +10,7 @@ from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.picture import Picture, Voter
 from nefia.node.placement.results import Symptoms
 from nefia.raft.leader_preference import Eligibility, FailedChecks
-from nefia.state.cluster.placement import PASSED_OVER, YES, Faults
+from nefia.state.cluster.placement import PASSED_OVER, YES, Strikes
 from nefia.state.commands import Remember
 from tests.node.staged import LOG_END, MOMENT, START_MS, StagedNode
 
@@ -42,8 +42,8 @@ async def test_the_picture_of_a_healthy_cluster_has_its_voters_and_no_learner():
 
 async def test_the_picture_has_what_the_cluster_remembers():
     node = Observer()
-    faults = Faults(2, START_MS)
-    node.set_faults("b", faults)
+    strikes = Strikes(2, START_MS)
+    node.set_strikes("b", strikes)
     node.gave_up("ab", "db")
     node.remember(Remember(PASSED_OVER, "b", YES))
     node.report("b", latest=FailedChecks(can_run=1))
@@ -57,7 +57,7 @@ async def test_the_picture_has_what_the_cluster_remembers():
         "b",
         node.raft.eligibility["b"],
         match_index=LOG_END,
-        faults=faults,
+        strikes=strikes,
         is_passed_over=True,
         has_overtaken=True,
         given_up=frozenset({"db"}),
@@ -174,9 +174,9 @@ async def test_the_target_of_a_detour_has_five_seconds_to_catch_up():
     assert (await node.picture(at=6)).onward == ""
 
 
-async def test_a_fault_counts_before_slow_disks_have_committed_it():
+async def test_a_strike_counts_before_slow_disks_have_committed_it():
     node = Observer()
     node.replica.commit_seconds = 2
-    await node.records.note_fault("b", is_suspect=False)
-    assert node.placement.faults == {}
-    assert (await node.b()).faults.count == 1
+    await node.records.note_strike("b", is_suspect=False)
+    assert node.placement.strikes == {}
+    assert (await node.b()).strikes.count == 1

@@ -1,4 +1,4 @@
-"""Which faults the leader records, and when it forgets them (docs/design/leadership.md)."""
+"""Which strikes the leader records, and when it forgets them (docs/design/leadership.md)."""
 
 import math
 
@@ -18,14 +18,14 @@ from nefia.state.cluster.placement import (
     STOPPED,
     YES,
     Attempts,
-    Faults,
+    Strikes,
 )
 from nefia.state.commands import AcquireTenure, Remember
 from nefia.state.records import Refusal
 from tests.node.staged import START_MS, StagedNode, configuration_of, seconds_taken
 
-PLAIN = Faults(1, START_MS)
-SUSPECT = Faults(1, START_MS, START_MS + 15_000)
+PLAIN = Strikes(1, START_MS)
+SUSPECT = Strikes(1, START_MS, START_MS + 15_000)
 PASSES = FailedChecks()
 FAILS = FailedChecks(can_run=1)
 
@@ -45,41 +45,41 @@ async def leading(*members):
 
 async def test_failures_within_five_seconds_count_as_one():
     node = StagedNode()
-    await node.records.note_fault("b", is_suspect=True)
+    await node.records.note_strike("b", is_suspect=True)
     await trio.sleep_until(4.999)
-    await node.records.note_fault("b", is_suspect=True)
-    await node.records.note_fault("b", is_suspect=False)
-    assert node.placement.faults == {"b": SUSPECT}
+    await node.records.note_strike("b", is_suspect=True)
+    await node.records.note_strike("b", is_suspect=False)
+    assert node.placement.strikes == {"b": SUSPECT}
     await trio.sleep_until(5)
-    await node.records.note_fault("b", is_suspect=True)
-    assert node.placement.faults == {"b": Faults(2, node.now_ms, node.now_ms + 30_000)}
+    await node.records.note_strike("b", is_suspect=True)
+    assert node.placement.strikes == {"b": Strikes(2, node.now_ms, node.now_ms + 30_000)}
 
 
-async def test_a_fault_that_turns_out_worse_makes_the_node_suspect_but_counts_once():
+async def test_a_strike_that_turns_out_worse_makes_the_node_suspect_but_counts_once():
     node = StagedNode()
-    await node.records.note_fault("b", is_suspect=False)
+    await node.records.note_strike("b", is_suspect=False)
     await trio.sleep(1)
-    await node.records.note_fault("b", is_suspect=False)
-    assert node.placement.faults == {"b": PLAIN}
-    await node.records.note_fault("b", is_suspect=True)
-    assert node.placement.faults == {"b": Faults(1, node.now_ms, node.now_ms + 15_000)}
+    await node.records.note_strike("b", is_suspect=False)
+    assert node.placement.strikes == {"b": PLAIN}
+    await node.records.note_strike("b", is_suspect=True)
+    assert node.placement.strikes == {"b": Strikes(1, node.now_ms, node.now_ms + 15_000)}
 
 
 @pytest.mark.parametrize(("failed", "passed_over"), [("a", set()), ("b", set()), ("c", {"c", "d"})])
-async def test_priorities_count_again_after_a_fault_of_the_node_that_serves(failed, passed_over):
+async def test_priorities_count_again_after_a_strike_of_the_node_that_serves(failed, passed_over):
     node = StagedNode("abcd")
     node.remember(Remember(SERVED, NODE, "b"), *(Remember(PASSED_OVER, it, YES) for it in "cd"))
-    await node.records.note_fault(failed, is_suspect=False)
+    await node.records.note_strike(failed, is_suspect=False)
     assert node.placement.passed_over == passed_over
 
 
 async def test_a_record_that_cannot_be_written_holds_up_nothing():
     node = StagedNode()
     node.replica.setbacks = [NoQuorum("no majority")]
-    await node.records.note_fault("b", is_suspect=True)
+    await node.records.note_strike("b", is_suspect=True)
     node.replica.commit_seconds = math.inf
-    assert await seconds_taken(node.records.note_fault("b", is_suspect=True)) == WRITE_SECONDS
-    assert node.placement.faults == {}
+    assert await seconds_taken(node.records.note_strike("b", is_suspect=True)) == WRITE_SECONDS
+    assert node.placement.strikes == {}
 
 
 async def test_a_refused_commit_raises_the_refusal():
@@ -93,7 +93,7 @@ async def test_a_refused_commit_raises_the_refusal():
 
 
 @pytest.mark.parametrize(
-    ("is_held", "called", "cause", "faults"),
+    ("is_held", "called", "cause", "strikes"),
     [
         pytest.param(True, "", causes.LeaderEnded("b"), {"b": PLAIN}, id="crash"),
         pytest.param(True, "", causes.ToldToCampaign("b"), {"b": SUSPECT}, id="resignation"),
@@ -103,13 +103,13 @@ async def test_a_refused_commit_raises_the_refusal():
         pytest.param(True, "c", causes.LeaderEnded("b"), {"b": PLAIN}, id="crash in switchover"),
     ],
 )
-async def test_a_new_leader_records_how_it_has_come_to_lead(is_held, called, cause, faults):
+async def test_a_new_leader_records_how_it_has_come_to_lead(is_held, called, cause, strikes):
     node = StagedNode()
     node.remember(Remember(SERVED, NODE, "b"), Remember(SERVED, CALLED, called))
     node.replica.service_lease.held = is_held
     node.raft.campaign_cause = cause
     await node.records.begin()
-    assert node.placement.faults == faults
+    assert node.placement.strikes == strikes
     assert (node.placement.served, node.placement.called) == ("a", "")
 
 
@@ -148,17 +148,17 @@ async def test_an_ineligible_leader_is_recorded_as_serving_only_once_it_does():
 
 
 @pytest.mark.parametrize(
-    ("cause", "faults"),
+    ("cause", "strikes"),
     [
         (causes.MajoritySilent(0.5), {"b": SUSPECT}),
         (causes.ServiceNotWorking(), {"b": SUSPECT}),
         (causes.DrainedWithoutSuccessor(), {}),
     ],
 )
-async def test_a_predecessor_that_never_got_to_serve_is_suspect(cause, faults):
+async def test_a_predecessor_that_never_got_to_serve_is_suspect(cause, strikes):
     node = await leading()
     await node.records.note_resignation("b", cause)
-    assert node.placement.faults == faults
+    assert node.placement.strikes == strikes
 
 
 async def test_one_resignation_is_not_counted_twice():
@@ -167,7 +167,7 @@ async def test_one_resignation_is_not_counted_twice():
     await node.records.begin()
     await trio.sleep(10)
     await node.records.note_resignation("b", causes.MajoritySilent(0.5))
-    assert node.placement.faults["b"].count == 1
+    assert node.placement.strikes["b"].count == 1
 
 
 # The leader's own eligibility.
@@ -179,7 +179,7 @@ async def test_one_resignation_is_not_counted_twice():
 )
 async def test_a_leader_whose_services_work_is_not_suspect(has_no_failure, is_held, ability):
     node = StagedNode()
-    node.set_faults("a", SUSPECT)
+    node.set_strikes("a", SUSPECT)
     node.services.has_no_failure = has_no_failure
     node.services.is_held = is_held
     assert node.records.own.ability is ability
@@ -189,7 +189,7 @@ async def test_a_cleared_leader_keeps_its_priority_and_has_neither_cause_nor_dri
     node = StagedNode()
     node.health.drift_of = lambda name: "services"
     node.report("a", priority=80)
-    node.set_faults("a", SUSPECT)
+    node.set_strikes("a", SUSPECT)
     assert node.records.own == Eligibility(priority=80)
 
 
@@ -266,17 +266,17 @@ async def test_a_member_that_lacks_something_is_blamed_once_even_if_all_do(name,
     await node.records.update()
     await trio.sleep(10)
     await node.records.update()
-    assert node.placement.faults[name] == SUSPECT
+    assert node.placement.strikes[name] == SUSPECT
 
 
-async def test_a_drain_or_a_failure_at_the_start_is_no_fault():
+async def test_a_drain_or_a_failure_at_the_start_is_no_strike():
     node = StagedNode()
     node.report("c", is_examined=False)
     await node.records.update()
     node.remember(Remember(DRAINED, "b", YES))
     node.report("c", is_examined=True, reason="down")
     await node.records.update()
-    assert node.placement.faults == {}
+    assert node.placement.strikes == {}
 
 
 @pytest.mark.parametrize(
@@ -290,13 +290,13 @@ async def test_a_drain_or_a_failure_at_the_start_is_no_fault():
         pytest.param({"reason": "no guard"}, False, id="is unfit without runs"),
     ],
 )
-async def test_a_failed_can_run_is_a_fault_only_if_another_server_does_better(other, is_blamed):
+async def test_a_failed_can_run_is_a_strike_only_if_another_server_does_better(other, is_blamed):
     node = await leading()
     node.report("c", **other)
     node.report("a", latest=FAILS)
     node.report("b", reason="no router", failed=FAILS, latest=FAILS)
     await node.records.update()
-    assert node.placement.faults.get("b") == (SUSPECT if is_blamed else None)
+    assert node.placement.strikes.get("b") == (SUSPECT if is_blamed else None)
 
 
 async def test_the_verdict_waits_until_the_others_have_checked_again():
@@ -304,19 +304,19 @@ async def test_the_verdict_waits_until_the_others_have_checked_again():
     node.report("a", latest=PASSES)
     node.report("b", reason="no router", failed=FAILS, latest=FAILS, turns=1)
     await node.records.update()
-    assert node.placement.faults == {}
+    assert node.placement.strikes == {}
     node.report("a", rechecked={"b": 1})
     await node.records.update()
-    assert node.placement.faults == {"b": SUSPECT}
+    assert node.placement.strikes == {"b": SUSPECT}
 
 
-async def test_a_shared_failure_does_not_become_a_fault_when_another_server_recovers_first():
+async def test_a_shared_failure_does_not_become_a_strike_when_another_server_recovers_first():
     node = await leading("ab")
     node.report("ab", reason="no router", failed=FAILS, latest=FAILS)
     await node.records.update()
     node.report("a", reason="", failed=PASSES, latest=PASSES)
     await node.records.update()
-    assert node.placement.faults == {}
+    assert node.placement.strikes == {}
 
 
 def lose_weight(node, names, weight, **more):
@@ -324,17 +324,17 @@ def lose_weight(node, names, weight, **more):
     node.report(names, weight=-weight, failed=failed, latest=failed, **more)
 
 
-async def test_a_weighted_check_that_costs_the_first_place_is_one_fault():
+async def test_a_weighted_check_that_costs_the_first_place_is_one_strike():
     node = await leading("abcde", "f")
     lose_weight(node, "bcdef", 0)
-    node.set_faults("c", SUSPECT)
+    node.set_strikes("c", SUSPECT)
     node.report("d", priority=49)
     node.report("e", may_lead=False)
     lose_weight(node, "a", 1)
     await node.records.update()
     await trio.sleep(10)
     await node.records.update()
-    assert node.placement.faults["a"] == PLAIN
+    assert node.placement.strikes["a"] == PLAIN
     assert node.records.overtakers == {"b", "c"}
     node.report("b", priority=49)
     await node.records.update()
@@ -353,11 +353,11 @@ async def test_an_unfit_leader_can_be_overtaken_by_an_unfit_voter():
     assert node.records.overtakers == {"b"}
 
 
-async def test_a_weighted_check_that_leaves_the_leader_first_is_no_fault():
+async def test_a_weighted_check_that_leaves_the_leader_first_is_no_strike():
     node = await leading()
     lose_weight(node, "a", 10, priority=100)
     await node.records.update()
-    assert node.placement.faults == {}
+    assert node.placement.strikes == {}
 
 
 async def test_a_voter_that_comes_first_by_recovering_has_not_overtaken():
@@ -366,7 +366,7 @@ async def test_a_voter_that_comes_first_by_recovering_has_not_overtaken():
     await node.records.update()
     lose_weight(node, "b", 0)
     await node.records.update()
-    assert (node.placement.faults, node.records.overtakers) == ({}, set())
+    assert (node.placement.strikes, node.records.overtakers) == ({}, set())
 
 
 async def test_a_weighted_check_is_judged_once_the_others_have_checked_again():
@@ -374,17 +374,17 @@ async def test_a_weighted_check_is_judged_once_the_others_have_checked_again():
     lose_weight(node, "b", 0)
     lose_weight(node, "a", 10, turns=1)
     await node.records.update()
-    assert node.placement.faults == {}
+    assert node.placement.strikes == {}
     node.report("b", rechecked={"a": 1})
     await node.records.update()
-    assert node.placement.faults == {"a": PLAIN}
+    assert node.placement.strikes == {"a": PLAIN}
     await trio.sleep(10)
     lose_weight(node, "a", 0, turns=2)  # It recovers, and fails again before b has checked.
     await node.records.update()
     lose_weight(node, "a", 10, turns=3)
     node.report("b", rechecked={"a": 3})
     await node.records.update()
-    assert node.placement.faults["a"].count == 2
+    assert node.placement.strikes["a"].count == 2
 
 
 # Failed services.
@@ -395,14 +395,14 @@ async def test_a_yielding_service_makes_the_leader_suspect_and_counts_until_all_
     node.services.has_no_failure = False
     await node.records.service_failed()
     await node.records.update()
-    assert node.placement.faults == {"a": SUSPECT}
+    assert node.placement.strikes == {"a": SUSPECT}
     assert node.records.has_yielded
     node.services.has_no_failure = True
     await node.records.update()
     assert not node.records.has_yielded
 
 
-async def test_giving_up_on_a_service_is_one_fault_however_often_it_fails_on():
+async def test_giving_up_on_a_service_is_one_strike_however_often_it_fails_on():
     node = await leading()
     node.report("a", settings="digest")
     assert await node.records.give_up("db", has_run=True)
@@ -410,7 +410,7 @@ async def test_giving_up_on_a_service_is_one_fault_however_often_it_fails_on():
     changed = node.health.changed
     assert await node.records.give_up("db", has_run=True)
     assert changed.is_set()
-    assert node.placement.faults == {"a": PLAIN}
+    assert node.placement.strikes == {"a": PLAIN}
     assert node.placement.attempts == {"db": Attempts({"a": "digest"}, has_run=True)}
     assert node.records.to_move == {"db"}
     await node.records.update()
@@ -431,12 +431,12 @@ async def test_later_services_wait_while_the_failure_is_not_recorded():
 
 
 @pytest.mark.parametrize(
-    ("gave_up", "faults", "seconds"), [("ab", 0, 30), ("ab", 2, 60), ("b", 0, 600)]
+    ("gave_up", "strikes", "seconds"), [("ab", 0, 30), ("ab", 2, 60), ("b", 0, 600)]
 )
-async def test_a_service_that_runs_for_long_clears_the_record(gave_up, faults, seconds):
+async def test_a_service_that_runs_for_long_clears_the_record(gave_up, strikes, seconds):
     node = await leading()
     node.gave_up(gave_up, "db")
-    node.set_faults("a", Faults(faults, START_MS))
+    node.set_strikes("a", Strikes(strikes, START_MS))
     node.services.has_run_for["db"] = seconds - 0.001
     await node.records.update()
     assert "db" in node.placement.attempts

@@ -17,7 +17,7 @@ from nefia.base.errors import (
     PeerUnreachable,
     ServiceFailed,
 )
-from nefia.state.cluster.placement import PASSED_OVER, YES, Attempts, Faults
+from nefia.state.cluster.placement import PASSED_OVER, YES, Attempts, Strikes
 from nefia.state.commands import Remember
 from tests.node.staged import START_MS, TERM, seconds_taken
 from tests.node.staged_switchover import SwitchingNode
@@ -26,13 +26,13 @@ from tests.node.staged_switchover import SwitchingNode
 async def test_a_switchover_passes_the_leader_over_and_clears_the_targets_record(nursery):
     node = SwitchingNode(nursery)
     for name in "bc":
-        node.set_faults(name, Faults(1, START_MS))
+        node.set_strikes(name, Strikes(1, START_MS))
         node.remember(Remember(PASSED_OVER, name, YES))
     node.gave_up("bc", "db")
     assert (await node.requests.transfer("c", "new kernel")).leader_id == "c"
     assert node.reasons == [causes.Requested("new kernel")]
     assert node.placement.passed_over == {"a", "b"}
-    assert list(node.placement.faults) == ["b"]
+    assert list(node.placement.strikes) == ["b"]
     assert node.placement.attempts == {"db": Attempts({"b": ""})}
 
 

@@ -88,7 +88,7 @@ async def test_the_services_follow_at_once_and_nothing_is_reported(site, seed):
             assert degradations(site.node(name).status()) == []
     await trio.sleep(25)
     assert site.server == new
-    assert site.node(new).member_health.placement.faults == {}
+    assert site.node(new).member_health.placement.strikes == {}
     assert site.node(new).status().service_tolerance == 1
     assert site.alerts() == []
     assert site.lives.overlaps() == []
@@ -152,7 +152,7 @@ async def test_a_failure_that_all_share_earns_no_back_off(site):
     for new in ("n2", "n1") * 4:
         await site.give_role(new)
         assert site.server == new
-    assert site.node("n1").member_health.placement.faults == {}
+    assert site.node("n1").member_health.placement.strikes == {}
     assert not any('"failover"' in each for each in site.alerts())
 
 

@@ -11,7 +11,7 @@ from nefia.api.remarks import causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.node.placement.rule import NEVER, decide, seconds_until_switchover
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
-from nefia.state.cluster.placement import FAULT_EXPIRY_MS, Faults
+from nefia.state.cluster.placement import STRIKE_EXPIRY_MS, Strikes
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +48,7 @@ def random_voter(random, node_id):
         obstacle=causes.NoWorkingMajority(node_id) if random.random() < 0.1 else None,
         offers=random.choice([(), UNFIT.fitness, FIT.fitness]),
         steady_seconds=random.choice([0, 20, 1000]),
-        faults=Faults(random.randrange(4), NOW_MS - random.choice([0, 900_000])),
+        strikes=Strikes(random.randrange(4), NOW_MS - random.choice([0, 900_000])),
         is_passed_over=random.random() < 0.2,
         has_overtaken=random.random() < 0.2,
         given_up=frozenset(random.sample("xy", random.randrange(3) * (ability is Ability.SUSPECT))),
@@ -76,11 +76,11 @@ def test_the_lead_never_circulates_and_goes_only_to_ready_voters():
 def test_an_ineligible_leader_makes_way_for_any_sound_voter():
     for leader, *others in random_clusters():
         if not (leader.eligibility.ability.is_eligible or leader.obstacle):
-            sound = Voter("z", FIT, faults=Faults(9, NOW_MS), is_passed_over=True)
+            sound = Voter("z", FIT, strikes=Strikes(9, NOW_MS), is_passed_over=True)
             move = decide(Picture(leader, (*others, sound), NOW_MS))
             if isinstance(move, Stay):  # For a while, one that has not just failed goes first.
                 assert move.awaited.eligibility.ability is Ability.FIT
-                assert move.awaited.faults.at_ms < NOW_MS
+                assert move.awaited.strikes.at_ms < NOW_MS
                 move = decide(Picture(leader, (*others, sound), NOW_MS + 15_000))
             assert isinstance(move, Move)
             assert move.to.eligibility.ability is Ability.FIT
@@ -106,9 +106,11 @@ def test_a_lagging_voter_is_passed_over_or_awaited():
     assert decision(UNFIT, lagging) == Stay(lagging)
 
 
-@pytest.mark.parametrize(("faults", "seconds"), [(0, 15), (1, 15), (2, 60), (3, 120), (7, 1920)])
-def test_a_priority_counts_only_after_the_failback_delay(faults, seconds):
-    early = Voter("b", Eligibility(priority=80), faults=Faults(faults), steady_seconds=seconds - 1)
+@pytest.mark.parametrize(("strikes", "seconds"), [(0, 15), (1, 15), (2, 60), (3, 120), (7, 1920)])
+def test_a_priority_counts_only_after_the_failback_delay(strikes, seconds):
+    early = Voter(
+        "b", Eligibility(priority=80), strikes=Strikes(strikes), steady_seconds=seconds - 1
+    )
     assert decision(FIT, early) == Stay(early, 1)
     due = evolve(early, steady_seconds=seconds)
     assert decision(FIT, due) == Move(due, causes.HigherPriority("b"))
@@ -137,34 +139,34 @@ SUSPECT = Eligibility(Ability.SUSPECT)
 CLOCK_BEHIND = Eligibility(Ability.SUSPECT, cause=causes.ClockWrong(-90))
 LOWERED = Eligibility(priority=30, failed=FailedChecks(weight=50))
 LACKS_A_FILE = Eligibility(Ability.UNFIT, failed=FailedChecks(obstacles=1))
-ONE_FAULT, TWO_FAULTS, MANY_FAULTS = (Faults(count, NOW_MS) for count in (1, 2, 9))
-EXPIRED_FAULTS = Faults(9, NOW_MS - FAULT_EXPIRY_MS)
+ONE_STRIKE, TWO_STRIKES, MANY_STRIKES = (Strikes(count, NOW_MS) for count in (1, 2, 9))
+EXPIRED_STRIKES = Strikes(9, NOW_MS - STRIKE_EXPIRY_MS)
 
 
 @pytest.mark.parametrize(
     ("own", "voter", "seconds"),
     [
         (FIT, Voter("b", evolve(SUSPECT, priority=90)), NEVER),
-        (LACKS_A_FILE, Voter("b", UNFIT, faults=ONE_FAULT), 0),
-        (LACKS_A_FILE, Voter("b", UNFIT, faults=TWO_FAULTS), 4),
-        (LACKS_A_FILE, Voter("b", UNFIT, faults=MANY_FAULTS), 30),
+        (LACKS_A_FILE, Voter("b", UNFIT, strikes=ONE_STRIKE), 0),
+        (LACKS_A_FILE, Voter("b", UNFIT, strikes=TWO_STRIKES), 4),
+        (LACKS_A_FILE, Voter("b", UNFIT, strikes=MANY_STRIKES), 30),
         (CLOCK_BEHIND, Voter("b", FIT), 0),
-        (CLOCK_BEHIND, Voter("b", FIT, faults=ONE_FAULT), 15),
+        (CLOCK_BEHIND, Voter("b", FIT, strikes=ONE_STRIKE), 15),
         (CLOCK_BEHIND, Voter("b", FIT, is_passed_over=True), NEVER),
-        (CLOCK_BEHIND, Voter("b", FIT, faults=EXPIRED_FAULTS), 0),
-        (LACKS_A_FILE, Voter("b", UNFIT, faults=EXPIRED_FAULTS), 0),
+        (CLOCK_BEHIND, Voter("b", FIT, strikes=EXPIRED_STRIKES), 0),
+        (LACKS_A_FILE, Voter("b", UNFIT, strikes=EXPIRED_STRIKES), 0),
         (SUSPECT, Voter("b", FIT), 0),
-        (SUSPECT, Voter("b", FIT, faults=Faults(1, NOW_MS - 5_000)), 10),
-        (SUSPECT, Voter("b", FIT, faults=TWO_FAULTS), 60),
-        (SUSPECT, Voter("b", FIT, faults=EXPIRED_FAULTS), 0),
-        (UNFIT, Voter("b", SUSPECT, faults=MANY_FAULTS, is_passed_over=True), 0),
+        (SUSPECT, Voter("b", FIT, strikes=Strikes(1, NOW_MS - 5_000)), 10),
+        (SUSPECT, Voter("b", FIT, strikes=TWO_STRIKES), 60),
+        (SUSPECT, Voter("b", FIT, strikes=EXPIRED_STRIKES), 0),
+        (UNFIT, Voter("b", SUSPECT, strikes=MANY_STRIKES, is_passed_over=True), 0),
         (Eligibility(Ability.DRAINED), Voter("b", Eligibility(Ability.DRAINED, 90)), NEVER),
         (SUSPECT, Voter("b", evolve(SUSPECT, priority=90)), NEVER),
         (LOWERED, Voter("b", FIT, has_overtaken=True, is_passed_over=True), NEVER),
-        (LOWERED, Voter("b", FIT, has_overtaken=True, faults=ONE_FAULT), 0),
-        (LOWERED, Voter("b", FIT, has_overtaken=True, faults=TWO_FAULTS), 60),
+        (LOWERED, Voter("b", FIT, has_overtaken=True, strikes=ONE_STRIKE), 0),
+        (LOWERED, Voter("b", FIT, has_overtaken=True, strikes=TWO_STRIKES), 60),
         (LOWERED, Voter("b", FIT), 15),
-        (LOWERED, Voter("b", FIT, faults=MANY_FAULTS), 600),
+        (LOWERED, Voter("b", FIT, strikes=MANY_STRIKES), 600),
         (UNFIT, Voter("b", evolve(UNFIT, priority=90)), NEVER),
         (FIT, Voter("b", Eligibility(priority=90), steady_seconds=5), 10),
     ],
@@ -178,7 +180,7 @@ def test_a_slow_leader_resigns_only_for_a_fit_server_that_has_recovered():
         move = decision(FIT, voter, now_ms=NOW_MS, failure=STALLED, is_only_slow=True)
         return isinstance(move, Move)
 
-    flapping = Voter("b", FIT, offers=FIT.fitness, faults=ONE_FAULT, steady_seconds=14)
+    flapping = Voter("b", FIT, offers=FIT.fitness, strikes=ONE_STRIKE, steady_seconds=14)
     assert not resigns(flapping)
     assert resigns(evolve(flapping, steady_seconds=15))
     assert not resigns(Voter("b", SUSPECT, offers=SUSPECT.fitness))

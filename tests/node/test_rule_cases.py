@@ -7,7 +7,7 @@ from nefia.api.remarks import causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.node.placement.rule import NEVER, decide, fails_less, seconds_until_switchover
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
-from nefia.state.cluster.placement import Faults
+from nefia.state.cluster.placement import Strikes
 
 NOW_MS = 10_000_000
 NOBODY = Stay(None, NEVER)
@@ -38,8 +38,8 @@ def wait(leader, voter, **facts):
     return seconds_until_switchover(picture(leader, voter, **facts), voter)
 
 
-def faults(count, seconds_ago=0):
-    return Faults(count, NOW_MS - round(seconds_ago * 1000))
+def strikes(count, seconds_ago=0):
+    return Strikes(count, NOW_MS - round(seconds_ago * 1000))
 
 
 @pytest.mark.parametrize(
@@ -77,8 +77,8 @@ def test_a_slow_leader_resigns_for_a_witness_only_if_a_fit_server_has_recovered(
     witness = Voter("b", WITNESS, offers=FIT.fitness)
     slow = {"failure": STALLED, "is_only_slow": True}
     assert decision(FIT, witness, Voter("c", FIT), **slow).to == witness
-    assert decision(FIT, witness, Voter("c", FIT, faults=faults(3, 3600)), **slow).to == witness
-    assert decision(FIT, witness, Voter("c", FIT, faults=faults(1)), **slow) == NOBODY
+    assert decision(FIT, witness, Voter("c", FIT, strikes=strikes(3, 3600)), **slow).to == witness
+    assert decision(FIT, witness, Voter("c", FIT, strikes=strikes(1)), **slow) == NOBODY
     assert decision(FIT, Voter("c", FIT, offers=SUSPECT.fitness), **slow) == NOBODY
 
 
@@ -122,12 +122,12 @@ def test_the_leader_names_the_voter_that_is_due_first_even_while_it_lags():
         (14.999, Voter("c", FIT), True),
         (15, Voter("c", FIT), False),
         (1, Voter("c", SUSPECT), False),
-        (1, Voter("c", FIT, faults=faults(1, 2)), True),
-        (1, Voter("c", FIT, faults=faults(1, 1)), False),
+        (1, Voter("c", FIT, strikes=strikes(1, 2)), True),
+        (1, Voter("c", FIT, strikes=strikes(1, 1)), False),
     ],
 )
 def test_a_slow_server_is_awaited_if_the_ready_one_has_just_failed(seconds_ago, slow, is_awaited):
-    flapping = Voter("b", FIT, faults=faults(1, seconds_ago))
+    flapping = Voter("b", FIT, strikes=strikes(1, seconds_ago))
     slow = evolve(slow, is_caught_up=False)
     expected = Stay(slow) if is_awaited else Move(flapping, causes.IsWitness())
     assert decision(WITNESS, flapping, slow) == expected
@@ -135,7 +135,7 @@ def test_a_slow_server_is_awaited_if_the_ready_one_has_just_failed(seconds_ago, 
 
 @pytest.mark.parametrize(("suspect_ms", "seconds"), [(0, 0), (1, NEVER)])
 def test_a_yielded_service_goes_to_a_voter_whose_own_suspicion_has_ended(suspect_ms, seconds):
-    voter = Voter("b", SUSPECT, faults=Faults(1, 0, NOW_MS + suspect_ms))
+    voter = Voter("b", SUSPECT, strikes=Strikes(1, 0, NOW_MS + suspect_ms))
     assert wait(SUSPECT, voter, has_yielded=True) == seconds
 
 
@@ -157,17 +157,17 @@ def test_a_leader_with_a_wrong_clock_hurries_once_a_service_fails():
 @pytest.mark.parametrize(
     ("voter", "seconds"),
     [
-        (Voter("b", CANNOT_RUN, faults=faults(3), steady_seconds=3), 5),
-        (Voter("b", CANNOT_RUN, faults=faults(2, 59.5)), 0.5),
-        (Voter("b", CANNOT_RUN, faults=faults(2, 61)), 0),
+        (Voter("b", CANNOT_RUN, strikes=strikes(3), steady_seconds=3), 5),
+        (Voter("b", CANNOT_RUN, strikes=strikes(2, 59.5)), 0.5),
+        (Voter("b", CANNOT_RUN, strikes=strikes(2, 61)), 0),
     ],
 )
-def test_an_unfit_voter_waits_until_it_is_steady_or_its_fault_is_old(voter, seconds):
+def test_an_unfit_voter_waits_until_it_is_steady_or_its_strike_is_old(voter, seconds):
     assert wait(LINK_DOWN, voter) == seconds
 
 
 @pytest.mark.parametrize(
-    ("ability", "since_fault", "steady", "seconds"),
+    ("ability", "since_strike", "steady", "seconds"),
     [
         (Ability.FIT, 60, 0, 0),
         (Ability.FIT, 10, 45, 15),
@@ -175,11 +175,11 @@ def test_an_unfit_voter_waits_until_it_is_steady_or_its_fault_is_old(voter, seco
         (Ability.UNFIT, 45, 10, 50),
     ],
 )
-def test_a_voter_with_two_faults_overtakes_after_a_minute(ability, since_fault, steady, seconds):
+def test_a_voter_with_two_strikes_overtakes_after_a_minute(ability, since_strike, steady, seconds):
     voter = Voter(
         "b",
         Eligibility(ability),
-        faults=faults(2, since_fault),
+        strikes=strikes(2, since_strike),
         steady_seconds=steady,
         has_overtaken=True,
     )

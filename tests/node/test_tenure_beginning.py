@@ -143,7 +143,7 @@ async def test_a_refused_tenure_makes_the_leader_suspect_and_it_resigns(nursery)
         ("tenure_refused", TERM, "it has ended that term"),
         ("tenure_ended", TERM, "the guard refused the tenure"),
     ]
-    assert node.placement.faults == {"a": placement.Faults(1, START_MS, START_MS + 15_000)}
+    assert node.placement.strikes == {"a": placement.Strikes(1, START_MS, START_MS + 15_000)}
     assert node.replica.resignations == [(causes.TenureRefused(),)]
     assert node.service["db"].tenures == []
 

@@ -145,7 +145,7 @@ async def test_a_guard_that_does_not_acknowledge_costs_the_leader_its_place(nurs
     assert await node.shown(at=1) == [STOPPED]
     assert node.guard.told[1:] == [("lapse", EXPIRED)]
     assert node.replica.resignations == [(causes.TenureExpired(),)]
-    assert node.placement.faults == {}
+    assert node.placement.strikes == {}
 
 
 async def test_a_leader_that_has_only_read_the_guards_answer_late_serves_again(nursery):

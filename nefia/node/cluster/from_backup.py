@@ -23,7 +23,7 @@ from nefia.storage.snapshot.format import Encoder, Records, SnapshotOrigin
 _OF_OLD_MEMBERS = (
     placement.ATTEMPTS,
     placement.DRAINED,
-    placement.FAULTS,
+    placement.STRIKES,
     placement.PASSED_OVER,
     placement.SERVED,
     CLUSTERS,

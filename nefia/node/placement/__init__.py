@@ -5,7 +5,7 @@ answer. Begin reading with `picture` and `rule`.
 
 What is known:
     member_health        each member's checks, from which its eligibility follows
-    records              the faults that the cluster remembers against each member
+    records              the strikes that the cluster remembers against each member
     results              what the leader achieves: commits, and services that run steadily
     reach                the survey, in which each member tests whether it could commit
     findings             what the surveys of all members have found

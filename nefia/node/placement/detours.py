@@ -23,7 +23,7 @@ from nefia.net.calls import Calls
 from nefia.node.placement.member_health import MAX_REPORT_BYTES, HealthReport, MemberHealth
 from nefia.node.placement.picture import Voter
 from nefia.raft.timing import Options
-from nefia.state.cluster.placement import Faults
+from nefia.state.cluster.placement import Strikes
 
 HOP_SECONDS = 1.0
 """The time allowed for each of the two hops of a request, which includes a handshake."""
@@ -59,7 +59,7 @@ class Detours:
         self._clock = clock
         self._calls = calls
         self._next_search_at = -math.inf
-        self._taken = Faults()
+        self._taken = Strikes()
         calls.serve(FETCH_REPORT, self._answer)
 
     async def search(self, voters: Collection[Voter]) -> dict[str, Voter]:
@@ -89,7 +89,7 @@ class Detours:
         self._next_search_at = -math.inf
 
     def back_off(self) -> None:
-        """Count a detour as a fault, in case the lead returns. Each one stops the services."""
+        """Count a detour as a strike, in case the lead returns. Each one stops the services."""
         self._taken = self._taken.with_another(round(self._clock.now() * 1000), is_suspect=True)
         self._next_search_at = self._taken.suspect_until_ms / 1000
 

@@ -69,7 +69,7 @@ class Evidence:
                 steady_seconds=self._steady_seconds(leader, node_id, is_steady=is_steady),
                 obstacle=obstacle,
                 offers=offers.get(node_id, ()),
-                faults=self._records.faults_of(node_id),
+                strikes=self._records.strikes_of(node_id),
                 is_passed_over=node_id in self._health.placement.passed_over,
                 has_overtaken=node_id in self._records.overtakers,
                 given_up=frozenset(self._health.failed_services(node_id)),

@@ -2,7 +2,7 @@
 
 Bad `results` alone move nothing, since the next leader might do no better. So each case here has
 two halves: what the leader has failed to do, and what another member has done *at the same time*.
-A fault that all nodes share then leaves nobody to resign for.
+A failure that all nodes share then leaves nobody to resign for.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Failures:
         cause = self._findings.why_no_commit(self._raft.node_id)
         if not (self._results.symptoms.is_stuck and cause):
             return None
-        # When a shared fault ends, a member's survey may succeed before the leader repeats its own.
+        # When a shared failure ends, a member's survey may succeed before the leader's does.
         # So an offer counts only if it already stood when the leader's survey failed.
         latest = self._findings.began_at + self._patience / 2
         earlier = [peer for peer in self._steady_offerers() if self._offers_since(peer) <= latest]

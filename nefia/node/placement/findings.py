@@ -24,7 +24,7 @@ PROBE_TIMEOUTS = 1.5
 MIN_PROBE_SECONDS = 1.5
 """It may always take this long, which is more than the interval of pings."""
 PAUSE_SECONDS = 2.0
-"""The interval of surveys during a fault, unless they are urgent."""
+"""The interval of surveys during a failure, unless they are urgent."""
 VALID_SURVEYS = 2.5
 """A result is ignored once this many later ones are missing."""
 TEST_WRITE_TIMEOUTS = 0.5
@@ -86,8 +86,10 @@ class Findings:
         return {peer: it.reach for peer, it in self.heard.items()} | {self._raft.node_id: self.own}
 
     @property
-    def has_fault(self) -> bool:
-        return any(each.has_fault for each in self._results.values())
+    def shows_failure(self) -> bool:
+        return any(each.shows_failure for each in self._results.values())
+
+    has_fault = shows_failure
 
     @property
     def is_leader_stuck(self) -> bool:

@@ -91,8 +91,8 @@ class LeaderPlacement:
         """Add the decision to a leader's status, unless all is as it should be."""
         decision = self.decision
         ability = self.records.own.ability
-        has_fault = ability is not Ability.FIT or self._findings.own.has_fault
-        if self._raft.leader and (has_fault or isinstance(decision, Move) or decision.awaited):
+        is_impaired = ability is not Ability.FIT or self._findings.own.shows_failure
+        if self._raft.leader and (is_impaired or isinstance(decision, Move) or decision.awaited):
             status.evidence.decision = str(decision)
 
     def remarks(self) -> Iterator[TakeoverDelayed]:
@@ -110,7 +110,7 @@ class LeaderPlacement:
             self._results.observe(leader)
             self._survey.announce(self._results.symptoms)
             leader.head_start = allowance(self._findings.slowest_sync_to_elect_another())
-            if self._findings.own.has_fault:
+            if self._findings.own.shows_failure:
                 self._resign_if_due(leader)
             looks = CLOSE_LOOKS if self._is_in_doubt(leader) else CALM_LOOKS
             pause = self._raft.options.heartbeat_timeout / looks
@@ -131,7 +131,7 @@ class LeaderPlacement:
         timeout = self._raft.options.heartbeat_timeout
         is_new = now - leader.began_at < timeout
         is_write_slow = now - self._raft.writing_since >= timeout / 2
-        return is_new or is_write_slow or self._findings.own.has_fault
+        return is_new or is_write_slow or self._findings.own.shows_failure
 
     def _resign_if_due(self, leader: Leader) -> None:
         move = self.decision
@@ -246,7 +246,7 @@ class LeaderPlacement:
             self._detours.back_off()
         elif are_both_unfit and not lost_role:
             # It was unfit already, so `blame` has not counted the further check that it fails.
-            await records.note_fault(self._raft.node_id, is_suspect=False)
+            await records.note_strike(self._raft.node_id, is_suspect=False)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
         began = self._clock.now()
         await records.write(Remember(SERVED, CALLED, f"{move.to.via} {move.to.node_id}".strip()))

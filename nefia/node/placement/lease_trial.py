@@ -2,7 +2,7 @@
 
 Once the leader announces a setback (`results`), each member pings the voters as often as a leader
 would. When the next setback is announced, a member that has had a majority ever since the previous
-one has *outlasted* it. The fault then lies with the leader or its links. If the switch between all
+one has *outlasted* it. The cause then lies with the leader or its links. If the switch between all
 nodes drops packets, or all links are equally slow, nobody outlasts anything, and the leader stays.
 
 Suppose that two servers pause now and then, as overcommitted virtual machines do. Three things keep
@@ -10,7 +10,7 @@ the lead from going back and forth between them:
 
 * Their witness outlasts every pause, but would only pass the lead on. So it passes the trial only
   if it has also heard the server that would get the lead from it, without a break.
-* One server may be spared for a while, by luck. So each recent fault of a member, such as a
+* One server may be spared for a while, by luck. So each recent strike against a member, such as a
   resignation, adds one to the setbacks that it has to outlast in a row.
 * A member withdraws its result at its next break.
 """
@@ -93,7 +93,7 @@ class LeaseTrial:
     def _has_passed(self, announced: Counter[str]) -> bool:
         def has_outlasted_enough(voter: str) -> bool:
             outlasted = announced[voter] - 1  # The first one was over when it was announced.
-            return outlasted > self._health.recent_faults(voter)
+            return outlasted > self._health.recent_strikes(voter)
 
         if not has_outlasted_enough(self._raft.node_id):
             return False

@@ -42,7 +42,7 @@ from nefia.raft.leader_preference import (
     Eligibility,
     FailedChecks,
 )
-from nefia.state.cluster.placement import AUTO_FAILURES, Faults, PlacementState
+from nefia.state.cluster.placement import AUTO_FAILURES, PlacementState, Strikes
 from nefia.state.cluster.service_lease import ServiceLease
 
 SEND_SECONDS = 2.0
@@ -515,17 +515,17 @@ class MemberHealth:
 
     def suspect_seconds(self, node_id: str) -> float:
         """Return for how much longer the member is suspect."""
-        faults = self.placement.faults.get(node_id)
-        if faults is None:
+        strikes = self.placement.strikes.get(node_id)
+        if strikes is None:
             return 0.0
-        return (faults.suspect_until_ms - self.replica.cluster_ms(self._clock.now())) / 1000
+        return (strikes.suspect_until_ms - self.replica.cluster_ms(self._clock.now())) / 1000
 
-    def recent_faults(self, node_id: str) -> int:
-        """Return how many of the member's faults still count."""
-        faults = self.placement.faults.get(node_id, Faults())
-        return faults.counted(self.replica.cluster_ms(self._clock.now()))
+    def recent_strikes(self, node_id: str) -> int:
+        """Return how many of the member's strikes still count."""
+        strikes = self.placement.strikes.get(node_id, Strikes())
+        return strikes.counted(self.replica.cluster_ms(self._clock.now()))
 
     def _next_change(self) -> float:
         """Return when the next suspicion ends, on the node's clock."""
-        left = (self.suspect_seconds(node_id) for node_id in self.placement.faults)
+        left = (self.suspect_seconds(node_id) for node_id in self.placement.strikes)
         return self._clock.now() + min((each for each in left if each > 0), default=math.inf)

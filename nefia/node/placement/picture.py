@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 from nefia.api.remarks import Cause
 from nefia.raft.leader_preference import Eligibility, FailedChecks
-from nefia.state.cluster.placement import Faults
+from nefia.state.cluster.placement import Strikes
 
 
 @frozen
@@ -60,7 +60,7 @@ class Voter:
 
     # Its past (`records`).
 
-    faults: Faults = field(factory=Faults)
+    strikes: Strikes = field(factory=Strikes)
     is_passed_over: bool = False
     """True if its priority is ignored until the next failure.
 
@@ -86,6 +86,10 @@ class Voter:
     is_rechecking: bool = False
     """True while its `latest` and the leader's cannot be compared: one of the two has a new result,
     and the other has not run its own checks since."""
+
+    @property
+    def faults(self) -> Strikes:
+        return self.strikes
 
 
 @frozen

@@ -18,7 +18,7 @@ from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.picture import Move
-from nefia.state.cluster.placement import BY_PORTAL, DRAINED, FAULTS, PASSED_OVER, STOPPED, YES
+from nefia.state.cluster.placement import BY_PORTAL, DRAINED, PASSED_OVER, STOPPED, STRIKES, YES
 from nefia.state.commands import Remember
 
 MOVE_SECONDS = 30.0
@@ -80,8 +80,8 @@ class PlacementRequests:
     async def _forgive(self, target: str) -> None:
         """Clear the target's record, or it would transfer the leadership back at once."""
         commands = []
-        if target in self._health.placement.faults:
-            commands.append(Remember(FAULTS, target, ""))
+        if target in self._health.placement.strikes:
+            commands.append(Remember(STRIKES, target, ""))
         if target in self._health.placement.passed_over:
             commands.append(Remember(PASSED_OVER, target, ""))
         await self._records.write(*commands)

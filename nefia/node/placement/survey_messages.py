@@ -73,7 +73,7 @@ class Reach(Level4Reach):
         return bool(self.black_holes) and not self.can_commit
 
     @property
-    def has_fault(self) -> bool:
+    def shows_failure(self) -> bool:
         """True if this result is a reason for all members to go on with their surveys."""
         return self.is_stuck or not self.can_commit or bool(self.black_holes or self.lapse)
 
