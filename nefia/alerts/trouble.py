@@ -14,8 +14,8 @@ from nefia.api.history import ConditionKey
 from nefia.api.public import HIDDEN, public
 from nefia.api.remarks import Coded, Remark, kind_of
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
+from nefia.api.remarks.forwarding import ForwardingOff
 from nefia.api.remarks.ports import PortDiverted
-from nefia.api.services import ForwardingOff
 from nefia.base.text import printable
 
 MAX_HEADLINE_CHARACTERS = 80

@@ -24,14 +24,14 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.api.acme import MAX_ERROR_CHARACTERS, AcmeState
-from nefia.api.services import (
+from nefia.api.remarks.portal import (
     PortalCertificateExpires,
     PortalCertificateNotRenewed,
     PortalHasNoCertificate,
     PortalOverloaded,
     PortalSilent,
-    ServiceDetail,
 )
+from nefia.api.services import ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.base.streams import peer_uid
 from nefia.base.system import module_command

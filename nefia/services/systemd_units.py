@@ -24,7 +24,7 @@ from typing import TypeAlias
 import structlog
 import trio
 
-from nefia.api.services import StrayUnitRuns, UnitHasTimer, UnitPartsUnlisted, UnitUngated
+from nefia.api.remarks.units import StrayUnitRuns, UnitHasTimer, UnitPartsUnlisted, UnitUngated
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed

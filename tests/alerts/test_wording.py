@@ -19,8 +19,10 @@ from nefia.api.remarks import Coded, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
+from nefia.api.remarks.gateways import GatewayWithoutNat
 from nefia.api.remarks.ports import PortDiverted
-from nefia.api.services import EndpointsUnresolved, GatewayWithoutNat, ServiceStatus
+from nefia.api.remarks.tunnels import EndpointsUnresolved
+from nefia.api.services import ServiceStatus
 from tests.node.conditions import ALERTING, example, rounds
 
 DEAD = Trouble("node-1", MemberUnreachable("node-1", "10.99.0.1:9700").coded())

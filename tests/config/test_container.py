@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import nefia
-from nefia.api.services import OnlyHubReachesPeers
+from nefia.api.remarks.forwarding import OnlyHubReachesPeers
 from nefia.base import container
 from nefia.base.errors import DiskFailed, InvalidArgument, InvalidConfiguration
 from nefia.config import load

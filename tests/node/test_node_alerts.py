@@ -14,9 +14,9 @@ from nefia.alerts.reporter import MEMORY
 from nefia.alerts.situation import is_serving
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, HandshakesUnanswered, NetworkSilent
+from nefia.api.remarks.forwarding import ForwardingOff
 from nefia.api.remarks.node import LowDisk
 from nefia.api.remarks.ports import PortDiverted
-from nefia.api.services import ForwardingOff
 from nefia.base.errors import NefiaError
 from nefia.raft.timing import Options
 from nefia.state.records import TaskState

@@ -16,9 +16,9 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import ChecksFail, FailedCheck
 from nefia.api.remarks.daemon import ReloadFailed
 from nefia.api.remarks.faults import NodeUnfit, ServiceDown
+from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.remarks.rechecks import RecheckOverdue
 from nefia.api.remarks.tasks import TasksDead
-from nefia.api.services import FencingFailed
 from nefia.node.conditions import recorder
 from nefia.node.conditions.finding import Finding, fitted
 from nefia.services.reactor.cluster_events import event_of, is_news

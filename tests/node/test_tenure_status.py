@@ -5,7 +5,8 @@ import math
 import pytest
 import trio
 
-from nefia.api.services import FencingFailed, ServiceDetail
+from nefia.api.remarks.fencing import FencingFailed
+from nefia.api.services import ServiceDetail
 from nefia.base.errors import NotFound
 from nefia.services.interface import Remains
 from nefia.services.tenure import STILL_THERE

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from nefia.api.services import PeersNotSet
+from nefia.api.remarks.tunnels import PeersNotSet
 from tests.hub.actions.office import new_key
 from tests.portal.web import *  # noqa: F403
 

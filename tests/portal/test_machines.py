@@ -11,7 +11,7 @@ from attrs import evolve
 from nefia.api.history import Failover
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.causes import IsDrained, Requested
-from nefia.api.services import PeersNotSet
+from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.config.alert_channels import Channels
 from nefia.hub.actions import machines
 from nefia.node.cluster import followers

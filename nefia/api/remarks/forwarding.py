@@ -1,8 +1,11 @@
-"""The notices about a machine that forwards for more than the hub's devices."""
+"""The warnings and notices about a machine that forwards too much, or too little."""
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice
+from nefia.api.remarks.tunnels import TunnelWarning
+from nefia.base.container import how_to_turn_on
 
 
 class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
@@ -40,4 +43,34 @@ class DockerFirewallOff(Notice, tag="docker_firewall_off"):
             "Docker's firewall is off, since forwarding was on before Docker started. Neighbours "
             "may reach containers' unpublished ports, and this machine's other networks. "
             f"{first}. Then reboot, or run iptables -P FORWARD DROP"
+        )
+
+
+class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
+    """The hub is a gateway, by its setting or its hooks, but the kernel does not forward."""
+
+    headline = "{service}: forwarding is off"
+    remedy = (
+        "Set the sysctls that `nefia cluster status` names to 1 on each server, and keep them in "
+        "/etc/sysctl.d."
+    )
+    is_outage = True
+    sysctls: Public[list[str]]
+    """The settings that must be 1."""
+
+    def __str__(self) -> str:
+        step = how_to_turn_on(self.sysctls)
+        return self._says(f"peers are routed, but forwarding is off ({step})")
+
+
+class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
+    """Networks are routed to peers, but the kernel does not forward. That may be intended."""
+
+    service: Public[str]
+    sysctls: Public[list[str]]
+
+    def __str__(self) -> str:
+        return (
+            f"{self.service}: only the hub reaches the networks behind its peers; for other hosts, "
+            f"{how_to_turn_on(self.sysctls)}"
         )

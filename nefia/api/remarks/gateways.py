@@ -1,4 +1,4 @@
-"""The warnings and notices about a gateway's source address, and about its open connections."""
+"""The warnings and notices about a gateway: its source address, connections, NAT and firewall."""
 
 from __future__ import annotations
 
@@ -135,3 +135,86 @@ class ConnectionsRefused(StatusWarning, tag="connections_refused"):
     service: Public[str]
     devices: Public[str]
     """The names of the first few refused devices, or `all devices`."""
+
+
+class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
+    """The kernel refuses the table that translates addresses for a gateway."""
+
+    remedy = (
+        "Run `modprobe -a nft_chain_nat nft_nat nft_masq nft_ct` on each server, or on the host of "
+        "its container."
+    )
+    is_outage = True
+    says = (
+        "{service}: what its peers send is not masqueraded, since nftables refuses: {error}; "
+        "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
+    )
+    service: Public[str]
+    error: str
+
+
+class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
+    """A firewall drops what a gateway forwards, and nefia cannot or may not change it."""
+
+    headline = "{service}: a firewall blocks its peers"
+    remedy = (
+        "`nefia cluster status` on the leader prints the firewall command. Run it on each node, "
+        "and save it with your rules."
+    )
+    is_outage = True
+    service: Public[str]
+    firewall: Public[str]
+    """The program or the chain."""
+    command: str
+    """The shell command that admits the packets."""
+    error: str
+    """Why nefia has failed to admit them. It is empty for a chain that nefia leaves alone."""
+
+    def __str__(self) -> str:
+        what = f"has refused to admit them ({self.error})" if self.error else "drops their packets"
+        return (
+            f"{self.service}: its peers reach no other network, since {self.firewall} {what}. "
+            f"Admit them on each node, and save that with your rules: {self.command}"
+        )
+
+
+class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
+    """Since the ruleset last changed, a firewall has dropped each new connection of the peers."""
+
+    headline = "{service}: a firewall drops all connections of its peers"
+    remedy = (
+        "Unless you deny that traffic on purpose, admit it in the leader's firewall. `nefia "
+        "cluster status` there prints the commands."
+    )
+    is_outage = True
+    is_certain = False  # The traffic may be denied on purpose.
+    service: Public[str]
+    packets: int
+    """The packets that have tried to open a connection."""
+    commands: dict[str, str]
+    """For each firewall that may be the cause, the shell command that admits them."""
+
+    def __str__(self) -> str:
+        remedies = [f"Admit them in {name}: {command}" for name, command in self.commands.items()]
+        return (
+            f"{self.service}: a firewall has dropped all {self.packets} attempts of its peers to "
+            "reach other networks. That is a fault unless you deny them on purpose. "
+            f"{' . '.join(remedies) or 'See nft list ruleset'}"
+        )
+
+
+class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
+    """The NAT rules that a tunnel's hooks have added are gone, as after a firewall's reload."""
+
+    headline = "{service}: its NAT is gone"
+    remedy = (
+        "Run `nefia tunnel gateway SERVICE`, so that nefia keeps the NAT in force. `nefia service "
+        "restart SERVICE` helps until the next reload of the firewall."
+    )
+    is_outage = True
+    says = (
+        "{service}: the NAT that its hooks set up is gone, so its peers reach no other network. "
+        "Run nefia tunnel gateway {service}, and nefia keeps it in force; nefia service restart "
+        "{service} helps until the next firewall reload"
+    )
+    service: Public[str]

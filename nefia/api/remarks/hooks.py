@@ -1,4 +1,4 @@
-"""What is wrong with a tunnel's hooks on this node."""
+"""The warnings about the operator's own commands: hooks and `can_run`."""
 
 from __future__ import annotations
 
@@ -26,3 +26,48 @@ class HookLinkMissing(StatusWarning, tag="hook_link_missing"):
     hook: Public[str]
     """`PreUp` or `PostUp`."""
     interface: Public[str]
+
+
+class DemotionFailed(StatusWarning, tag="demotion_failed"):
+    """A hook's `on_demote` has failed after a crash."""
+
+    remedy = (
+        "Switch the service off by hand on that node, repair its `on_demote`, and then restart "
+        "nefia there."
+    )
+    says = (
+        "{service} may still be on here, since its on_demote failed after a crash "
+        "({error}). Switch it off by hand, and restart nefia to end this warning"
+    )
+    service: Public[str]
+    error: str
+
+
+class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
+    """The disk cannot store the record that makes `on_demote` run after a power loss."""
+
+    remedy = "Free or repair the disk with that directory. The daemon keeps trying."
+    services: Public[list[str]]
+    directory: Public[str]
+    error: str
+
+    def __str__(self) -> str:
+        return (
+            f"the on_promote of {', '.join(self.services)} is not recorded in {self.directory}: "
+            f"{self.error}. After a power loss, on_demote may not run on this node. Free or "
+            "repair that disk; the daemon keeps trying"
+        )
+
+
+class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
+    """A service's `can_run` command cannot be started on this node, so it counts as failed."""
+
+    remedy = (
+        "Install the `can_run` command on that node, or correct its path and permissions. `nefia "
+        "config check` shows what is missing."
+    )
+    follows_from = ("node_unfit",)
+    service: Public[str]
+    cause: str
+
+    says = "can_run of {service} cannot be started on this node: {cause}"

@@ -16,9 +16,13 @@ from pathlib import Path
 import structlog
 import trio
 
-from nefia.api import services as shown
 from nefia.api.remarks import Remark
-from nefia.api.remarks.gateways import GatewayUnclamped
+from nefia.api.remarks.gateways import (
+    GatewayBlocked,
+    GatewayPassesNothing,
+    GatewayUnclamped,
+    GatewayWithoutNat,
+)
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.execute import Execute, execute
 from nefia.hub.gateway import chains, firewalls, iptables
@@ -123,16 +127,16 @@ class _Gateway:
 
     def remarks(self, service: str) -> Iterator[Remark]:
         if self.table_error and self.nat:
-            yield shown.GatewayWithoutNat(service, self.table_error)
+            yield GatewayWithoutNat(service, self.table_error)
         elif why_unclamped := self.table_error or self.table.why_unclamped:
             yield GatewayUnclamped(service, why_unclamped)
         closed = [each for each in self.findings.closed if self.failures > 1 or not each.error]
         for each in closed:
-            yield shown.GatewayBlocked(service, each.firewall, each.command, each.error)
+            yield GatewayBlocked(service, each.firewall, each.command, each.error)
         enough = BLOCKED_PACKETS if self.findings.has_foreign else DENIED_PACKETS
         if self.arrived >= enough and not (self.passed or closed):
             suspects = {each.firewall: each.command for each in self.findings.suspects}
-            yield shown.GatewayPassesNothing(service, self.arrived, suspects)
+            yield GatewayPassesNothing(service, self.arrived, suspects)
 
 
 class Gateways:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 import structlog
 
-from nefia.api.services import PeersCorrected
+from nefia.api.remarks.tunnels import PeersCorrected
 from nefia.base.clock import NodeClock
 from nefia.base.text import listed
 from nefia.config.tunnel.wg_quick import WireguardPeer, name_for

@@ -12,7 +12,7 @@ from contextlib import suppress
 from heapq import nlargest
 from typing import Protocol
 
-from nefia.api.services import SourceMissing
+from nefia.api.remarks.tunnels import SourceMissing
 from nefia.base.errors import NefiaError, TooLarge
 from nefia.base.text import listed
 from nefia.config.schema.services import WireguardConfig

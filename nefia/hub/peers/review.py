@@ -9,7 +9,7 @@ from attrs import frozen
 
 from nefia.api.people import LOST
 from nefia.api.remarks import Remark
-from nefia.api.services import GroupCopied, GroupLost, GroupMissing, GroupPinned
+from nefia.api.remarks.access import GroupCopied, GroupLost, GroupMissing, GroupPinned
 from nefia.state.records import Identity, PeerProfile, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import group_sources, rule
 

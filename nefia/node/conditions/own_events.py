@@ -13,9 +13,8 @@ from typing import cast
 from msgspec.structs import astuple
 
 from nefia.api import history as events
-from nefia.api import services
 from nefia.api.history import OwnEvent
-from nefia.api.remarks import Coded, daemon, faults, kind_of, node
+from nefia.api.remarks import Coded, daemon, faults, fencing, kind_of, node
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS
 from nefia.state.cluster.events import decode_detail, encode_detail
 
@@ -45,7 +44,7 @@ def beginning_of(condition: Coded, node_id: str) -> OwnEvent | None:
             return events.LogWasCorrupted()
         case node.LostEntries():
             return events.EntriesLost(node_id)
-        case services.FencingFailed():
+        case fencing.FencingFailed():
             return events.FencingFailed(node_id)
         case (
             daemon.CertificateExpiring()

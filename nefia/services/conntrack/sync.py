@@ -16,7 +16,8 @@ import structlog
 import trio
 
 from nefia.api.history import FlowsLost, FlowsTakenOver
-from nefia.api.services import Flows, FlowsAtRisk
+from nefia.api.remarks.virtual_ips import FlowsAtRisk
+from nefia.api.services import Flows
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
 from nefia.base.text import parse_address

@@ -12,7 +12,8 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.api.services import ServiceDetail, UnitNotReloaded
+from nefia.api.remarks.units import UnitNotReloaded
+from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.base.program_output import Mask
 from nefia.config import ServiceConfig

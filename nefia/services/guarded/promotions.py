@@ -20,7 +20,7 @@ import structlog
 import trio
 
 from nefia.api.remarks import Remark
-from nefia.api.services import DemotionFailed, PromotionNotRecorded
+from nefia.api.remarks.hooks import DemotionFailed, PromotionNotRecorded
 from nefia.base.accounts import Account
 from nefia.base.clock import NodeClock
 from nefia.base.program_output import Mask

@@ -18,7 +18,7 @@ import structlog
 import trio
 from attrs import define
 
-from nefia.api.services import AddressConflict
+from nefia.api.remarks.virtual_ips import AddressConflict
 from nefia.base.clock import NodeClock, sleep
 from nefia.linux.netlink import unpacked
 from nefia.services.virtual_ip.claims import Claim

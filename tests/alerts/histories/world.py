@@ -13,8 +13,9 @@ from attrs import define, evolve, field
 from nefia.alerts import wording
 from nefia.alerts.message import Message
 from nefia.api.remarks import Remark
+from nefia.api.remarks.gateways import GatewayWithoutNat
 from nefia.api.remarks.node import LowDisk
-from nefia.api.services import GatewayWithoutNat, ServiceDetail
+from nefia.api.services import ServiceDetail
 from nefia.base.errors import NefiaError
 from nefia.raft.timing import Options
 from tests.alerts.simulated import MAIL, MONITOR, Phone, Sent

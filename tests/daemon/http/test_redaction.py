@@ -15,7 +15,10 @@ from nefia.api.legacy.history import released_detail
 from nefia.api.members import Members
 from nefia.api.public import HIDDEN
 from nefia.api.remarks import Coded, causes, node
-from nefia.api.services import DemotionFailed, Flows, FlowsAtRisk, PeersNotSet, ServiceDetail
+from nefia.api.remarks.hooks import DemotionFailed
+from nefia.api.remarks.tunnels import PeersNotSet
+from nefia.api.remarks.virtual_ips import FlowsAtRisk
+from nefia.api.services import Flows, ServiceDetail
 from tests.admin.statuses import (
     BOTH,
     LEADING,

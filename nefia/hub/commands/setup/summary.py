@@ -6,7 +6,7 @@ import shlex
 
 from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
-from nefia.api.services import PortalHasNoCertificate
+from nefia.api.remarks.portal import PortalHasNoCertificate
 from nefia.base.container import is_container
 from nefia.base.text import format_address, parse_address
 from nefia.cli.framework import Setup

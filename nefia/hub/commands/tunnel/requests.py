@@ -12,7 +12,8 @@ from nefia.api import tunnels as api
 from nefia.api.access import described
 from nefia.api.action import Change
 from nefia.api.cluster import ServiceList
-from nefia.api.services import AccessNotApplied, PeersNotSet
+from nefia.api.remarks.access import AccessNotApplied
+from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.base.errors import Conflict, NefiaError, ServiceFailed
 from nefia.cli.framework import Setup, new_request_id, with_retries
 from nefia.cli.output import note

@@ -1,0 +1,147 @@
+"""The warnings about access rules, and about the groups of devices."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.tunnels import TunnelListWarning, TunnelWarning
+
+
+class AccessNotApplied(StatusWarning, tag="access_not_applied"):
+    """The kernel lacks a change of the access rules or of the peers' groups."""
+
+    remedy = (
+        "Read the error in `nefia cluster status` on the leader, and repair nftables there. If the "
+        "change cannot wait, move the hub with `nefia cluster transfer-leader`."
+    )
+    says = (
+        "{service}: a change of access is not in force, since {error}. Until it is, the earlier "
+        "rules apply, and no peer is added"
+    )
+    service: Public[str]
+    error: str
+
+
+class PeopleUngrouped(TunnelWarning, tag="access_people_ungrouped"):
+    """The portal maps claims to groups, but some people's own devices have none from before, and
+    reach what the tunnel's default opens."""
+
+    headline = "{service}: devices without a group get the default access"
+    remedy = (
+        "Give the devices a group with `nefia tunnel set`, or set `openid.fallback_group` for the "
+        "next sign-in."
+    )
+    scope = "cluster"
+    people: str
+    """The first of them, each with the id that ends the names of the person's devices."""
+    count: int
+    """The number of all of them."""
+
+    def __str__(self) -> str:
+        return self._says(
+            f"devices of {self.people} have no group, and get the default access; give them one "
+            "with nefia tunnel set, or set openid.fallback_group for the next sign-in"
+        )
+
+
+class _DeviceList(TunnelListWarning):
+    """Devices that share one problem."""
+
+    problem: ClassVar[str]
+
+    def __str__(self) -> str:
+        more = f" and {self.count - len(self.first)} more" if self.count > len(self.first) else ""
+        return f"{self.service}: {self.problem.format(', '.join(self.first) + more)}"
+
+
+class GroupLost(_DeviceList, tag="access_group_lost"):
+    """Some devices had their group from a former person or from the claims, and reach nothing
+    until they get another."""
+
+    headline = "{service}: devices have lost their group, and reach nothing"
+    remedy = (
+        "Give each device a group with `nefia tunnel set` or `nefia person set`, or disable the "
+        "device."
+    )
+    scope = "cluster"
+    problem = (
+        "these devices have lost their group, and reach nothing: {}; give each a group with nefia "
+        "tunnel set or nefia person set, or disable it"
+    )
+
+
+class GroupPinned(_DeviceList, tag="access_group_pinned"):
+    """Version 0.4.0 or older has deleted the group of some devices of staff. They ignore the
+    claims, and get the tunnel's default."""
+
+    headline = "{service}: devices ignore their person's claims"
+    remedy = "Run `nefia tunnel set NAME --unset group` for each device, or give it a group."
+    scope = "cluster"
+    problem = (
+        "an older version has pinned these devices to no group, so they ignore their person's "
+        "claims: {}; run nefia tunnel set NAME --unset group, or give each a group"
+    )
+
+
+class GroupCopied(_DeviceList, tag="access_group_copied"):
+    """Some devices store a group that version 0.4.0 has copied from a former person or from the
+    claims. No administrator gave it to them."""
+
+    headline = "{service}: confirm the groups that an older version has copied"
+    remedy = "Confirm or change each device's group with `nefia tunnel set NAME --group GROUP`."
+    scope = "cluster"
+    problem = (
+        "these devices keep a group that an older version has copied from a former person or from "
+        "the claims: {}; confirm or change it with nefia tunnel set NAME --group GROUP"
+    )
+
+
+class GroupMissing(_DeviceList, tag="access_group_missing"):
+    """Some devices get the tunnel's default, although another device of their person has a
+    group."""
+
+    headline = "{service}: devices lack their person's group"
+    remedy = (
+        "Give each device a group with `nefia tunnel set`, or give its person one with `nefia "
+        "person set`."
+    )
+    scope = "cluster"
+    problem = (
+        "these devices get the default access, although another device of their person has a "
+        "group: {}; give each a group with nefia tunnel set, or the person with nefia person set"
+    )
+
+
+class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):
+    """Some peers are in a group that no access rule mentions, perhaps because of a typo."""
+
+    headline = "{service}: a group has no access rules, and reaches nothing"
+    remedy = (
+        "Compare the group's name with `nefia tunnel access show`. Correct the peers' group, or "
+        "add a rule for it."
+    )
+    scope = "cluster"
+    see = "nefia tunnel access show"
+
+    def __str__(self) -> str:
+        return self._says("the group {} has no access rules and reaches nothing")
+
+
+class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
+    """A tunnel is unrestricted, and there are rules for one that may be its former name."""
+
+    remedy = (
+        "If you have renamed the tunnel, undo that or add the rules again. Delete the old rules "
+        "with `nefia tunnel access off --service NAME`."
+    )
+    scope = "cluster"
+    says = (
+        "{service} has no access rules, while those of {former} apply to no tunnel. If you have "
+        "renamed it, undo that or add the rules again. To delete the old ones, run nefia tunnel "
+        "access off --service {former}"
+    )
+    service: Public[str]
+    former: Public[str]
+    """The tunnel that has the rules, but is not configured."""

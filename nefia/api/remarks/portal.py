@@ -1,0 +1,95 @@
+"""The warnings about the portal's process and its certificate."""
+
+from __future__ import annotations
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import StatusWarning
+
+
+class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
+    """This node lacks what the portal needs at its next start. It stays eligible to lead."""
+
+    remedy = (
+        "Run `nefia config check` on that node, and supply what it lacks before the next failover."
+    )
+    cause: str
+
+    says = "a service could not start on this node: {cause}"
+
+
+class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
+    """The certificate that the portal serves expires soon, or has expired."""
+
+    remedy = "Renew the portal's certificate file, and then run `nefia config push`."
+    scope = "cluster"
+    service: Public[str]
+    file: Public[str]
+    days: int
+    """The whole days that are left. It is negative once the certificate has expired."""
+
+    def __str__(self) -> str:
+        when = {0: "within a day", 1: "in 1 day"}.get(self.days, f"in {self.days} days")
+        what = "has expired" if self.days < 0 else f"expires {when}"
+        return f"{self.service}: its certificate {what}; renew {self.file}, then nefia config push"
+
+
+class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
+    """The portal has not got its first certificate by ACME, so no browser can open it."""
+
+    remedy = (
+        "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
+        "which shows the CA's answer."
+    )
+    scope = "cluster"
+    lasts_seconds = 120.0  # The first order takes a while.
+    service: Public[str]
+    why: str
+    """Why the last attempt has failed. Empty if none has."""
+
+    def __str__(self) -> str:
+        cause = f": {self.why}; to try again now, run nefia portal renew" if self.why else ""
+        return f"{self.service}: it has no certificate yet{cause}"
+
+
+class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_renewed"):
+    """A renewal by ACME has failed or is overdue. The portal serves its old certificate."""
+
+    headline = "{service}: its certificate was not renewed"
+    remedy = (
+        "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
+        "which shows the CA's answer."
+    )
+    scope = "cluster"
+    says = (
+        "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}; to "
+        "try again now, run nefia portal renew"
+    )
+    service: Public[str]
+    expires_at: Public[str]
+    why: str
+
+
+class PortalSilent(StatusWarning, tag="portal_silent"):
+    """The portal's process has stopped reporting that it serves."""
+
+    remedy = (
+        "nefia restarts the portal by itself. If that recurs, read the leader's log, and check its "
+        "load and memory."
+    )
+    says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
+    service: Public[str]
+    seconds: float
+
+
+class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
+    """Within the last minute, the portal had no room for a visitor, or ended a request for one."""
+
+    remedy = (
+        "Look for a flood of requests, or for a slow OpenID provider. Tunnels are not affected."
+    )
+    scope = "cluster"
+    says = (
+        "{service}: all its connections were in use, and it has dropped requests; look for a "
+        "flood, or for a slow OpenID provider"
+    )
+    service: Public[str]

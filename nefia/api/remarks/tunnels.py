@@ -1,0 +1,186 @@
+"""The warnings and notices about a tunnel's peers, their endpoints and their routes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from heapq import nsmallest
+from typing import ClassVar, Self
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import Notice, StatusWarning
+from nefia.base.text import MAX_LISTED_KEYS
+
+
+class TunnelWarning(StatusWarning):
+    service: Public[str]
+
+    see: ClassVar[str] = "nefia tunnel list"
+
+    def _says(self, clause: str) -> str:
+        return f"{self.service}: {clause}; see {self.see}"
+
+
+class TunnelListWarning(TunnelWarning):
+    """There may be thousands of items, so only the first are sent."""
+
+    first: Public[list[str]]
+    """The first items in alphabetical order."""
+    count: int
+    """The number of all items."""
+
+    @classmethod
+    def of(cls, service: str, items: Collection[str]) -> list[Self]:
+        return [cls(service, nsmallest(MAX_LISTED_KEYS, items), len(items))] if items else []
+
+    def _says(self, clause: str) -> str:
+        more = f" and {self.count - len(self.first)} more" if self.count > len(self.first) else ""
+        return super()._says(", ".join(map(clause.format, self.first)) + more)
+
+
+class PeersNotSet(TunnelWarning, tag="tunnel_peers_not_set"):
+    """`wg` or `ip` fails, so changes of the peers do not reach the hub."""
+
+    remedy = (
+        "Read the error in `nefia cluster status` on the leader. If a change of the peers cannot "
+        "wait, move the hub with `nefia cluster transfer-leader`."
+    )
+    error: str
+
+    def __str__(self) -> str:
+        return self._says(f"its peers cannot be set: {self.error}")
+
+
+class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
+    """The hub cannot serve some peers, or not at all of their addresses."""
+
+    headline = "{service}: some peers are left out"
+    remedy = (
+        "`nefia cluster status` on the leader names the conflict of each peer. Correct or remove "
+        "those peers."
+    )
+    scope = "cluster"
+
+    def __str__(self) -> str:
+        return self._says("{}")
+
+
+class EndpointsUnresolved(TunnelListWarning, tag="tunnel_endpoints_unresolved"):
+    """The host names of some peers cannot be resolved."""
+
+    headline = "{service}: the endpoint of a peer cannot be resolved"
+    remedy = (
+        "Correct the host name in each of those peers' endpoints, or repair the leader's name "
+        "servers."
+    )
+    scope = "cluster"
+    first: list[str]
+    """The first of the endpoints. Its name may lead to somebody's home, so alerts hide it."""
+
+    def __str__(self) -> str:
+        return self._says("the endpoint {} cannot be resolved")
+
+
+class RoutesMissing(TunnelListWarning, tag="tunnel_routes_missing"):
+    """Some networks of peers cannot be routed into the tunnel."""
+
+    headline = "{service}: a network cannot be routed into the tunnel"
+    remedy = (
+        "Look for another route to that network with `ip route` on the leader. Remove that route, "
+        "or change the peer's networks."
+    )
+
+    def __str__(self) -> str:
+        return self._says("{} cannot be routed into the tunnel (look for another route to it)")
+
+
+class NatMissing(TunnelWarning, tag="tunnel_lacks_nat"):
+    """The kernel cannot protect the hub's `source` from a masquerade rule."""
+
+    remedy = "Load the kernel module nft_nat on each server."
+
+    def __str__(self) -> str:
+        return self._says(
+            "a masquerade rule would override `source`; load the kernel module nft_nat"
+        )
+
+
+class SourceMissing(TunnelWarning, tag="tunnel_source_missing"):
+    """Clients use an IP version for which `source` has no address, and may miss a failover."""
+
+    headline = "{service}: idle IPv{ip_version} clients may not follow a failover"
+    remedy = "Make the tunnel's `source` a list with a virtual IP of each IP version."
+    scope = "cluster"
+    ip_version: int
+    peers: Public[str]
+    """The first of their names, in words."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self.service}: `source` has no IPv{self.ip_version} address, so idle clients that "
+            f"use IPv{self.ip_version} ({self.peers}) may not follow a failover; make `source` a "
+            "list with a virtual IP of each version"
+        )
+
+
+class TunnelNeedsRestart(TunnelWarning, tag="tunnel_needs_restart"):
+    """The tunnel's file has changes that a reload cannot apply."""
+
+    remedy = "Run `nefia service restart SERVICE` when a short interruption is acceptable."
+
+    def __str__(self) -> str:
+        return self._says("the changes in [Interface] need nefia service restart")
+
+
+class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
+    """In the last hour, nefia has undone a change by wg that the tunnel's file did not have."""
+
+    service: Public[str]
+    removed: str
+    """The peers that nefia has taken out again, or ""."""
+    restored: str
+    """The peers that nefia has put back or reset, or ""."""
+
+    def __str__(self) -> str:
+        done = [f"{verb} {it}" for verb, it in self.data().items() if it and verb != "service"]
+        return (
+            f"{self.service}: nefia has undone a change by wg, and {', and '.join(done)}; "
+            "to change peers, edit the tunnel's file or use nefia tunnel"
+        )
+
+
+class EndpointsNotKept(TunnelWarning, tag="tunnel_endpoints_not_kept"):
+    """The next hub will not know where some peers are."""
+
+    headline = "{service}: idle devices may have to reconnect after a failover"
+    remedy = (
+        "Read the cause in `nefia cluster status` on the leader. Until it is repaired, idle "
+        "devices may have to reconnect by themselves after a failover."
+    )
+    scope = "cluster"
+    problem: Public[str]
+
+    def __str__(self) -> str:
+        return self._says(f"idle devices may have to reconnect, since {self.problem}")
+
+
+class TunnelsNearlyFull(TunnelWarning, tag="tunnels_nearly_full"):
+    """The tunnels have used most of a limit on peers."""
+
+    remedy = "Remove unused peers with `nefia tunnel remove`."
+    scope = "cluster"
+    count: int
+    limit: int
+    what: Public[str]
+    """What is counted in `count` and `limit`, in words."""
+
+    def __str__(self) -> str:
+        return self._says(f"the tunnels have {self.count} of at most {self.limit} {self.what}")
+
+
+class FileNamesLockedOut(Notice, tag="tunnel_file_names_locked_out"):
+    """A tunnel's file still has peers that are removed or have expired."""
+
+    says = "{file} still names {peers}: they are removed or expired, so no hub admits them"
+    file: Public[str]
+    peers: Public[str]
+    """The first of their names, in words."""
