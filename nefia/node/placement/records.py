@@ -90,9 +90,11 @@ class PlacementRecords:
     def _begin_term(self, term: int) -> None:
         """Reset what is not replicated."""
         self.to_move: set[str] = set()
-        """As in `Picture`, like the next two."""
+        """The services with `on_failure: auto` that keep failing on this leader."""
         self.has_yielded = False
+        """True if a service with `on_failure: yield` has failed here since all last ran."""
         self.onward = ""
+        """The voter to which the previous leader wants the lead passed on, or ""."""
         self.overtakers: set[str] = set()
         """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
@@ -161,6 +163,7 @@ class PlacementRecords:
             turns_out_worse = is_suspect and faults.suspect_until_ms <= now_ms
             if not turns_out_worse:
                 return
+            # The worse strike replaces the earlier one, so that the two count once.
             faults = evolve(faults, count=faults.count - 1)
         more = faults.with_another(now_ms, is_suspect=is_suspect)
         self._noted[node_id] = more
@@ -184,9 +187,10 @@ class PlacementRecords:
         self.health.reload_state()
         node_id = self.raft.node_id
         placement = self.health.placement
+        # A switchover records its target, and for a detour also the final target.
         called, _, onward = placement.called.partition(" ")
         self.onward = onward if called == node_id else ""
-        serves = node_id if self.own.ability.is_eligible else ""
+        server = node_id if self.own.ability.is_eligible else ""
         # These writes share one entry, since a second one would delay the services.
         async with trio.open_nursery() as nursery:
             if not is_resumed:
@@ -194,8 +198,8 @@ class PlacementRecords:
                 self._blame_predecessor(nursery, unreleased, called)
             if called:
                 nursery.start_soon(self.write, Remember(SERVED, CALLED, ""))
-            if placement.served != serves:
-                nursery.start_soon(self.write, Remember(SERVED, NODE, serves))
+            if placement.served != server:
+                nursery.start_soon(self.write, Remember(SERVED, NODE, server))
 
     def _blame_predecessor(self, nursery: trio.Nursery, unreleased: str, called: str) -> None:
         """Record the fault, if any, through which this node has come to lead.
@@ -238,8 +242,9 @@ class PlacementRecords:
     async def _record_services(self) -> None:
         """Record this node's services as those that every eligible node must have.
 
-        A leader that lacks a service by mistake must not make its own list the standard. So it has
-        to be eligible, or have been until its list changed, unless all servers have the same list.
+        A leader that lacks a service by mistake must not make its own list the standard. The list
+        is recorded only if the leader is eligible, if it was eligible until a reload changed the
+        list, or if all servers have the same list.
         """
         own = self.health.own.services
         if own == self.health.placement.services:
@@ -267,6 +272,7 @@ class PlacementRecords:
     # Failed checks.
 
     def _notice_lost_eligibility(self) -> None:
+        """Note the members that have become ineligible since the last call, for `blame`."""
         for node_id, eligibility in self.raft.eligibility.items():
             ability = self.own.ability if node_id == self.raft.node_id else eligibility.ability
             if self._was_eligible.get(node_id, False) and not ability.is_eligible:
@@ -275,7 +281,8 @@ class PlacementRecords:
 
     async def blame(self) -> None:
         """Record a fault for each member that has become unfit, unless all nodes share that."""
-        self._unblamed = set(filter(self.health.has_failed, self._unblamed & self.health.members))
+        still_members = self._unblamed & self.health.members
+        self._unblamed = {each for each in still_members if self.health.has_failed(each)}
         for node_id in sorted(self._unblamed):
             failed = self.raft.eligibility.get(node_id, UNKNOWN).failed
             if failed.fatal or failed.obstacles:
@@ -313,7 +320,9 @@ class PlacementRecords:
         weight = own.failed.weight
         extent = self._extent_of_failure(self.raft.node_id, by_weight=True)
         has_failed = weight > self._judged_weight and extent is _Extent.ITS_OWN
-        if extent is not _Extent.OPEN or weight < self._judged_weight:
+        has_recovered = weight < self._judged_weight
+        # While the extent is open, the old weight stays, so the next call judges the failure again.
+        if extent is not _Extent.OPEN or has_recovered:
             self._judged_weight = weight
         ahead = self._voters_ahead_of(own)
         if not has_failed:
@@ -344,11 +353,12 @@ class PlacementRecords:
     async def give_up(self, service: str, *, has_run: bool) -> bool:
         """Record that a service with `on_failure: auto` keeps failing on this leader.
 
-        That makes this node suspect until `_record_recoveries` ends that, so the services move to a
-        node that has not given up on it. Once all have, they stay.
+        This node is then suspect until `_record_recoveries` clears it. So the services move to a
+        node that has not given up on the service. Once all nodes have given up, they stay.
 
-        Returns True if the later services may then start without this one. That is so if
-        it `has_run` on some node that gave up, where `retry` would have left them running.
+        `has_run` says whether the service has been ready in this tenure. Returns True if the later
+        services may start without it. They may if it has run on any node that gave up: they were
+        running there too, and a move must not leave fewer services running than before.
         """
         health = self.health
         attempts = health.placement.attempts.get(service, Attempts())
@@ -381,6 +391,7 @@ class PlacementRecords:
                 await self.write(attempts.without(reconfigured).stored_for(name))
 
     def _has_worked_for_long(self, service: str) -> bool:
+        """Return whether the service has run here for long enough to count as repaired."""
         node_id = self.raft.node_id
         faults = self.health.placement.faults.get(node_id, Faults())
         has_given_up = service in self.health.failed_services(node_id)

@@ -158,13 +158,16 @@ def _best_ready(voters: list[Voter]) -> Voter | None:
 
 
 def _without_fresh_fault(picture: Picture, voters: list[Voter]) -> list[Voter]:
-    """If the best ready voter has just failed, return the voters that go before it. Else all.
+    """Narrow the choice to steadier voters, if the best ready voter has just failed.
 
     Suppose that a server's link flaps, and the witness has taken over. That server has caught up at
     once, while the other one is still writing to its slow disk. The slow server is worth the wait.
     """
     best = _best_ready(voters)
-    if best is None or best.faults.at_ms <= picture.now_ms - FIRST_SUSPICION_MS:
+    if best is None:
+        return voters
+    has_just_failed = picture.now_ms < best.faults.at_ms + FIRST_SUSPICION_MS
+    if not has_just_failed:
         return voters
     steadier = [
         voter
@@ -176,6 +179,7 @@ def _without_fresh_fault(picture: Picture, voters: list[Voter]) -> list[Voter]:
 
 
 def _cause_of_switchover(leader: Voter, successor: Voter) -> Cause:
+    """Return the reason that the history gives for the switchover."""
     own = leader.eligibility
     other = successor.eligibility
     if own.fitness == other.fitness and own.ability is not Ability.SUSPECT:
@@ -330,6 +334,7 @@ def _fails_can_run_too(leader: Voter, voter: Voter) -> bool:
 
 
 def _is_better_only_by_can_run(leader: Voter, voter: Voter) -> bool:
+    """Return whether the voter's only advantage is that it fails fewer `can_run` checks."""
     if leader.eligibility.ability < Ability.UNFIT:
         return False  # A witness or a drained node serves nothing, whatever its checks say.
     if voter.via:
@@ -338,13 +343,14 @@ def _is_better_only_by_can_run(leader: Voter, voter: Voter) -> bool:
     there = voter.eligibility.failed
     if leader.eligibility.fitness == voter.eligibility.fitness:
         return here.weight > there.weight
-    can_start_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
-    return can_start_the_same and here.can_run > there.can_run
+    are_otherwise_equal = here.fatal == there.fatal and here.obstacles == there.obstacles
+    return are_otherwise_equal and here.can_run > there.can_run
 
 
 def fails_less(one: FailedChecks | None, other: FailedChecks | None, *, by_weight: bool) -> bool:
     """Return whether the last runs of `can_run` went better on one node than on the other.
 
+    `by_weight` compares the weighted checks, instead of the checks that make a node unfit.
     If a node reports no runs, nothing suggests a shared failure, and the answer is True.
     """
     if one is None or other is None:
