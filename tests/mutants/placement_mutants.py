@@ -92,7 +92,7 @@ PLACEMENT_MUTANTS = (
         "hub/gateway/test_uplinks.py",
     ),
     _mutant(
-        "roles: losing the role is recorded as a fault",
+        "roles: losing the role is recorded as a strike",
         "node/placement/member_health.py",
         "self._failure_in(report) is not None",
         "bool(report.reason)",

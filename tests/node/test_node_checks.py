@@ -7,7 +7,7 @@ from attrs import evolve
 from nefia.admin.why import degradations
 from nefia.config.schema.services import HookConfig
 from nefia.node.placement.member_health import HealthReport
-from nefia.state.cluster.placement import FAULTS, Faults, text_of
+from nefia.state.cluster.placement import STRIKES, Strikes, text_of
 from nefia.state.codec import Codec
 from nefia.state.commands import Remember
 from tests.admin.statuses import received
@@ -108,7 +108,7 @@ async def test_a_weighted_check_overrides_an_operators_switchover(nodes, nursery
 async def test_a_flapping_weighted_check_moves_the_services_once(nodes, nursery, monkeypatch):
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 4000)
     monkeypatch.setattr("nefia.state.cluster.placement.SECOND_FAILBACK_MS", 4000)
-    monkeypatch.setattr("nefia.node.placement.records.ONE_FAULT_MS", 1000)
+    monkeypatch.setattr("nefia.node.placement.records.ONE_STRIKE_MS", 1000)
     services = await form(nodes, nursery, proxy=-20, minor=-1)
     services.prefer("n1", 60)
     await fail(services, "minor", "n2", "n3")
@@ -129,7 +129,7 @@ async def flap(services, check, name, times):
 
 @pytest.fixture
 def short_faults(monkeypatch):
-    monkeypatch.setattr("nefia.node.placement.records.ONE_FAULT_MS", 500)
+    monkeypatch.setattr("nefia.node.placement.records.ONE_STRIKE_MS", 500)
 
 
 @pytest.mark.release
@@ -143,7 +143,7 @@ async def test_a_flapping_check_that_moved_nothing_is_no_fault(
     await flap(services, "minor", flapping, 3)
     await fail(services, "proxy", "n1")
     assert leaders(services) == ["n1", "n2"]
-    assert nodes.up["n2"].node.member_health.placement.faults.get("n1", Faults()).count == 1
+    assert nodes.up["n2"].node.member_health.placement.strikes.get("n1", Strikes()).count == 1
 
 
 async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, monkeypatch):
@@ -151,8 +151,8 @@ async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, mon
     services = await form(nodes, nursery, proxy=-100)
     await nodes.ask("n1", "drain", id="n3")
     leader = nodes.up["n1"]
-    faults = Faults(8, leader.node.replica.cluster_ms(leader.clock.now()))
-    await leader.node.replica.change(Remember(FAULTS, "n2", text_of(faults)))
+    strikes = Strikes(8, leader.node.replica.cluster_ms(leader.clock.now()))
+    await leader.node.replica.change(Remember(STRIKES, "n2", text_of(strikes)))
     await fail(services, "proxy", "n1")
     assert leaders(services) == ["n1"]
     await trio.sleep(4)

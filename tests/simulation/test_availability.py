@@ -187,7 +187,7 @@ def test_a_suspect_successor_with_a_slow_disk_does_not_hand_the_lead_straight_ba
             world.witnesses.add("n3")
             await self._form(world)
             await self._settle()
-            await world.up["n1"].node.placement.records.note_fault("n2", is_suspect=True)
+            await world.up["n1"].node.placement.records.note_strike("n2", is_suspect=True)
             await trio.sleep(0.2)
             world.inflict(Fault(Kind.SLOW, ("n2", "n3"), seconds=1.0), world.nursery)
             cut = world.block(delay_of("n1", 0).pairs)

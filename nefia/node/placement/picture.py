@@ -87,10 +87,6 @@ class Voter:
     """True while its `latest` and the leader's cannot be compared: one of the two has a new result,
     and the other has not run its own checks since."""
 
-    @property
-    def faults(self) -> Strikes:
-        return self.strikes
-
 
 @frozen
 class Picture:

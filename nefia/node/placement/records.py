@@ -1,8 +1,8 @@
 """Keeps the replicated record of what has gone wrong lately (`state.cluster.placement`).
 
 The record outlasts a leader, so that the next one does not hand the lead straight back to a node
-that has just failed. Each *fault* of a node lengthens its later waits (`rule`). A fault that may
-recur at once also makes the node *suspect* for a while.
+that has just failed. Each *strike* against a node lengthens its later waits (`rule`). A failure that
+may recur at once also makes the node *suspect* for a while.
 
     the node                                         recorded by                suspect
     crashed or was cut off while it served           `_blame_predecessor`       no
@@ -16,7 +16,7 @@ recur at once also makes the node *suspect* for a while.
     made way for a node that is only less unfit      `leader_placement`         no
     had a tenure refused by its guard                `services.tenure`          yes
 
-Losing a role (`can_run_is_role`) is no fault.
+Losing a role (`can_run_is_role`) earns no strike.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, Ability, Eligibility
 from nefia.state.cluster.placement import (
     CALLED,
-    FAULTS,
     NODE,
     PASSED_OVER,
     SERVED,
     STOPPED,
+    STRIKES,
     YES,
     Attempts,
-    Faults,
+    Strikes,
     text_of,
 )
 from nefia.state.commands import Remember
@@ -55,7 +55,7 @@ from nefia.state.records import TunnelDns, unless_refused
 
 WRITE_SECONDS = 0.5
 """The time allowed for recording something. A transfer then goes ahead without it."""
-ONE_FAULT_MS = 5_000
+ONE_STRIKE_MS = 5_000
 """Failures of one node within this time count as one."""
 
 
@@ -99,8 +99,8 @@ class PlacementRecords:
         """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
         self._blamed_predecessor = ""
-        self._noted: dict[str, Faults] = {}
-        """The faults that this leader has recorded, or has tried to."""
+        self._noted: dict[str, Strikes] = {}
+        """The strikes that this leader has recorded, or has tried to."""
         self._was_eligible: dict[str, bool] = {}
         """For each member, whether it was eligible at the last `update`."""
         self._unblamed: set[str] = set()
@@ -131,9 +131,9 @@ class PlacementRecords:
         # Failures do not count while a push is installed, since that may be their remedy.
         return services.has_no_failure or services.is_held
 
-    def strikes_of(self, node_id: str) -> Faults:
-        """Return the node's faults, including one that slow disks have not yet let commit."""
-        committed = self.health.placement.faults.get(node_id, Faults())
+    def strikes_of(self, node_id: str) -> Strikes:
+        """Return the node's strikes, including one that slow disks have not yet let commit."""
+        committed = self.health.placement.strikes.get(node_id, Strikes())
         noted = self._noted.get(node_id, committed)
         return noted if noted.at_ms > committed.at_ms else committed
 
@@ -154,27 +154,26 @@ class PlacementRecords:
         return self.replica.cluster_ms(self._clock.now())
 
     async def note_strike(self, node_id: str, *, is_suspect: bool) -> None:
-        """Count a fault against the node. `is_suspect` means that it may recur at once."""
+        """Count a strike against the node. `is_suspect` means that it may soon fail again."""
         placement = self.health.placement
         now_ms = self._now_ms()
-        faults = placement.faults.get(node_id, Faults())
-        is_counted_already = faults.count > 0 and now_ms < faults.at_ms + ONE_FAULT_MS
+        strikes = placement.strikes.get(node_id, Strikes())
+        is_counted_already = strikes.count > 0 and now_ms < strikes.at_ms + ONE_STRIKE_MS
         if is_counted_already:
-            turns_out_worse = is_suspect and faults.suspect_until_ms <= now_ms
+            turns_out_worse = is_suspect and strikes.suspect_until_ms <= now_ms
             if not turns_out_worse:
                 return
             # The worse strike replaces the earlier one, so that the two count once.
-            faults = evolve(faults, count=faults.count - 1)
-        more = faults.with_another(now_ms, is_suspect=is_suspect)
+            strikes = evolve(strikes, count=strikes.count - 1)
+        more = strikes.with_another(now_ms, is_suspect=is_suspect)
         self._noted[node_id] = more
-        commands = [Remember(FAULTS, node_id, text_of(more))]
+        commands = [Remember(STRIKES, node_id, text_of(more))]
         if node_id in (placement.served, self.raft.node_id):
             # The node that was preferred to the others has failed, so priorities count again.
             commands += [Remember(PASSED_OVER, each, "") for each in sorted(placement.passed_over)]
         await self.write(*commands)
 
     note_fault = note_strike
-    faults_of = strikes_of
 
     # When a leadership begins.
 
@@ -202,7 +201,7 @@ class PlacementRecords:
                 nursery.start_soon(self.write, Remember(SERVED, NODE, server))
 
     def _blame_predecessor(self, nursery: trio.Nursery, unreleased: str, called: str) -> None:
-        """Record the fault, if any, through which this node has come to lead.
+        """Record a strike against the node whose failure has made this node the leader, if any.
 
         `unreleased` is the node that served last, if no planned stop has ended its tenure. `called`
         is the node to which the previous leader was switching over.
@@ -216,7 +215,7 @@ class PlacementRecords:
             nursery.start_soon(partial(self.note_strike, called, is_suspect=True))
 
     async def note_resignation(self, node_id: str, cause: Cause) -> None:
-        """Record a fault for a predecessor that has resigned without ever holding a tenure.
+        """Record a strike for a predecessor that has resigned without ever holding a tenure.
 
         `begin` finds no trace of that, and a priority would soon bring the lead back to it.
         """
@@ -280,7 +279,7 @@ class PlacementRecords:
             self._was_eligible[node_id] = ability.is_eligible and self.health.is_examined(node_id)
 
     async def blame(self) -> None:
-        """Record a fault for each member that has become unfit, unless all nodes share that."""
+        """Record a strike for each member that has become unfit, unless all nodes share that."""
         still_members = self._unblamed & self.health.members
         self._unblamed = {each for each in still_members if self.health.has_failed(each)}
         for node_id in sorted(self._unblamed):
@@ -312,7 +311,7 @@ class PlacementRecords:
         return extent
 
     async def _record_weight(self) -> None:
-        """Count a weighted check that begins to fail here as a fault, if it costs the first place.
+        """Count a weighted check that begins to fail here as a strike, if it costs the first place.
 
         That delays the failback, and ends the effect of an operator's switchover.
         """
@@ -393,9 +392,9 @@ class PlacementRecords:
     def _has_worked_for_long(self, service: str) -> bool:
         """Return whether the service has run here for long enough to count as repaired."""
         node_id = self.raft.node_id
-        faults = self.health.placement.faults.get(node_id, Faults())
+        strikes = self.health.placement.strikes.get(node_id, Strikes())
         has_given_up = service in self.health.failed_services(node_id)
-        needed_ms = faults.recovery_ms(self._now_ms(), has_given_up=has_given_up)
+        needed_ms = strikes.recovery_ms(self._now_ms(), has_given_up=has_given_up)
         return self.services().running_seconds(service) * 1000 >= needed_ms
 
     def _reconfigured_since(self, attempts: Attempts) -> list[str]:

@@ -70,7 +70,7 @@ def _successors_of_failing_leader(picture: Picture, voters: list[Voter]) -> list
     """Return the voters whose majority has a node that is eligible, or no worse than the leader.
 
     Otherwise the services could not follow. A leader with a stalled disk keeps running them rather
-    than resign for a witness and a drained server. Past faults and drift exclude nobody here.
+    than resign for a witness and a drained server. Past strikes and drift exclude nobody here.
     """
     enough = min(picture.leader.eligibility.fitness, _ELIGIBLE)
     return [voter for voter in voters if voter.offers >= enough]
@@ -80,7 +80,7 @@ def _successors_of_slow_leader(picture: Picture, voters: list[Voter]) -> list[Vo
     """Return the voters for which a leader with a slow but working disk resigns.
 
     Its services run and its changes commit, which is better than a quick server whose link may
-    still flap. So it takes a server that is fit, and has recovered from any recent fault.
+    still flap. So it takes a server that is fit, and has recovered from any recent strike.
     """
     recovered = [voter for voter in voters if _has_recovered(voter, picture.now_ms)]
     if not any(voter.eligibility.ability is Ability.FIT for voter in recovered):
@@ -89,10 +89,10 @@ def _successors_of_slow_leader(picture: Picture, voters: list[Voter]) -> list[Vo
 
 
 def _has_recovered(voter: Voter, now_ms: int) -> bool:
-    """Return whether the voter has no recent fault, or has been steady for its failback delay."""
-    if not voter.faults.counted(now_ms):
+    """Return whether the voter has no recent strike, or has been steady for its failback delay."""
+    if not voter.strikes.counted(now_ms):
         return True
-    return voter.steady_seconds >= voter.faults.failback_delay_ms(now_ms) / 1000
+    return voter.steady_seconds >= voter.strikes.failback_delay_ms(now_ms) / 1000
 
 
 # A leader in the middle of a detour passes the lead on.
@@ -136,7 +136,7 @@ def _switchover(picture: Picture, candidates: list[Voter]) -> Move | Stay:
     if seconds == NEVER:
         return Stay(None, NEVER)
     first_in_line = [voter for voter in candidates if waits[voter.node_id] == seconds]
-    first_in_line = _without_fresh_fault(picture, first_in_line)
+    first_in_line = _without_fresh_strike(picture, first_in_line)
     best = _best_ready(first_in_line)
     if best is None:
         return Stay(_best(first_in_line), seconds)
@@ -157,7 +157,7 @@ def _best_ready(voters: list[Voter]) -> Voter | None:
     return _best(caught_up or by_detour)
 
 
-def _without_fresh_fault(picture: Picture, voters: list[Voter]) -> list[Voter]:
+def _without_fresh_strike(picture: Picture, voters: list[Voter]) -> list[Voter]:
     """Narrow the choice to steadier voters, if the best ready voter has just failed.
 
     Suppose that a server's link flaps, and the witness has taken over. That server has caught up at
@@ -166,13 +166,13 @@ def _without_fresh_fault(picture: Picture, voters: list[Voter]) -> list[Voter]:
     best = _best_ready(voters)
     if best is None:
         return voters
-    has_just_failed = picture.now_ms < best.faults.at_ms + FIRST_SUSPICION_MS
+    has_just_failed = picture.now_ms < best.strikes.at_ms + FIRST_SUSPICION_MS
     if not has_just_failed:
         return voters
     steadier = [
         voter
         for voter in voters
-        if voter.faults.at_ms < best.faults.at_ms
+        if voter.strikes.at_ms < best.strikes.at_ms
         and voter.eligibility.fitness >= best.eligibility.fitness
     ]
     return steadier or voters
@@ -225,9 +225,9 @@ def _wait_for_fitter_voter(picture: Picture, voter: Voter) -> float:
 def _wait_among_unfit(picture: Picture, voter: Voter) -> float:
     """Both fail checks, and the voter fails fewer. If its checks flap, that may not last.
 
-    So from its second fault on, it must have been the better one for 4 s, then 8 s, and so on.
+    So from its second strike on, it must have been the better one for 4 s, then 8 s, and so on.
     """
-    steady_for = min(2.0 ** voter.faults.counted(picture.now_ms), MAX_STEADY_SECONDS)
+    steady_for = min(2.0 ** voter.strikes.counted(picture.now_ms), MAX_STEADY_SECONDS)
     return min(_wait_until_steady(voter, steady_for), _back_off(picture, voter))
 
 
@@ -235,7 +235,7 @@ def _wait_for_right_clock(picture: Picture, voter: Voter) -> float:
     """The leader's clock is behind, but its services run. That is not worth a risk."""
     if voter.is_passed_over:
         return NEVER
-    if voter.faults.counted(picture.now_ms):
+    if voter.strikes.counted(picture.now_ms):
         return _wait_for_failback(picture, voter)
     return NOW
 
@@ -244,19 +244,19 @@ def _wait_for_suspect_leader(picture: Picture, voter: Voter) -> float:
     """The leader is suspect, but nothing has failed on it. It may still be starting its services.
 
     Suppose that the voter has just lost the lead because its link flaps. It is fit, since a cut
-    makes nobody suspect, and yet it must not get the lead straight back. It waits until its fault
+    makes nobody suspect, and yet it must not get the lead straight back. It waits until its strike
     is as old as its failback delay.
     """
-    if not voter.faults.counted(picture.now_ms):
+    if not voter.strikes.counted(picture.now_ms):
         return NOW
-    delay_ms = voter.faults.failback_delay_ms(picture.now_ms)
-    return max((voter.faults.at_ms + delay_ms - picture.now_ms) / 1000, NOW)
+    delay_ms = voter.strikes.failback_delay_ms(picture.now_ms)
+    return max((voter.strikes.at_ms + delay_ms - picture.now_ms) / 1000, NOW)
 
 
 def _is_worth_trying(picture: Picture, voter: Voter) -> bool:
     """Both are suspect. Return whether the leader's failed service may work on the voter."""
-    is_suspect_for_recent_fault = voter.faults.suspect_until_ms > picture.now_ms
-    if picture.has_yielded and not is_suspect_for_recent_fault:
+    is_suspect_for_recent_strike = voter.strikes.suspect_until_ms > picture.now_ms
+    if picture.has_yielded and not is_suspect_for_recent_strike:
         return True
     here = picture.leader.given_up
     there = voter.given_up
@@ -283,7 +283,7 @@ def _wait_for_higher_priority(picture: Picture, voter: Voter) -> float:
 
 def _wait_for_failback(picture: Picture, voter: Voter) -> float:
     """Nothing is wrong with the leader, so the voter has to prove itself first."""
-    return _wait_until_steady(voter, voter.faults.failback_delay_ms(picture.now_ms) / 1000)
+    return _wait_until_steady(voter, voter.strikes.failback_delay_ms(picture.now_ms) / 1000)
 
 
 def _wait_after_weighted_check(picture: Picture, voter: Voter) -> float:
@@ -307,16 +307,16 @@ def _wait_until_steady(voter: Voter, seconds: float) -> float:
 
 
 def _back_off(picture: Picture, voter: Voter) -> float:
-    """Return the rest of a delay that begins at the voter's last fault. One fault is forgiven."""
-    if voter.faults.counted(picture.now_ms) <= 1:
+    """Return the rest of a delay that begins at the voter's last strike. One strike is forgiven."""
+    if voter.strikes.counted(picture.now_ms) <= 1:
         return NOW
-    seconds_since_fault = (picture.now_ms - voter.faults.at_ms) / 1000
-    return max(_limited_delay(picture, voter) - seconds_since_fault, NOW)
+    seconds_since_strike = (picture.now_ms - voter.strikes.at_ms) / 1000
+    return max(_limited_delay(picture, voter) - seconds_since_strike, NOW)
 
 
 def _limited_delay(picture: Picture, voter: Voter) -> float:
     """Return the failback delay, but at most ten minutes, for a voter that would serve better."""
-    return min(voter.faults.failback_delay_ms(picture.now_ms), MAX_SUSPICION_MS) / 1000
+    return min(voter.strikes.failback_delay_ms(picture.now_ms), MAX_SUSPICION_MS) / 1000
 
 
 # A `can_run` that fails on all nodes moves nothing.
