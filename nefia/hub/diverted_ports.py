@@ -1,4 +1,9 @@
-"""Keeps track of the hub's ports that DNAT on this machine takes away."""
+"""Keeps track of the hub's ports that DNAT on this machine takes away.
+
+k3s's ingress, for example, redirects port 443 to a container. The portal can still listen on that
+port, but no client reaches it. This module lists the addresses and ports that clients dial, and
+regularly has `dnat` follow them through the NAT rules.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,11 @@ class DivertedPorts:
         self.found: list[PortDiverted] = []
 
     async def run(self) -> None:
-        """Look again after each change, since listing the rules of Docker takes a program."""
+        """Keep `found` up to date.
+
+        Listing the NAT rules starts a program. So where the kernel counts their changes, they are
+        listed only after a change, or after `RECHECK_SECONDS`.
+        """
         seen = None
         due = -math.inf
         while True:

@@ -137,7 +137,9 @@ async def _listings(version: int) -> list[tuple[tuple[str, ...], str]]:
 
 def _follow(chains: Chains, name: str, packet: Packet, depth: int = 0) -> Rule | None:
     """Return the rule that decides, or None if the chain returns."""
-    for rule in chains.get(name, ()) if depth < MAX_DEPTH else ():
+    if depth >= MAX_DEPTH:
+        return None
+    for rule in chains.get(name, ()):
         results = [each.holds(packet) for each in rule.matches]
         if False in results:
             continue

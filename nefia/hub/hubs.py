@@ -1,4 +1,9 @@
-"""Finds a node's tunnels and their peers, for the actions on peers, rules and invitations."""
+"""Finds a node's tunnels and their peers, for the actions on peers, rules and invitations.
+
+A `Tunnel` is the service, which knows the live traffic. Its `PeerDirectory` is a snapshot of its
+peers, from the tunnel's WireGuard file and from the replicated state. A directory is slow to build,
+so it is cached until the file or the state changes.
+"""
 
 from __future__ import annotations
 
@@ -50,19 +55,21 @@ _log = structlog.get_logger()
 class Hubs:
     """Looks up tunnels and peers, and records their changes in the history.
 
-    All actions share one, and with it the directories and the limit on threads.
+    All actions share one instance, and with it the cached directories and the limit on threads.
     """
 
     def __init__(self, context: Context) -> None:
-        self.context, self.node = context, context.node
-        self.adding, self.removing = trio.Lock(), trio.Lock()
+        self.context = context
+        self.node = context.node
+        self.adding = trio.Lock()
+        self.removing = trio.Lock()
         """Each change may go through all peers, so hundreds at once would delay heartbeats. One
         addition and one removal or rotation run at a time, and neither waits for the other."""
         self._threads = trio.CapacityLimiter(MAX_THREADS)
         self._directories: dict[str, PeerDirectory] = {}
-        """The last of each tunnel. The pages of a list and the parts of an import share one."""
+        """The newest directory of each tunnel, by the tunnel's name."""
         self.people_index: PeopleIndex | None = None
-        """The last one, which the next `Roster` may share."""
+        """The newest index, which the next `Roster` may share."""
 
     def tunnels(self) -> dict[str, Tunnel]:
         return tunnels_of(self.node)
@@ -83,7 +90,8 @@ class Hubs:
 
     async def find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
         tunnel = self.tunnel(name)
-        name, file = tunnel.config.name, FilePeers(await tunnel.file(), tunnel.overrides)
+        name = tunnel.config.name
+        file = FilePeers(await tunnel.file(), tunnel.overrides)
         last = self._directories.get(name)
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
             file = last.file
@@ -94,7 +102,8 @@ class Hubs:
             or last.file is not file
             or (last.registry, last.service_routes) != (registry, routes)
         ):
-            last = self._directories[name] = PeerDirectory(name, file, registry, routes)
+            last = PeerDirectory(name, file, registry, routes)
+            self._directories[name] = last
             if last.dns:  # `view` needs the names, and runs on the event loop.
                 await self.in_thread(lambda: last.dns_names)
         for gone in self._directories.keys() - self.tunnels().keys():
@@ -165,10 +174,13 @@ class Hubs:
         again: bool = False,
         is_new: bool = False,
     ) -> None:
-        """Record the present settings as those of the files of these peers, or else of all.
+        """Record that these peers' files have the present settings. No `keys` means all peers.
 
-        This follows a new key. It also precedes a change of settings, for the peers that an older
-        version has added. Only `again` replaces a record. `is_new` says that the caller has just
+        The record later tells whether a file is outdated. Call this after a peer has got a new key.
+        Also call it before a change of settings, since the peers that an older version has added
+        have no record yet.
+
+        An existing record is replaced only with `again`. `is_new` says that the caller has just
         added these keys, and so is their origin.
         """
         if self.node.replica.feature_level < RecordFiles.level:
@@ -198,7 +210,7 @@ class Hubs:
         return format_second(int(time.time() - (self.node.history.clock.now() - tunnel.started_at)))
 
     def now(self) -> int:
-        """Return the cluster time. That of the state stands still between changes."""
+        """Return the present cluster time. The state's own time stands still between changes."""
         return self.node.replica.cluster_ms(self.node.history.clock.now())
 
     def require_level(self) -> None:
@@ -246,12 +258,14 @@ def is_connected(tunnel: Tunnel, key: str) -> bool:
 
 def connected_keys(tunnel: Tunnel) -> set[str]:
     """Call it in a thread, since it goes through all peers."""
-    since, heard = time.time() - CONNECTED_SECONDS, tunnel.peer_status if tunnel.is_up else {}
+    since = time.time() - CONNECTED_SECONDS
+    heard = tunnel.peer_status if tunnel.is_up else {}
     return {key for key, each in heard.items() if each.latest_handshake > since}
 
 
 def _endpoint_of(tunnel: Tunnel, directory: PeerDirectory) -> str | None:
-    sources, port = tunnel.config.sources, directory.hub.listen_port
+    sources = tunnel.config.sources
+    port = directory.hub.listen_port
     virtual = format_address(sources[0], port) if sources and port else None
     return tunnel.config.endpoint or virtual
 

@@ -22,8 +22,9 @@ from nefia.services.checks.eligibility import Condition
 from nefia.services.tenure import TenureManager
 
 INTERVAL_SECONDS = 3.0
-FAILURES, SUCCESSES = 2, 1
+FAILURES = 2
 """A process of the service itself may hold the port for a moment after its stop."""
+SUCCESSES = 1
 
 
 def conditions(
@@ -36,13 +37,17 @@ def conditions(
 
 
 def warnings(node: Node, diverted: DivertedPorts) -> Iterator[PortDiverted]:
-    """A service that runs is not stopped for that, since the leader's other services still work."""
+    """Warn of each running service whose port a DNAT rule diverts.
+
+    The leader stays eligible, since its other services still work.
+    """
     services = node.services
     if isinstance(services, TenureManager):
         yield from (it for it in diverted.found if services.supervisor.is_started(it.service))
 
 
 async def _ask(node: Node, config: WireguardConfig | PortalConfig, diverted: DivertedPorts) -> str:
+    """Return why the service could not have its port on this node, or ""."""
     await trio.lowlevel.checkpoint()
     # Nothing is awaited from here on, so no start on this node can meet the probe.
     services = node.services
@@ -59,7 +64,7 @@ async def _ask(node: Node, config: WireguardConfig | PortalConfig, diverted: Div
 
 
 def members_share_a_machine(node: Node) -> bool:
-    """In a cluster for trying things out, it is the leader that has the port."""
+    """Recognize a trial cluster on one machine, whose standbys find the leader on the port."""
     members = node.configuration.members
     if len(members) < 2:
         return False

@@ -1,4 +1,8 @@
-"""Does on a standby those parts of a hub's start that need no link, to shorten the takeover."""
+"""Does on a standby those parts of a hub's start that need no link, to shorten the takeover.
+
+The standby works out which peers it would admit, and has the kernel load the modules that a start
+needs.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,8 @@ async def stay_prepared(node: Node, clock: NodeClock) -> None:
     """Prepare the node's tunnels while it does not lead, until cancelled."""
     has_asked_kernel = False
     while True:
-        for tunnel in () if node.leads else tunnels_of(node).values():
+        tunnels = {} if node.leads else tunnels_of(node)
+        for tunnel in tunnels.values():
             await tunnel.prepare()
             if not has_asked_kernel:
                 has_asked_kernel = True

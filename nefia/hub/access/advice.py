@@ -14,6 +14,7 @@ from nefia.state.records import AccessPolicy, AccessRule, flatten
 
 
 def failing_expectations(terrain: Terrain, policy: AccessPolicy) -> Iterator[str]:
+    """Warn of each expectation, such as "guests must not reach payroll", that does not hold."""
     for expected in policy.expectations:
         if found := safeguards.violations(terrain, policy, expected):
             cause = safeguards.explain(terrain, policy, expected, found[0])
@@ -21,7 +22,12 @@ def failing_expectations(terrain: Terrain, policy: AccessPolicy) -> Iterator[str
 
 
 def futile_exceptions(terrain: Terrain, policy: AccessPolicy, group: str) -> Iterator[str]:
-    """Only a group's own exceptions count. A group that includes it may well get more."""
+    """Warn of each exception that does not do what its author expects.
+
+    "office except payroll" is futile if payroll is not in the office's network, or if another rule
+    opens payroll to the group. Only the group's own exceptions are checked. A group that includes
+    another group may well be meant to reach more.
+    """
     own = [rule for rule in policy.rules if rule.group == group and rule.excluded]
     for exception in sorted({each for rule in own for each in rule.excluded}):
         having = [rule for rule in own if exception in rule.excluded]
@@ -31,6 +37,7 @@ def futile_exceptions(terrain: Terrain, policy: AccessPolicy, group: str) -> Ite
 def _about_exception(
     terrain: Terrain, policy: AccessPolicy, exception: str, having: list[AccessRule]
 ) -> Iterator[str]:
+    """Yield the warnings about one exception. `having` are the group's rules that have it."""
     group = having[0].group
     place = api.in_short(exception)
     targets = Spans.union(terrain.addresses_in(policy, rule.to) for rule in having)

@@ -1,7 +1,10 @@
-"""Sets of destinations, each of which is an address with a protocol and a port.
+"""Sets of destinations. A destination is an address with a protocol and a port.
 
-A rule opens a block: some ports at some addresses. The ports of all protocols lie on one line of
-numbers, so both sides of a block are `Spans`. A list of blocks stands for their union.
+The rule "10.1.0.0/16 on 443/tcp" opens a *block*: some ports at some addresses. A list of blocks
+stands for their union.
+
+The ports of all protocols are numbered in one sequence: 443/tcp is 443, and 443/udp is 65,535 +
+443. So a block's ports are `Spans`, or ranges of numbers, just as its addresses are.
 """
 
 from __future__ import annotations

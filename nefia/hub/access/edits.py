@@ -1,6 +1,7 @@
-"""Changes a policy as it is written, and converts it from and to the API's form.
+"""Edits an access policy, and converts it between its stored form and the API's form.
 
-The results are sorted, so that equal policies are equal values. `AccessPolicy.check` judges them.
+Each edit returns a new policy, whose entries are sorted so that equal policies compare equal. The
+caller validates the result with `AccessPolicy.check`.
 """
 
 from __future__ import annotations
@@ -23,10 +24,11 @@ _AS_SHOWN = "write targets and ports as nefia tunnel access show does"
 def allow(
     policy: AccessPolicy, new: Iterable[AccessRule], *, resets_exceptions: bool = False
 ) -> AccessPolicy:
-    """Add rules, each in place of those with the same group, target and ports.
+    """Add rules. A new rule replaces the old rules with the same group, target and ports.
 
-    Their exceptions stay, unless they are to be reset. So adding an exception opens nothing, and
-    neither does a playbook that repeats an old rule.
+    After "office except payroll", allowing "office" again still leaves payroll out, unless
+    `resets_exceptions` is set. So a playbook that repeats an old rule opens nothing, and neither
+    does adding a second exception.
     """
     rules = set(policy.rules)
     for rule in new:
@@ -75,7 +77,7 @@ def set_name(policy: AccessPolicy, new: NamedNetworks) -> AccessPolicy:
 
 
 def unname(policy: AccessPolicy, name: str) -> AccessPolicy:
-    """Raises NotFound and Conflict."""
+    """Delete a name for networks. Raises NotFound, and Conflict if the name is in use."""
     if name not in policy.networks_by_name:
         raise NotFound(f"there is no name {name}", hint="check its spelling")
     users: list[object] = [it for it in policy.rules if name == it.to or name in it.excluded]
@@ -133,7 +135,7 @@ def _changed(kind: str, old: Sequence[object], new: Sequence[object]) -> Iterato
 
 
 def spelled(target: str) -> str:
-    """Write a name, or that of a group, in the one way in which it is stored."""
+    """Return a rule's target, such as `office` or `group:staff`, as it is stored."""
     group = api.named_group(target)
     return api.OF_GROUP + as_stored(group) if group else as_stored(target)
 

@@ -1,10 +1,15 @@
 """Keeps a tunnel's access rules in force, from before its link exists until it is gone.
 
-A tunnel can end without a call, and its link can outlive both the call and the daemon. So the
-tables follow the link, and nothing else removes them while the tunnel has rules.
+The guard can end a tunnel without calling the daemon, and the link can outlive a killed daemon. So
+the enforcer watches the link itself. While the tunnel has rules, their nftables tables are removed
+only once the link is gone.
 
-A tunnel without rules gets a table too, which closes only the members' ports and the link-local
-range. It does not depend on nftables, so it neither waits for that table nor fails without it.
+Callers only say which rules they want. One task then makes a *pass*, in which it commits the newest
+wanted rules to the kernel. `tables` explains why there are two tables, an owned one and a *plain*
+one.
+
+A tunnel without rules gets only the plain table, which closes the members' ports and the link-local
+range. Such a tunnel works without nftables, so it neither waits for the table nor fails without it.
 """
 
 from __future__ import annotations
@@ -63,14 +68,19 @@ class Enforcer:
         self._settled: Restriction | None = None
         """The last restriction with which the link's peers have agreed."""
         self._layout: tuple[Restriction | None, MemberPorts, Layout] | None = None
+        """The last arguments of `layout_of`, and its result."""
         self._pending_since = math.inf
         """Since when `_wanted` has waited for its pass."""
         self._error = ""
-        self._is_starting = self._was_used = self._has_ended = False
+        self._is_starting = False
+        self._was_used = False
+        self._has_ended = False
         self._turn = threading.Lock()
         """The thread of a cancelled pass goes on, and must not undo the last removal."""
-        self._asked, self._next_pass = trio.Event(), trio.Event()
-        """The second is set at the end of a pass that has not begun yet."""
+        self._asked = trio.Event()
+        """Set to ask for a pass."""
+        self._next_pass = trio.Event()
+        """Set at the end of a pass that has not begun yet."""
 
     @property
     def problem(self) -> str:
@@ -127,12 +137,13 @@ class Enforcer:
         self._settled = wanted
 
     def check_soon(self) -> None:
-        """Have the tables corrected. That also replaces one from a saved ruleset."""
+        """Ask for a pass, which also replaces a table that has come from a saved ruleset."""
         self._asked.set()
 
     def _follow_members(self) -> None:
         if (ports := self.find_ports()) != self._ports:
-            self._ports, self._was_used = ports, True
+            self._ports = ports
+            self._was_used = True
             self.check_soon()
 
     def _want(self, wanted: Restriction | None) -> None:
@@ -164,8 +175,10 @@ class Enforcer:
         await trio.to_thread.run_sync(self._put, None, None, abandon_on_cancel=True)
 
     async def _make_pass(self) -> None:
-        wanted, done = self._wanted, self._next_pass
-        self._asked, self._next_pass = trio.Event(), trio.Event()
+        wanted = self._wanted
+        done = self._next_pass
+        self._asked = trio.Event()
+        self._next_pass = trio.Event()
         error = await trio.to_thread.run_sync(
             self._put, wanted, self._ports, abandon_on_cancel=True
         )
@@ -179,7 +192,10 @@ class Enforcer:
     def _put(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
         """Return the error, or ""."""
         with self._turn:
-            return "" if self._has_ended and ports is not None else self._commit(wanted, ports)
+            is_removal = ports is None
+            if self._has_ended and not is_removal:
+                return ""
+            return self._commit(wanted, ports)
 
     def _commit(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
         if ports is None:
@@ -249,7 +265,9 @@ class Enforcers:
         foreign_links: ForeignLinks | None = None,
     ) -> None:
         self._foreign_links = foreign_links
-        self._clock, self._nursery, self._find_ports = clock, nursery, find_ports
+        self._clock = clock
+        self._nursery = nursery
+        self._find_ports = find_ports
         self._by_interface: dict[str, Enforcer] = {}
 
     def of(self, interface: str) -> Enforcer:

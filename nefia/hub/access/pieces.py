@@ -1,4 +1,9 @@
-"""The sets and expressions of which the access tables are made."""
+"""The sets and expressions of which the access tables are made.
+
+An expression is a string of netlink bytes, and a rule is its expressions joined with `+`. For
+example, `has_ports("22/tcp", IPV4) + decide(DROP)` is nft's `tcp dport 22 drop`. The numbers of
+attributes and verdicts are from the kernel's netfilter headers.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,10 @@ from nefia.linux import nftables as nft
 from nefia.linux.netlink import attribute
 from nefia.linux.nftables import REGISTER, UNEQUAL, nest, number
 
-DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
+DROP = 0
+JUMP = -3
+GOTO = -4
+RETURN = -5
 PROTOCOLS = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}
 PORT_KEY_TYPE = 13
 PORT_BYTES = 2
@@ -51,8 +59,24 @@ class Version(NamedTuple):
         return nft.mask(ones.to_bytes(self.size)) if prefix < bits else b""
 
 
-IPV4 = Version("v4", socket.AF_INET, socket.IPPROTO_ICMP, 7, 4, 12, "0.0.0.0/0")
-IPV6 = Version("v6", socket.AF_INET6, socket.IPPROTO_ICMPV6, 8, 16, 8, "::/0")
+IPV4 = Version(
+    name="v4",
+    family=socket.AF_INET,
+    icmp=socket.IPPROTO_ICMP,
+    key_type=7,
+    size=4,
+    source_at=12,
+    everything="0.0.0.0/0",
+)
+IPV6 = Version(
+    name="v6",
+    family=socket.AF_INET6,
+    icmp=socket.IPPROTO_ICMPV6,
+    key_type=8,
+    size=16,
+    source_at=8,
+    everything="::/0",
+)
 
 
 class AddressSet(NamedTuple):
@@ -116,10 +140,12 @@ def has_ports(ports: str, version: Version) -> bytes:
 
 
 def by_verdict_map(name: str) -> bytes:
+    """nft's `vmap @name`: look up the value that was loaded last, and follow its verdict."""
     return nft.expression("lookup", named(1, name), number(2, REGISTER), number(3, 0))
 
 
 def decide(code: int, chain: str = "") -> bytes:
+    """Return the expression that ends a rule, such as `drop` or `jump chain`."""
     return nft.expression("immediate", number(1, 0), verdict(code, chain))
 
 

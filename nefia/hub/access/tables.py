@@ -4,6 +4,9 @@
 `flush ruleset` passes over it. But the kernel deletes it when that socket closes, which can be
 before the guard has deleted the link of a killed daemon. `nefia_access_copy/wg0` is a plain table
 for that time. A tunnel without rules has only the plain one, which gets in no firewall's way.
+
+The bare numbers in `named`, `number` and `nest` are the attribute types of
+linux/netfilter/nf_tables.h.
 """
 
 from __future__ import annotations
@@ -26,13 +29,28 @@ PRIORITY = -10_010
 """Before a gateway's counters, which would take what the rules deny for a firewall's fault."""
 
 _COPY = f"{PREFIX}_copy/"
-_NEW_TABLE, _NEW_CHAIN, _DELETE_RULE, _NEW_SET, _DELETE_SET = 0, 3, 8, 9, 11
-_NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
-_OWNER, _MAP, _VERDICTS = 0x2, 0x8, -0x100
-_INTERVALS, _INTERVAL_END = 0x4, 0x1
+
+# Types of messages.
+_NEW_TABLE = 0
+_NEW_CHAIN = 3
+_DELETE_RULE = 8
+_NEW_SET = 9
+_DELETE_SET = 11
+_NEW_ELEMENT = 12
+_DELETE_ELEMENT = 14
+
+# Flags of tables, sets and elements, and the data type of a verdict map.
+_OWNER = 0x2
+_MAP = 0x8
+_VERDICTS = -0x100
+_INTERVALS = 0x4
+_INTERVAL_END = 0x1
+
 _ELEMENTS = 200
 """The most elements in one message. One takes up to 150 bytes, and an attribute up to 64 KiB."""
-_SO_SNDBUFFORCE, _SOL_NETLINK, _NETLINK_CAP_ACK = 32, 270, 10
+_SO_SNDBUFFORCE = 32
+_SOL_NETLINK = 270
+_NETLINK_CAP_ACK = 10
 _MAX_BATCH_BYTES = 64 << 20
 _EMPTY = Layout({}, {})
 _HINTS = {errno.EMSGSIZE: "raise net.core.wmem_max on the container's host"}
@@ -57,11 +75,12 @@ class _Socket(Netlink):
 
 
 class _Table(KeptTable):
-    """One of the two tables, which remembers what it has."""
+    """One of the two tables. It remembers its last layout, so that it can commit only changes."""
 
     def __init__(self, name: str, priority: int, flags: int = 0) -> None:
         super().__init__(name)
-        self._priority, self._flags = priority, flags
+        self._priority = priority
+        self._flags = flags
         self.layout: Layout | None = None
 
     def put(self, layout: Layout, through: Netlink) -> None:
@@ -100,7 +119,8 @@ class _Table(KeptTable):
         for intervals in new.interval_sets - old.interval_sets:
             yield from self._add_interval_set(intervals)
         for each in old.sets | new.sets:
-            before, after = old.sets.get(each, {}), new.sets.get(each, {})
+            before = old.sets.get(each, {})
+            after = new.sets.get(each, {})
             gone = {key: b"" for key, verdict in before.items() if after.get(key) != verdict}
             added = {key: verdict for key, verdict in after.items() if before.get(key) != verdict}
             yield from self._elements(_DELETE_ELEMENT, 0, each.name, gone.items())

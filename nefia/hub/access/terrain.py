@@ -1,6 +1,14 @@
-"""Says which addresses and ports a flat rule opens, at a hub with its present peers.
+"""Says which addresses and ports an access rule opens, given the hub's present peers.
 
-The kernel decides by `layout`. A test compares the two, with random policies and real packets.
+A rule for `group:printers` or `hub` names no address. The *terrain* knows which addresses such
+targets stand for now. It takes *flat* rules, in which the policy's names have been replaced by
+their networks.
+
+The members' own ports and the link-local range are *protected*. A rule for `any` does not open the
+Raft port, but a rule for exactly that port does.
+
+The kernel gets its rules from `layout`, and not from here. A test compares the two, with random
+policies and real packets.
 """
 
 from __future__ import annotations
@@ -20,7 +28,7 @@ _LINK_LOCAL = Block(targets.LINK_LOCAL_ADDRESSES, ALL_PORTS - tcp_and_udp(target
 
 
 class Terrain:
-    """It remembers its results, so use one for one request, in a thread."""
+    """It caches its results. Make a new terrain for each request, and use it in a thread."""
 
     def __init__(
         self, hub: Spans, in_tunnel: Spans, peers: Mapping[str, Spans], member_ports: MemberPorts
@@ -91,6 +99,7 @@ class Terrain:
         return [part for it in rules for part in without([self.block(it)], self._unnamed_by(it))]
 
     def _unnamed_by(self, rule: FlatRule) -> list[Block]:
+        """Return the protected blocks that stay closed, because the rule does not name them."""
         closed = []
         if targets.named_port(rule) is None:
             closed += self._member_ports

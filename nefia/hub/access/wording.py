@@ -1,4 +1,8 @@
-"""Puts blocks of addresses and ports into the words of a policy."""
+"""Puts blocks of addresses and ports into the words of a policy.
+
+A preview or a refusal computes with ranges of numbers (`blocks`). Its reader wants to see
+"10.1.0.0/16 (office) except 10.1.9.0/24 (payroll) on 443/tcp" instead.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from nefia.state.records import AccessPolicy, FlatRule
 
 
 class Wording:
-    """It uses the names and the targets of a policy, and of the one `before` a change."""
+    """Takes its names and targets from `policy`, and also from the policy `before` a change."""
 
     def __init__(
         self, terrain: Terrain, policy: AccessPolicy, before: AccessPolicy | None = None
@@ -53,7 +57,11 @@ class Wording:
     def _places(
         self, addresses: Spans, targets: Sequence[str]
     ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Return the targets with their exceptions, or else the networks if they are fewer."""
+        """Describe the addresses as places and their exceptions.
+
+        The description is either "these targets, except ...", or a plain list of networks if that
+        is shorter.
+        """
         missing = Spans.union(map(self._terrain.addresses, targets)) - addresses
         if not missing:
             return _first(targets), ()
@@ -85,7 +93,7 @@ def _names_in(policy: AccessPolicy) -> dict[str, str]:
 
 
 def _first(items: Iterable[str]) -> tuple[str, ...]:
-    """Take one more than is listed, which shows that there are more."""
+    """Take one item more than is listed, so that the caller can tell that the list is cut."""
     return tuple(islice(items, MAX_LISTED_PLACES + 1))
 
 

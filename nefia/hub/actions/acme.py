@@ -1,4 +1,10 @@
-"""Stores the portal's ACME account and certificate. Only the portal's process talks to the CA."""
+"""Stores the portal's ACME account and certificate. Only the portal's process talks to the CA.
+
+The portal loads and saves its whole `AcmeState`, which is one encrypted secret in the vault. If
+`nefia portal renew` wrote into that state, the portal's next save could overwrite the request. So
+the command only raises a counter in a second secret. A load that finds another count there than in
+the state tells the portal to renew.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +28,13 @@ from nefia.services.tenure import TenureManager
 
 NAME = "acme/portal"
 ASKED = "acme/asked"
-"""The counts of `portal_renew`. They are kept apart, or a running attempt would overwrite them."""
+"""The secret that counts the requests for a renewal, and for a new account."""
 
 
 class AcmeActions:
     def __init__(self, gate: Gate) -> None:
-        self._gate, self._renewing = gate, trio.Lock()
+        self._gate = gate
+        self._renewing = trio.Lock()
 
     @performs(api.PortalLoadAcme)
     async def load(self, request: api.PortalLoadAcme) -> api.AcmeState:
@@ -44,14 +51,17 @@ class AcmeActions:
     async def renew(self, request: api.RenewPortalCertificate) -> api.RenewalAsked:
         async with self._renewing, self._vault() as vault:
             state = _stored(vault)
-            counts = state.renewals_asked + 1, state.accounts_asked + request.new_account
-            await vault.put(ASKED, msgspec.json.encode(counts))
+            renewals = state.renewals_asked + 1
+            accounts = state.accounts_asked
+            if request.new_account:
+                accounts += 1
+            await vault.put(ASKED, msgspec.json.encode((renewals, accounts)))
         has_to_wait = state.retry_after > time.time()
         return api.RenewalAsked(format_second(state.retry_after) if has_to_wait else None)
 
     @asynccontextmanager
     async def _vault(self) -> AsyncIterator[Vault]:
-        """Afterwards, status tells what the vault has, or why it cannot be used."""
+        """Open the vault. Afterwards, give the portal's status the stored state or the error."""
         portal, tunnel = self._gate.grants.portal()
         if portal.acme is None:
             raise InvalidConfiguration(
@@ -59,7 +69,8 @@ class AcmeActions:
                 hint="give it an acme: block, or replace its files; then run nefia config push",
             )
         try:
-            yield (vault := await Vault.open(self._gate.hubs, tunnel))
+            vault = await Vault.open(self._gate.hubs, tunnel)
+            yield vault
         except NefiaError as error:
             for service in self._portals():
                 service.acme = replace(service.acme, error=error.message)

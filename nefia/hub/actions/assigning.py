@@ -1,4 +1,9 @@
-"""The actions that give many peers to people at once."""
+"""The actions that give many peers to people at once.
+
+After an import, a hub has many devices that belong to nobody. The `unassigned` actions suggest a
+person for each device, and the `assign_many` actions apply such a list. Each action exists twice:
+for the command line, and for the portal's administrators.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +60,10 @@ class Assigning:
         require_allowed: Callable[[KnownPeer], None],
         by: str,
     ) -> api.Assigned:
+        """Check the whole list, and then commit it device by device.
+
+        `by` is the hash of the administrator's sign-in, or "" on the command line.
+        """
         if self._hubs.node.replica.feature_level < SOURCES_LEVEL:
             raise needs_newer_members("assign a list of devices", "assign them one by one")
         roster = Roster.of(self._hubs)
@@ -82,7 +91,10 @@ class Assigning:
                     await self._hubs.record(PersonChanged(person.name, person.id, "added"))
                     added.add(person.identity)
                 command = AssignDevice(
-                    *(service, step.public_key, person.identity, by),
+                    service,
+                    step.public_key,
+                    person.identity,
+                    by,
                     copies_nothing=True,
                     is_same_human=step.is_same_human,
                 )

@@ -20,14 +20,15 @@ from nefia.state.records import Event
 from nefia.state.tables import page_of
 
 SHOWN_KINDS = ("tunnel", "portal")
-"""Other events may quote the output of programs, or an operator's reasons."""
+"""Other events are hidden. They may quote the output of programs, or an operator's reasons."""
 DRAINS = {Drained.code(), Undrained.code()}
 """These are shown too, without their reasons."""
 
 
 class Audit:
     def __init__(self, gate: Gate, rules: RuleAdmin) -> None:
-        self._gate, self._rules = gate, rules
+        self._gate = gate
+        self._rules = rules
 
     @performs(api.PortalAccess)
     async def portal_access(self, request: api.PortalAccess) -> AccessRules:
@@ -51,11 +52,13 @@ class Audit:
     @performs(api.PortalHistory)
     async def portal_history(self, request: api.PortalHistory) -> api.EventPage:
         async with self._gate.visit(request, admin=True) as visit:
-            events, service = visit.hubs.node.machine.history_after(0), visit.grant.service
+            events = visit.hubs.node.machine.history_after(0)
+            service = visit.grant.service
             return await visit.hubs.in_thread(lambda: _page(events, service, request))
 
 
 def _page(events: Sequence[Event], service: str, asked: api.PortalHistory) -> api.EventPage:
+    """Return a page of the events that match the search, newest first."""
     text = composed(asked.search).casefold()
 
     def passes(event: HistoryEvent) -> bool:
@@ -65,8 +68,14 @@ def _page(events: Sequence[Event], service: str, asked: api.PortalHistory) -> ap
     older = (each for each in reversed(events) if not asked.cursor or _cursor(each) < asked.cursor)
     found = (each for each in older if _is_shown(each) and passes(shown(each)))
     page, more = page_of(found, asked.limit)
-    lines = [shown(it) if it.kind in SHOWN_KINDS else replace(shown(it), reason="") for it in page]
+    lines = [_for_portal(each) for each in page]
     return api.EventPage(lines, _cursor(page[-1]) if more else None)
+
+
+def _for_portal(event: Event) -> HistoryEvent:
+    if event.kind in SHOWN_KINDS:
+        return shown(event)
+    return replace(shown(event), reason="")
 
 
 def _is_shown(event: Event) -> bool:

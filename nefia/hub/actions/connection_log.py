@@ -21,7 +21,7 @@ from nefia.state.tunnels.connection_log import ConnectionLog, room_bytes
 from nefia.state.tunnels.timelines import place_of
 
 FULL_RATIO = 0.99
-"""A log that deletes an entry for each new entry stays just below its room."""
+"""The log is full from this share of its room on. It deletes old entries to stay below 100 %."""
 
 
 class ConnectionLogActions:
@@ -105,7 +105,7 @@ class ConnectionLogActions:
         return replace(self._settings(), changed=True)
 
     async def _delete_overdue(self) -> None:
-        """Each change deletes some. Left to itself, the leader would take its time."""
+        """Delete the expired entries now. Each commit deletes only some of them."""
         while self._log.has_overdue(self._hubs.now()):
             await self._hubs.context.commit(AdvanceTime(), "")
 

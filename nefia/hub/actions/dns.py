@@ -1,7 +1,9 @@
 """The actions that switch a hub's name server on and off, change it and show it.
 
-The settings and the default for new files are two commits. Their order keeps new files from naming
-a hub that does not answer. If only the first was made, the result warns of that.
+Switching it on takes two commits. The first stores the server's settings. The second makes the hub
+the name server in *new files*, the WireGuard configurations that devices get from now on. Switching
+it off goes in the reverse order, so that no new file names a hub that does not answer. While the
+server is on but new files do not name it, each result has a warning.
 """
 
 from __future__ import annotations
@@ -167,7 +169,12 @@ class DnsActions:
             return False
         service = before.service
         await self._hubs.context.commit(SetTunnelDns(service, new), request_id)
-        change = "changed" if new and before.dns else "switched on" if new else "switched off"
+        if not new:
+            change = "switched off"
+        elif before.dns:
+            change = "changed"
+        else:
+            change = "switched on"
         await self._hubs.record(TunnelDnsChanged(service, change))
         return True
 

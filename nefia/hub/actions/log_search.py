@@ -1,4 +1,9 @@
-"""Finds one page of the connection log."""
+"""Finds one page of the connection log.
+
+A search has two steps. The log's index gives the *candidates* for one of the filters, such as all
+entries of one device. A thread then applies the other filters to the candidates, newest first,
+until the page is full.
+"""
 
 from __future__ import annotations
 

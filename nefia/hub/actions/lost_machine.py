@@ -1,4 +1,12 @@
-"""Lists the access that a member has made, and seals secrets again for a hub's new key."""
+"""The actions that help to clean up after a server was lost or stolen.
+
+A thief may have used the server to add peers, invitations, sign-ins or passkeys. `member_access`
+lists the access whose *origin* is that member, or is unknown.
+
+The thief also has the hub's private key, which *seals* (encrypts) the preshared keys and the
+vault's secrets. `nefia tunnel replace-key` calls `prepare_key` to learn what depends on the old
+key, and `reseal` to encrypt it all with the new key.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +100,10 @@ class LostMachine:
     async def _reseal(
         self, directory: PeerDirectory, purpose: bytes, sealed: Mapping[str, bytes], service: str
     ) -> int:
-        """Seal these values again, and return how many have changed. `service` is `Reseal`'s."""
+        """Seal these values again, and return how many have changed.
+
+        `service` is the tunnel for preshared keys, and "" for the vault's secrets.
+        """
         from nefia.tls.tunnel_keys import Seal
 
         seal = Seal(directory.hub.private_key, purpose, directory.hub.former_keys)

@@ -1,4 +1,8 @@
-"""Shows the machines to the portal's administrators, and lets them maintain one at a time."""
+"""Shows the machines to the portal's administrators, and lets them maintain one at a time.
+
+*Maintenance* is the portal's word for a drain: the machine gives up the services, so that somebody
+can switch it off. The portal refuses a drain if the cluster cannot do without the machine.
+"""
 
 from __future__ import annotations
 
@@ -103,7 +107,8 @@ class MachineActions:
 
     def _objection(self, node_id: str, portal: PortalConfig) -> Reason | None:
         """Say why this member cannot be drained now, or resumed if it is drained."""
-        drains, takeover = self._node.placement_requests.drains(), self._node.takeover
+        drains = self._node.placement_requests.drains()
+        takeover = self._node.takeover
         if not portal.maintenance:
             return "maintenance_off"
         if node_id in drains:
@@ -125,6 +130,7 @@ def _reworded(text: str) -> str:
 
 
 def _public(condition: Condition) -> Condition:
+    """Return the condition without the details that the portal must not see."""
     coded = public(Coded(condition.code, condition.level, condition.message, condition.data))
     if coded.code == MemberUnreachable.code() and (fault := coded.read(MemberUnreachable)):
         # Leave out what was true only in the first seconds. `since` says how long it has lasted.

@@ -1,6 +1,10 @@
-"""Warns of a file whose name server the access rules drop, as that file is handed out.
+"""Warns if the access rules keep a device from the name server in its WireGuard file.
 
-The change has been made by then, so a failure to check it is not an error.
+A guest's file says `DNS = 10.1.0.53`, but no rule opens that address to guests. The device then
+connects, and resolves no names.
+
+`of_device`, `of_invitation` and `of_tunnel` return such warnings. They may run after a change has
+been committed, so they return nothing if the check itself fails.
 """
 
 from __future__ import annotations
@@ -52,6 +56,7 @@ async def of_files(hubs: Hubs, service: str, device: str) -> DroppedNameServers:
 async def of_device(
     hubs: Hubs, service: str, device: str, *, only_next: bool = False
 ) -> tuple[str, ...]:
+    """With `only_next`, check only the file that the device would get now."""
     if service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
             reach = await reach_of(hubs, service)

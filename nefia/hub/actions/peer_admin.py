@@ -1,4 +1,9 @@
-"""The actions that add, change or remove one peer, or change the defaults for peers."""
+"""The actions that add, change or remove one peer, or change the defaults for peers.
+
+The leader changes a peer in four steps. It checks the request against the tunnel's `PeerDirectory`
+in a thread, commits a command, brings the kernel's peers up to date, and records an event in the
+history.
+"""
 
 from __future__ import annotations
 
@@ -62,10 +67,15 @@ Verb: TypeAlias = Literal["added", "changed", "removed"]
 
 
 class PeerAdmin:
-    """`commit` takes a command and a request id. The portal's adds the visitor's grant."""
+    """`commit` takes a command and a request id.
+
+    The portal passes its own `commit`, which adds the visitor's grant to each command.
+    """
 
     def __init__(self, hubs: Hubs, commit: Commit) -> None:
-        self._node, self._hubs, self._commit = hubs.node, hubs, commit
+        self._node = hubs.node
+        self._hubs = hubs
+        self._commit = commit
 
     @performs(TunnelAdd)
     async def add(self, request: TunnelAdd) -> PeerResult:
@@ -95,7 +105,8 @@ class PeerAdmin:
             )
             if request.file_updated and result.peer.outdated:
                 await self._hubs.record_files(tunnel, directory, asked.public_key, again=True)
-                result.peer.outdated, result.changed = (), True
+                result.peer.outdated = ()
+                result.changed = True
             return result
 
     async def _add(
@@ -107,14 +118,13 @@ class PeerAdmin:
         *,
         renews: bool = False,
     ) -> PeerResult:
-        level, members, now = (
-            self._node.replica.feature_level,
-            self._hubs.member_ips(),
-            self._hubs.now(),
-        )
+        level = self._node.replica.feature_level
+        members = self._hubs.member_ips()
+        now = self._hubs.now()
 
         def complete() -> AddTunnelPeer:
-            hub, interface = hub_of(tunnel, directory, level), tunnel.config.interface
+            hub = hub_of(tunnel, directory, level)
+            interface = tunnel.config.interface
             command = peer_settings.addition_command(directory, hub, asked, level, now)
             if renews:
                 assert isinstance(command, AddTunnelPeerV4)
@@ -155,7 +165,8 @@ class PeerAdmin:
         async with self._hubs.removing:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             self._hubs.require_level()
-            key, members = request.public_key, self._hubs.member_ips()
+            key = request.public_key
+            members = self._hubs.member_ips()
 
             def complete() -> RotateTunnelKey:
                 protected = protected_networks(tunnel.config.interface, members)
@@ -254,12 +265,15 @@ class PeerAdmin:
         before = tunnel.store.registry()
         outcome = await self._commit(command, request_id)
         assert isinstance(outcome, TunnelOutcome)
-        peer, after = outcome.peer, tunnel.store.registry()
+        peer = outcome.peer
+        after = tunnel.store.registry()
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
         place = peer.service, peer.public_key
-        was, now = ((each.peers.get(place), each.profiles.get(place)) for each in (before, after))
+        old_record = before.peers.get(place)
+        was = old_record, before.profiles.get(place)
+        now = after.peers.get(place), after.profiles.get(place)
         known = evolve(directory, registry=after).of_record(peer)
-        old = was[0] if what == "changed" else None
+        old = old_record if what == "changed" else None
         if what and was != now:  # A retry adds no event.
             if isinstance(command, RotateTunnelKey):
                 await self._hubs.record(PeerRotated(peer.service, peer.name))
@@ -272,13 +286,15 @@ class PeerAdmin:
                 await self._hubs.record(event)
         if not peer.is_removed:
             with suppress(NefiaError):  # The change is made, and its answer must not be lost.
-                is_new = was[0] is None
+                is_new = old_record is None
                 await self._hubs.record_files(tunnel, directory, peer.public_key, is_new=is_new)
         view = self._hubs.view(tunnel, known)
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
         return PeerResult(view, outcome.changed, in_effect, may_reach=rules)
 
     def _new_settings(self, old: KnownPeer, new: KnownPeer) -> tuple[str, ...]:
-        unheard, offset_ms = Traffic(name="", public_key=""), self._node.wall_offset_ms()
-        was, now = old.shown(unheard, offset_ms), new.shown(unheard, offset_ms)
+        unheard = Traffic(name="", public_key="")
+        offset_ms = self._node.wall_offset_ms()
+        was = old.shown(unheard, offset_ms)
+        now = new.shown(unheard, offset_ms)
         return new_settings(was, now, "owner", "group", "expires_at")

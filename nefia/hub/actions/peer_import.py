@@ -50,7 +50,8 @@ NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
 class PeerImport:
     def __init__(self, hubs: Hubs) -> None:
-        self._node, self._hubs = hubs.node, hubs
+        self._node = hubs.node
+        self._hubs = hubs
 
     @performs(TunnelImport)
     async def add_many(self, request: TunnelImport) -> Imported:
@@ -83,15 +84,18 @@ class PeerImport:
         self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[ImportedPeer]
     ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
         """Return the commands for the new peers, and the leader's reasons for refusing others."""
-        members, level = self._hubs.member_ips(), self._node.replica.feature_level
+        members = self._hubs.member_ips()
+        level = self._node.replica.feature_level
         if level < AddTunnelPeerV3.level:
             for peer in peers:  # Below that level, a keepalive needs an endpoint.
-                peer.keepalive *= bool(peer.endpoint)
+                if not peer.endpoint:
+                    peer.keepalive = 0
         asked = [(self._command(directory, peer, level), peer.preshared_key) for peer in peers]
 
         def complete() -> tuple[list[AddTunnelPeer], dict[str, str]]:
             protected = protected_networks(tunnel.config.interface, members)
-            commands, refused = [], {}
+            commands = []
+            refused = {}
             for command, preshared_key in asked:
                 if command.public_key in directory.records:
                     continue
@@ -121,13 +125,19 @@ class PeerImport:
         return peer.expires_at * 1000 - self._hubs.now() - self._node.wall_offset_ms()
 
     def _is_barred(self, peer: ImportedPeer) -> bool:
-        """A new record cannot have expired yet, and the hub would admit it for a moment."""
+        """Tell whether the peer's key must be disabled.
+
+        That includes a peer that has expired already. A new record lives for at least 1 ms, so the
+        hub would otherwise admit the peer for a moment.
+        """
         return peer.disabled or (peer.expires_at > 0 and self._left_ms(peer) <= 0)
 
     async def _disable(self, keys: Sequence[str]) -> None:
-        """It precedes the additions, so that a failure in between admits nobody."""
+        """Disable the keys before they are added, so that a failure in between admits nobody."""
+        if not keys:
+            return
         commands = [SetKeyDisabled(key, is_disabled=True) for key in keys]
-        for result in await self._node.replica.change_all(commands, caller_key()) if keys else ():
+        for result in await self._node.replica.change_all(commands, caller_key()):
             if isinstance(result, NefiaError):
                 raise result
             if isinstance(result, Refusal):
@@ -152,6 +162,7 @@ class PeerImport:
 
 def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory) -> dict[str, str]:
     """Apply the commands to a copy of the state, and return the refusals by public key."""
-    copy, now = Tunnels(directory.registry.peers.values()), directory.registry.time_ms
+    copy = Tunnels(directory.registry.peers.values())
+    now = directory.registry.time_ms
     outcomes = ((each.public_key, copy.add(each, now)) for each in commands)
     return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}

@@ -22,7 +22,8 @@ from nefia.hub.peers.peer_search import HubState
 
 class PeerLookup:
     def __init__(self, hubs: Hubs) -> None:
-        self._node, self._hubs = hubs.node, hubs
+        self._node = hubs.node
+        self._hubs = hubs
         self._listing = trio.Lock()
         """Each request may go through all peers, so hundreds at once would delay heartbeats."""
 
@@ -32,13 +33,17 @@ class PeerLookup:
         level = self._node.replica.feature_level
         async with self._listing:
             tunnel, directory = await self._hubs.find(request.service)
-            now, sightings = self._hubs.now(), self._node.machine.tunnels.sightings.records
+            now = self._hubs.now()
+            sightings = self._node.machine.tunnels.sightings.records
             files = self._hubs.files(tunnel, directory)
             heard = tunnel.peer_status if tunnel.is_up else {}
 
             def last_handshake(key: str) -> int:
-                live, stored = heard.get(key), sightings.get((directory.service, key))
-                return (live and live.latest_handshake) or (stored.handshake if stored else 0)
+                live = heard.get(key)
+                if live and live.latest_handshake:
+                    return live.latest_handshake
+                stored = sightings.get((directory.service, key))  # Perhaps by an earlier leader.
+                return stored.handshake if stored else 0
 
             def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
                 state = HubState(

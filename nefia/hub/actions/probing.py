@@ -1,4 +1,9 @@
-"""The leader's part of `nefia tunnel test`, and the checks of a client's path against the rules."""
+"""The leader's part of `nefia tunnel test`, and the checks of a client's path against the rules.
+
+The command makes a throwaway key. `admit` puts the key on the hub's link as a *probe*: a
+short-lived peer with a free address and the rights of the tested device. `end` removes the probe.
+If a connection fails in between, `check_access` says whether the access rules are the cause.
+"""
 
 from __future__ import annotations
 
@@ -85,7 +90,10 @@ class Probing:
         )
 
     def _inner_endpoint(self, hub: Hub, directory: PeerDirectory) -> str:
-        """A public endpoint is mostly a router's, which may not forward for its own network."""
+        """Return the endpoint that a test can dial from inside the site.
+
+        A public endpoint is mostly a router's, which may not forward for its own network.
+        """
         host = endpoint_host(hub)
         is_inside = not hub.sources and ip_of(host) is not None and is_private(host)
         if hub.endpoint and (host in hub.sources or is_inside):
@@ -94,7 +102,8 @@ class Probing:
             hint = "write a ListenPort into its file"
             raise InvalidConfiguration(f"the port of {hub.service} is not known", hint=hint)
         own = [ip for ip, member in self._hubs.member_ips().items() if member == self._node.node_id]
-        return format_address((*hub.sources, *own, LOOPBACK)[0], directory.hub.listen_port)
+        by_preference = (*hub.sources, *own, LOOPBACK)
+        return format_address(by_preference[0], directory.hub.listen_port)
 
     @performs(api.ProbeEnd)
     async def end(self, request: api.ProbeEnd) -> api.ProbeEnded:

@@ -1,4 +1,9 @@
-"""Tells what a change of the provider leaves behind, and moves people to a new issuer."""
+"""Previews a change of the portal's OpenID settings, and moves people to a new issuer.
+
+A person is identified by their issuer and subject. If the company changes its provider, a suspended
+Ann signs in as a new person, who is not suspended. Her old record is *left behind*. The preview and
+status name such people, and `person_move` gives them their new identity.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +33,13 @@ class ProviderChange:
         self._node = gate.hubs.node
         self._rechecks = rechecks
         self._restricted: tuple[PersonRecords, list[Identity]] = ({}, [])
-        """Status is asked often and the people are many, so this is kept until one changes."""
+        """A cache for status: the people's records, and the restricted people among them."""
         self._node.conditions.add_source(self._remarks)
         self._node.leader_tasks.append(partial(lifetimes.follow_lifetime, gate))
 
     @performs(api.LifetimePreview)
     async def lifetime_preview(self, request: api.LifetimePreview) -> api.EndingEarlier:
+        """Name the devices that would expire earlier with a shorter `lifetime`."""
         await self._hubs.context.machine(request)
         nobody = api.EndingEarlier("", 0, are_bound=True)
         portal = self._gate.grants.configured()
@@ -65,6 +71,7 @@ class ProviderChange:
         return [who for who in self._restricted[1] if who.issuer != issuer]
 
     async def _losing_tokens(self, asked: api.ProviderPreview) -> set[Identity]:
+        """Return the people whose refresh token is usable now, but not after the change."""
         if (openid := self._rechecks.openid) is None:
             return set()
         if asked.rechecks and (asked.issuer, asked.client_id) == (openid.issuer, openid.client_id):

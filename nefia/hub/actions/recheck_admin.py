@@ -1,4 +1,12 @@
-"""Shows administrators who is about to lose access by a recheck, and lets them confirm it."""
+"""Shows administrators who is about to lose access by a recheck, and lets them confirm it.
+
+In a *recheck*, the portal asks the OpenID provider whether a person is still admitted. If the
+provider suddenly refuses many people, it may be broken. Their losses are then *held*: they keep
+their access for a grace period, unless an administrator confirms the losses.
+
+A confirmation carries the digest of the list that the administrator saw, so it cannot apply to
+anybody else.
+"""
 
 from __future__ import annotations
 

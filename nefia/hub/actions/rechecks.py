@@ -1,8 +1,19 @@
-"""Asks the provider again about everybody who has access, in rounds.
+"""Asks the OpenID provider again about everybody who has access, in rounds.
 
-The portal keeps the time and talks to the provider. The daemon hands it one token at a time, so a
-failover loses at most one. An answer that takes nothing away applies at once. All else is judged at
-the end of the round, when it is known how many share it. A new leader begins a new round.
+Ann leaves the company, and her account is blocked. She never signs in again, but her laptop still
+connects. So the portal regularly redeems each person's refresh token. Either the provider *vouches*
+for the person, or its answer is a *loss*: a refusal, or claims that give less access.
+
+An answer without a loss applies at once. Losses are judged at the end of the round, because many
+losses together suggest a broken provider. A doubtful loss is *held* until its grace period ends.
+Somebody about whom the provider cannot be asked gets a *lease*, a time within which they must sign
+in again.
+
+The portal starts the rounds and talks to the provider. The daemon hands it one token at a time,
+since a provider may replace a token at each use. So a failover loses at most one token. A new
+leader begins a new round.
+
+"In a turn" means within `Gate.turn`, which runs the portal's changes one at a time.
 """
 
 from __future__ import annotations
@@ -41,7 +52,7 @@ class _Round:
     waiting: deque[Identity]
     """Who is still to be asked about. The first stays until the answer is stored."""
     handed_out: Token | None = None
-    """The first one's token as it was before the open question, if there is one."""
+    """While a question is open, the token of `waiting[0]` as it was before the question."""
     vouched: set[Identity] = Factory(set)
     """Those who lose nothing."""
     losers: set[Identity] = Factory(set)
@@ -154,7 +165,7 @@ class Rechecks:
                 await tokens.put(who, Token(secret, refused_ms=old.refused_ms))
 
     def _drop_open_question(self, who: Identity) -> None:
-        """Its answer would be about a token that the person no longer has."""
+        """Ignore the pending answer about this person, since it is about their former token."""
         round_ = self.found.round
         if round_ and round_.waiting and round_.waiting[0] == who:
             round_.handed_out = None
@@ -214,6 +225,7 @@ class Rechecks:
             return NextQuestion(None)
 
     async def _begin(self, tokens: Tokens, openid: OpenIdConfig) -> _Round:
+        """Return a new round, after dropping the tokens and leases that nobody needs."""
         await start_lifetimes(self._gate, openid)
         people = await self.holders() if openid.recheck else []
         found = self.found
@@ -267,6 +279,7 @@ class Rechecks:
         return None
 
     async def _take(self, round_: _Round, tokens: Tokens, answer: ProviderAnswer) -> None:
+        """Store the answer to the open question. A loss waits for the end of the round."""
         if (token := round_.handed_out) is None:
             return
         who = round_.waiting[0]
@@ -345,7 +358,7 @@ class Rechecks:
             found.round.forget(who)
 
     def risks(self) -> Iterator[AtRisk]:
-        """Yield them in no order. Those whom an administrator keeps out are left out."""
+        """Yield the people at risk in no order, except those whom an administrator keeps out."""
         if (openid := self.openid) is None:
             return
         held = self.found.held

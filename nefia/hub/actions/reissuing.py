@@ -1,4 +1,8 @@
-"""The actions that make a link with which a device's owner replaces its key and its file."""
+"""The actions that make a link with which a device's owner replaces its key and its file.
+
+The old key usually works until the link is used. A lost device must be locked out at once, so it
+first gets a placeholder key that nobody can use (`peers.lost_keys`).
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,10 @@ class Reissuing:
         elif request.lost:
             in_effect = await tunnel.sync_peers()
         link = Grant(
-            *(hash_of(secret), GrantKind.INVITATION, service, peer.name),
+            hash_of(secret),
+            GrantKind.INVITATION,
+            service,
+            peer.name,
             invited_by=describe_caller(hubs.node.node_id),
             owner=peer.owner,
             invitee=peer.identity,

@@ -1,4 +1,10 @@
-"""The actions that `nefia snapshot restore` uses."""
+"""The actions that `nefia snapshot restore` uses.
+
+Ann was suspended today, and yesterday's snapshot would admit her again. So the command first reads
+the present *rights*: the access rules, the people and what each peer may do. It merges them into
+the snapshot's records, and sends those records in steps. Before the last step, the leader checks
+that the records undo none of the present rights, unless the request has `old_rights`.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +37,16 @@ PAGE_BYTES = 256 * 1024
 
 class RestoreActions:
     def __init__(self, hubs: Hubs) -> None:
-        self._context, self._node, self._hubs = hubs.context, hubs.node, hubs
+        self._context = hubs.context
+        self._node = hubs.node
+        self._hubs = hubs
 
     @performs(api.SnapshotRights)
     async def snapshot_rights(self, request: api.SnapshotRights) -> api.RightsPage:
         await self._context.machine(request)
-        present, page, size_bytes = await self._present_rights(), api.RightsPage([], None), 0
+        present = await self._present_rights()
+        page = api.RightsPage([], None)
+        size_bytes = 0
         # A change between two pages may hide a record, which the last step of a restore notices.
         for number in range(int(request.cursor), len(present)):
             if size_bytes >= PAGE_BYTES:
@@ -54,7 +64,8 @@ class RestoreActions:
         async with self._context.changing_rights:
             if not request.old_rights:
                 await self._require_present_rights(command.restore_id)
-            raft, machine = self._node.replica.raft, self._node.replica.applier.machine
+            raft = self._node.replica.raft
+            machine = self._node.replica.applier.machine
             first = first_of_next_epoch(raft.term, machine.last_token, command.first)
             await self._context.commit(replace(command, first=first), request.request_id)
         return api.Restored(changed=True)
@@ -63,7 +74,8 @@ class RestoreActions:
         pending = (await self._node.replica.read()).pending_restore
         if pending is None or pending.begin.restore_id != restore_id:
             return  # The state refuses the step, or repeats its first answer.
-        sent, saved_ms = pending.tunnel_records(), pending.begin.time_ms
+        sent = pending.tunnel_records()
+        saved_ms = pending.begin.time_ms
         # To disable a key again, as the command of 0.3.0 does, gives nobody access.
         present = [it for it in await self._present_rights() if not isinstance(it, EnabledKey)]
         if await self._hubs.in_thread(lambda: {*with_rights(sent, present, saved_ms)} != {*sent}):
@@ -73,13 +85,16 @@ class RestoreActions:
             )
 
     async def _present_rights(self) -> list[Rights]:
-        configured, files = self._hubs.tunnels(), {}
+        configured = self._hubs.tunnels()
+        files = {}
         for name in configured:
             with suppress(ServiceFailed):  # A broken tunnel must not prevent a restore.
                 files[name] = (await self._hubs.find(name))[1].file
         tunnels = self._node.machine.tunnels
-        peers, profiles = tunnels.table.records, tunnels.profiles.table.records
-        access, people = tunnels.access.table.records, tunnels.people.records
+        peers = tunnels.table.records
+        profiles = tunnels.profiles.table.records
+        access = tunnels.access.table.records
+        people = tunnels.people.records
         disabled = tunnels.disabled.records
         copies_nothing = self._node.replica.feature_level >= SOURCES_LEVEL
 

@@ -1,4 +1,7 @@
-"""Looks for a known cause of an outage. Finding none does not keep status from warning."""
+"""Looks for the reason why a hub's clients get no answers, such as a missing route.
+
+The reason becomes a part of the warning about the outage. Status warns even if no reason is found.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ def cause_of(case: Unanswered) -> str:
 
 
 def cause_of_lost_packets(sender: bytes) -> str:
-    """Return a clause, or "". Blocks."""
+    """Say why the tunnel's own UDP packets from or to `sender` are lost, or return "". Blocks."""
     with suppress(OSError), closing(Netlink(NETLINK_ROUTE)) as netlink:
         return _full_conntrack() or _no_way(netlink, sender)
     return ""

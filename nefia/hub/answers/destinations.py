@@ -1,4 +1,9 @@
-"""Lists the networks and name servers whose answers are watched."""
+"""Lists the networks and name servers whose answers are watched.
+
+The leader warns if the clients' *questions*, their TCP SYNs and DNS queries, get no answers. It
+counts for each *destination* separately, so that answers from the internet do not hide a silent
+office. The destinations come mostly from the routes and name servers in the clients' files.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,8 @@ Network: TypeAlias = IPv4Network | IPv6Network
 
 MAX_NETWORKS = 256
 MAX_NAME_SERVERS = 32
-ALL_IPV4, ALL_IPV6 = IPv4Network("0.0.0.0/0"), IPv6Network("::/0")
+ALL_IPV4 = IPv4Network("0.0.0.0/0")
+ALL_IPV6 = IPv6Network("::/0")
 PUBLIC_IPV6 = IPv6Network("2000::/3")
 
 
@@ -66,7 +72,8 @@ def destinations_of(
     networks = [*map(ip_network, routes)]
     given = [each for each in networks if each.prefixlen]
     others: list[Network] = []
-    if has_unknown_clients or len(given) < len(networks):
+    has_full_tunnel = len(given) < len(networks)
+    if has_unknown_clients or has_full_tunnel:
         # The internet's answers must not hide the silence of the office next to the hub.
         attached = (each.network for each in own if each.network.num_addresses > 1)
         given += [it for it in attached if not any(_is_inside(it, each) for each in given)]

@@ -1,4 +1,9 @@
-"""Gives one tunnel's peers to the two detectors of silent devices, and words what they find."""
+"""Reports in status when a tunnel's devices have gone silent together.
+
+There are two detectors. `SilentDevices` notices that no device is heard, as with a dead uplink.
+`RemoteDevices` notices that only the devices outside the site are silent, as when the router has
+lost its port forwarding. Both go by what `wg` says of the peers, so they work without nftables.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +20,11 @@ from nefia.state.records import PeerSighting
 
 
 class DeviceWatch:
-    """For one run of a tunnel. It needs no table, so it also works on a kernel that refuses that.
+    """Lasts from a tunnel's start on this node to its stop.
 
-    `still_open` are the cluster's open conditions. A move alone ends no outage.
+    `sightings` has each peer's last recorded handshake, and so tells which devices to expect.
+    `still_open` are the cluster's open conditions. An outage among them goes on, since a move of
+    the hub alone does not end it.
     """
 
     def __init__(
@@ -54,9 +61,10 @@ class DeviceWatch:
         self._remote.note(peers, own, now, unix_time, are_all_silent=self._all.outage is not None)
 
     def remarks(self, node_id: str, of_look: Sequence[Remark]) -> Iterator[Remark]:
-        """Yield the findings, and then `of_look`.
+        """Yield the detectors' findings, and then `of_look`, the findings of `Watch.look`.
 
-        If the devices' packets are seen to arrive in vain, that says more than their silence.
+        If `of_look` says that the devices' packets arrive but get no answer, the vaguer warning
+        about their silence is left out.
         """
         is_explained = any(isinstance(each, HandshakesUnanswered) for each in of_look)
         if (outage := self._all.outage) and not is_explained:

@@ -1,7 +1,8 @@
-"""Says which device has sent a question, and whether the hub denies it on purpose.
+"""Says which device has sent a *question*, a TCP SYN or DNS query, and whether it is allowed.
 
-The table counts before the access rules do, so that it also sees what the kernel drops earlier.
-So the questions that the rules deny have to be left out here.
+A guest who tries a forbidden server gets no answer, and that is no outage. But the nftables table
+in `table` notes each question before any rule can drop it. So the questions that the access rules
+deny have to be left out here.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ class Devices:
     def __init__(self, peers: Mapping[str, WireguardPeer], restriction: Restriction | None) -> None:
         self._access = restriction.access if restriction else None
         self._holders: dict[tuple[int, int], dict[int, Holder]] = {}
-        """By the bytes of an address and its bits beyond the prefix, and then by the prefix."""
+        """One dictionary for each size of network, such as (4 bytes, 8 host bits) for a /24.
+        Its keys are the networks' addresses without their host bits."""
         for key, peer in peers.items():
             for network in peer.networks:
                 text, _, length = network.partition("/")

@@ -10,8 +10,10 @@ from typing import NamedTuple
 from nefia.linux.netlink import NETLINK_ROUTE, Netlink, attributes_in, message
 
 # linux/rtnetlink.h and linux/if_link.h.
-_GET_LINK, _STATISTICS = 18, 23
-_LINK, _PACKETS = struct.Struct("=4xi8x"), struct.Struct("=QQ16xQ")
+_GET_LINK = 18
+_STATISTICS = 23
+_LINK = struct.Struct("=4xi8x")
+_PACKETS = struct.Struct("=QQ16xQ")
 
 
 class Packets(NamedTuple):

@@ -1,6 +1,6 @@
 """Notices that a tunnel's own UDP packets are lost.
 
-If a firewall on the hub closes the tunnel's port, no question comes out of the tunnel, and the
+If a firewall on the hub closes the tunnel's port, no request comes out of the tunnel, and the
 watch over the networks sees nothing wrong. But the table still sees the encrypted packets arrive.
 There are two signs:
 

@@ -1,4 +1,9 @@
-"""Keeps one tunnel's table in the kernel, and reads what it has counted."""
+"""Keeps the nftables table that counts a tunnel's questions and answers, and reads it.
+
+A *question* is a client's TCP SYN or DNS query, and an *answer* is the reply. The table also notes
+*outer packets*, the encrypted UDP packets that arrive at the tunnel's port. `Watch.look` takes a
+`Reading` every few seconds, to find out whether the clients still get answers.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,9 @@ class Reading:
     """Reads a destination's recent questions. That is slow, and needless if it has answered."""
     open_ports: OpenPorts
     calls: Sequence[OuterPacket]
+    """The outer packets that ask for a handshake."""
     data: Sequence[OuterPacket]
+    """The outer packets that have the size of an encrypted question."""
     link_packets: int
     """How many packets the tunnel's link has received so far."""
     is_first: bool = False
@@ -147,6 +154,7 @@ class Reader:
         return reading
 
     def _answering(self, before: _Counts) -> list[Destination]:
+        """Return the destinations with new answers, or none if the link has lost most answers."""
         new = {it: count - before.answers.get(it, 0) for it, count in self._counts.answers.items()}
         answers = max(
             sum(count for each, count in new.items() if each.kind is kind)

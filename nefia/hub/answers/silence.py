@@ -3,7 +3,8 @@
 Ann tries her desktop, which is switched off. Her laptop repeats the SYN for two minutes, and then
 she gives up. Bob does the same with his desktop. That is no outage, although two devices have got
 no answer from two hosts. During a real outage, people and their programs try again and again. So
-this module counts *tries*. A try is a new connection or query. A repeated packet is not one.
+this module counts *tries*. Each TCP SYN or DNS query is a *question*, but only a new connection or
+query is a try. A repeated packet is not.
 
     QUIET ── a question waits ──> FEW ── enough devices have tried often enough ──> OUTAGE
 

@@ -1,4 +1,10 @@
-"""Notices that a network or a name server answers none of a tunnel's devices."""
+"""Notices that a network or a name server answers none of a tunnel's devices.
+
+A *question* is a device's TCP SYN or DNS query. Some questions get no answer although all is well:
+the access rules deny them, they belong to a port scan, or they are for a port that has never
+answered. This module leaves such questions out. It gives the others to their destination's
+`Silence`, which decides whether they add up to an outage.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""The table that counts a tunnel's questions and answers. In nft's words, for `wg0` and IPv4:
+"""The nftables table by which the leader sees whether a tunnel's clients get answers.
+
+A *question* is a TCP SYN or a DNS query that comes out of the tunnel, and an *answer* is a reply
+that goes back in. An *outer packet* is an encrypted UDP packet to the tunnel's port, and a *call*
+is an outer packet that asks for a handshake.
+
+In nft's words, for `wg0` and IPv4:
 
     table inet nefia_answers/wg0 {
         set asked/1 { size 256; flags dynamic, timeout; timeout 10s; ... }
@@ -99,22 +105,45 @@ MAX_ACCEPTED = 4096
 OPEN_SECONDS = 14 * 24 * 3600
 """How long a port is remembered after it has last accepted a connection."""
 MAX_OPEN = 4096
-PACE_PER_SECOND, PACE_BURST = 4, 32
+PACE_PER_SECOND = 4
 """How many questions of one source address to one destination are noted."""
+PACE_BURST = 32
 
 _BATCH_BYTES = 128 * 1024
 """A batch has to fit into the socket's buffer. Only a table with very many networks needs two."""
-_FIRST, _LAST = -2_000_000_000, 2_000_000_000
-_NEW_CHAIN, _NEW_SET = 3, 9
-_EXPIRES_AND_IS_DYNAMIC, _UPDATE, _OVER = 0x30, 1, 1
-_JUMP, _GOTO, _RETURN = -3, -4, -5
-_EXPRESSIONS, _KEY, _EXPIRATION = 4, 1, 5
-_PROTOCOL_TYPE, _PORT_TYPE, _TYPE_BITS = 12, 13, 6
-_FIRST_WORD, _WORD_BYTES = 8, 4
-"""The fields of a key follow each other in registers of four bytes, from this one."""
+
+# Priorities of the base chains.
+_FIRST = -2_000_000_000
+_LAST = 2_000_000_000
+
+# From linux/netfilter/nf_tables.h.
+_NEW_CHAIN = 3
+_NEW_SET = 9
+_EXPIRES_AND_IS_DYNAMIC = 0x30
+_UPDATE = 1
+_OVER = 1
+_JUMP = -3
+_GOTO = -4
+_RETURN = -5
+_EXPRESSIONS = 4
+_KEY = 1
+_EXPIRATION = 5
+
+# Types and layout of the keys in a set.
+_PROTOCOL_TYPE = 12
+_PORT_TYPE = 13
+_TYPE_BITS = 6
+_FIRST_WORD = 8
+_WORD_BYTES = 4
+"""The fields of a key follow each other in registers of four bytes, from `_FIRST_WORD` on."""
 _PROTOCOL_AND_PORTS = struct.Struct("!B3xH2xH2x")
 """The end of a question's key."""
-_SOURCE_PORT, _DESTINATION_PORT, _UDP_LENGTH = 0, 2, 4
+
+# Offsets in the transport header.
+_SOURCE_PORT = 0
+_DESTINATION_PORT = 2
+_UDP_LENGTH = 4
+
 _INITIATION_BYTES = 8 + 148
 """The UDP length of the first message of WireGuard's handshake. No other message has it."""
 _KEEPALIVE_BYTES = 8 + 32

@@ -1,4 +1,10 @@
-"""Gives one tunnel's readings to the detectors, and turns what they find into warnings."""
+"""Finds out whether one tunnel's clients get answers, and words the warnings if they do not.
+
+An nftables table counts the clients' *questions* (TCP SYNs and DNS queries) and the answers. A
+*look* reads that table, and gives the reading to three detectors. `SilentNetworks` notices a
+network or name server that answers nobody. `LostData` and `LostHandshakes` notice that the tunnel's
+own UDP packets are lost.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +47,7 @@ class Hub:
 
 
 class Watch:
-    """The detectors of one run of a tunnel that need its table. One thread may use it at a time."""
+    """Lasts from a tunnel's start to its stop. Only one thread may use it at a time."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader

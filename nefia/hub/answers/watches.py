@@ -1,4 +1,9 @@
-"""Watches each tunnel that runs on this node, and removes the tables of those that have stopped."""
+"""Checks every few seconds whether the clients of this node's tunnels get answers.
+
+Each running tunnel has an nftables table that counts its clients' requests and the answers. A
+*look* reads the table in a thread, and results in warnings for status. When a tunnel has stopped,
+its table is removed.
+"""
 
 from __future__ import annotations
 
@@ -124,7 +129,11 @@ class Watches:
         self._runs.pop(interface, None)
 
     async def _leave_out_probes(self, tunnel: Tunnel, watch: Watch) -> None:
-        """A test may be over before the next look. It runs even if the table is missing or busy."""
+        """Keep the packets of `nefia tunnel test` out of the counts.
+
+        This cannot wait for the next look, since the test may be over by then. If the table is
+        missing or busy, the test runs anyway.
+        """
         probes = tunnel.probes.addresses()
         with suppress(OSError), self._clock.deadline_scope(self._clock.now() + POLL_SECONDS):
             await trio.to_thread.run_sync(

@@ -97,13 +97,18 @@ def add(setup: Setup, name: str, subject: str) -> None:
 @pass_setup
 def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) -> None:
     """Change what binds all of a person's devices, later ones too."""
-    cleared = [name for name, none in (("group", ""), ("expires", NEVER)) if given[name] == none]
+    cleared = []
+    if given["group"] == "":
+        cleared.append("group")
+    if given["expires"] == NEVER:
+        cleared.append("expires")
     asked = {name: it for name, it in given.items() if it is not None and name not in cleared}
     if deleted := (*cleared, *(name.replace("-", "_") for name in unset)):
         asked["unset"] = deleted
     if not asked:
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
-    _report(answer := setup.answer(api.PersonSet(who, **asked)))
+    answer = setup.answer(api.PersonSet(who, **asked))
+    _report(answer)
     if answer.result.regrouped:
         note(f"This has changed the group of these devices: {', '.join(answer.result.regrouped)}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
@@ -117,7 +122,8 @@ def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) 
 @pass_setup
 def suspend(setup: Setup, who: str) -> None:
     """End a person's connections, sign-ins and invitations, and keep them out until resume."""
-    _report(answer := setup.answer(api.PersonSuspend(who)))
+    answer = setup.answer(api.PersonSuspend(who))
+    _report(answer)
     require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
@@ -127,7 +133,8 @@ def suspend(setup: Setup, who: str) -> None:
 @pass_setup
 def resume(setup: Setup, who: str) -> None:
     """Admit a suspended or removed person again."""
-    _report(answer := setup.answer(api.PersonResume(who)))
+    answer = setup.answer(api.PersonResume(who))
+    _report(answer)
     require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
@@ -140,7 +147,8 @@ def remove(setup: Setup, who: str) -> None:
 
     The peers that they have admitted for others, or that have the same owner, are listed and stay.
     """
-    _report(answer := setup.answer(api.PersonRemove(who)))
+    answer = setup.answer(api.PersonRemove(who))
+    _report(answer)
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
     note("Their logged connections stay. `nefia tunnel log erase WHO` deletes those.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
@@ -244,11 +252,11 @@ def unassign(setup: Setup, device: str, service: str) -> None:
 
 
 def _report(answer: Answer[api.PersonDetail]) -> None:
-    detail, who = answer.result, answer.result.person
+    detail = answer.result
+    who = answer.result.person
     if not show_data(answer):
-        line(
-            f"{who.name} ({who.id}) is {who.state}{' by the provider' * (who.state == 'refused')}."
-        )
+        by_whom = " by the provider" if who.state == "refused" else ""
+        line(f"{who.name} ({who.id}) is {who.state}{by_whom}.")
         facts = {
             "Group": who.group,
             "Expires": who.expires_at,
@@ -264,7 +272,9 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
             line(f"  {device.name} of {device.service} {_access_of(device)}.")
         if detail.admitted:
             more = detail.admitted_count - len(detail.admitted)
-            names = ", ".join(detail.admitted) + f" and {more} more" * bool(more)
+            names = ", ".join(detail.admitted)
+            if more:
+                names += f" and {more} more"
             line(f"They have admitted these peers, which do not end with them: {names}.")
         if detail.same_owner:
             names = ", ".join(detail.same_owner)
@@ -280,4 +290,5 @@ def _access_of(device: api.PersonDevice) -> str:
     why = (
         f"in the {device.group_from}'s group {device.group}" if device.group else "without a group"
     )
-    return f"may reach {reach}, {why}" + f", until {device.expires_at}" * bool(device.expires_at)
+    until = f", until {device.expires_at}" if device.expires_at else ""
+    return f"may reach {reach}, {why}{until}"

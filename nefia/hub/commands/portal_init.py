@@ -17,6 +17,7 @@ from nefia.hub.commands.tunnel_init import add_services
 
 if TYPE_CHECKING:
     from nefia.config import Config
+    from nefia.config.schema.portal import PortalConfig
 
 NAME = "portal"
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
@@ -54,8 +55,11 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
 
     if (cert is None) != (key is None):
         raise click.UsageError(f"{'--key' if cert else '--cert'} is missing.")
-    directory, email, ca = (keys.pop(f"acme_{each}") for each in ("directory", "email", "ca"))
-    if not (acme := keys.pop("acme")) and (directory or email or ca):
+    acme = keys.pop("acme")
+    directory = keys.pop("acme_directory")
+    email = keys.pop("acme_email")
+    ca = keys.pop("acme_ca")
+    if not acme and (directory or email or ca):
         raise click.UsageError("--acme is missing.")
     if not (acme or cert or keys["listen"]):
         raise InvalidArgument(
@@ -71,11 +75,13 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     originals: dict[Path, Path] = {}
 
     def copied(given: Path, copy: str) -> str:
+        """Return the path for nefia.yaml. A file that has to be copied is added to `files`."""
         path = given.absolute() if is_inside(config, given) else directory_of(config) / copy
         if path != given.absolute():
             if os.path.lexists(path):
                 raise Conflict(f"{path} exists already", hint="remove it, or name that file")
-            files[path], originals[path] = read_file(given), given
+            files[path] = read_file(given)
+            originals[path] = given
         return str(path)
 
     section: dict[str, Any] = {"name": NAME, "kind": "portal", "url": url}
@@ -95,14 +101,18 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
         *(f"Wrote {path}." for path in files),
         f"Added {NAME} to {config.path}.",
     )
-    way = f"open TCP port {(portal.listen or f':{portal.port}').rpartition(':')[2]}"
-    way += " and port 80" if acme else ""
     note(
-        f"Next: point {portal.host} at the hub's virtual IP, "
-        f"{way if portal.has_tls else f'have a proxy on each node pass it to {portal.listen}'}, "
+        f"Next: point {portal.host} at the hub's virtual IP, {_how_to_expose(portal, acme=acme)}, "
         "and run nefia config push, or reload a single node. Then nefia portal login NAME signs "
         "you in."
     )
+
+
+def _how_to_expose(portal: PortalConfig, *, acme: bool) -> str:
+    if not portal.has_tls:
+        return f"have a proxy on each node pass it to {portal.listen}"
+    port = portal.listen.rpartition(":")[2] if portal.listen else portal.port
+    return f"open TCP port {port} and port 80" if acme else f"open TCP port {port}"
 
 
 def _require_working(originals: Mapping[Path, Path], config: Config) -> None:

@@ -135,19 +135,28 @@ def init(
         raise InvalidArgument("NAME names an interface: at most 15 letters, digits and _.-")
     if nat and no_nat:
         raise click.UsageError("--nat and --no-nat contradict each other.")
-    key, mtu, then = new_private_key(), None, "add NAME"
-    env, variables, replace = map(reach.pop, ("env", "variables", "replace"))
+    key = new_private_key()
+    mtu = None
+    then = "add NAME"
+    env = reach.pop("env")
+    variables = reach.pop("variables")
+    replace = reach.pop("replace")
     if source:
         if addresses:
             raise click.UsageError("--from takes no --network: the clients keep their addresses.")
         old = _read_wg_easy(source, env, variables, reach["endpoint"])
         for sentence in old.notes:
             note(sentence)
-        key, mtu, addresses = old.private_key, old.mtu, old.addresses
-        no_nat = no_nat or not (nat or old.has_nat)
+        key = old.private_key
+        mtu = old.mtu
+        addresses = old.addresses
+        if not nat and not old.has_nat:
+            no_nat = True
         nat = not no_nat
-        port, reach["endpoint"] = port or old.port, reach["endpoint"] or old.endpoint
-        more = [f"--env={env}"] * bool(env) + [f"--var={each}" for each in variables]
+        port = port or old.port
+        reach["endpoint"] = reach["endpoint"] or old.endpoint
+        more = [f"--env={env}"] if env else []
+        more += [f"--var={each}" for each in variables]
         then = shlex.join(["import", str(source), *more, "--service", name])
         if replace:
             _replace(setup, name, old, port, no_nat, **reach)
@@ -182,7 +191,8 @@ def _report(
     port: int,
     then: str,
 ) -> None:
-    names, own = [each["name"] for each in new], [*map(str, addresses)]
+    names = [each["name"] for each in new]
+    own = [*map(str, addresses)]
     show(
         {"file": file, "addresses": own, "port": port, "config": path, "services": names},
         f"Wrote {file} ({', '.join(own)}, UDP port {port}).",
@@ -234,7 +244,8 @@ def _replace(
     if any(place.values()):
         raise click.UsageError("--replace keeps the virtual IP and its interface.")
     config = setup.load()
-    tunnel, others = find_tunnel(config, name), _hubs(config.services)
+    tunnel = find_tunnel(config, name)
+    others = _hubs(config.services)
     in_file = [each.name for each in others.pop(name).peers]
     if peers := in_file or [each.name for each in all_peers(setup, name).result.peers]:
         raise Conflict(
@@ -311,7 +322,8 @@ def _free_addresses(
     """Choose the hub's addresses. Raises Conflict if a network is in use on this machine."""
     taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}
     taken |= {ip: link for ip, link in _own_addresses().items() if link != but}
-    taken |= {virtual_ip: "the virtual IP"} if virtual_ip else {}
+    if virtual_ip:
+        taken[virtual_ip] = "the virtual IP"
 
     def conflict(address: Interface) -> str:
         found = (ip for ip in taken if ip.version == address.version)
@@ -347,7 +359,11 @@ def _services(
 ) -> list[dict[str, Any]]:
     """Return the services to add. A virtual IP that is already in nefia.yaml is reused."""
     known = [ip for each in present for ip in each.ips]
-    source = str(virtual_ip.ip) if virtual_ip else known[0] if len(known) == 1 else None
+    source = None
+    if virtual_ip:
+        source = str(virtual_ip.ip)
+    elif len(known) == 1:
+        source = known[0]
     if source is None and endpoint is None:
         raise InvalidArgument(
             "nefia has to know where clients will reach the hub",

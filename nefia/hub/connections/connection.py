@@ -1,4 +1,9 @@
-"""What the next leader has to know about a connection, and whose connection it is."""
+"""What the next leader has to know about a connection, and whose connection it is.
+
+The leader copies its conntrack entries to the standbys, so that an SSH session through the hub
+survives a failover. Each copy names the devices at its two ends. So the next leader can tell if an
+address has gone to another device meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +21,19 @@ from nefia.linux.netlink import packed
 Path: TypeAlias = bytes
 """One direction of a connection, which conntrack calls a tuple: the protocol's number, the source
 and destination addresses, and the source and destination ports, each as it is in a packet."""
-IPV4_PATH_BYTES, IPV6_PATH_BYTES = 13, 37
+IPV4_PATH_BYTES = 13
+IPV6_PATH_BYTES = 37
 
-SEEN_REPLY, ASSURED = 0x2, 0x4
-"""Bits of a connection's `status`."""
-SYN_RECEIVED, ESTABLISHED, CLOSE_WAIT, LAST_ACK = 2, 3, 5, 6
-"""States of TCP. FIN_WAIT is 4. In that state and in CLOSE_WAIT, one side may still send."""
+# Bits of a connection's `status`.
+SEEN_REPLY = 0x2
+ASSURED = 0x4
+
+# States of TCP. FIN_WAIT is 4. In that state and in CLOSE_WAIT, one side may still send.
+SYN_RECEIVED = 2
+ESTABLISHED = 3
+CLOSE_WAIT = 5
+LAST_ACK = 6
+
 GATEWAY_LABEL = 126
 """The label of each connection that enters or leaves a replicated tunnel through the hub."""
 HUB_LABEL = 125
@@ -57,7 +69,7 @@ class Connection(Struct, array_like=True, gc=False):
 
     @property
     def device(self) -> str:
-        """The device against whose cap it counts."""
+        """The device against whose limit of copied connections it counts."""
         return self.opener or self.responder
 
     @property

@@ -56,19 +56,52 @@ MESSAGES_WITH_SMALL_BUFFERS = 64
 MAX_REPLACEMENTS = 3
 """How often an entry that is in the way is deleted. Each packet of its connection makes another."""
 
-_NEW, _GET, _DELETE = 0x100, 0x101, 0x102
-_ERROR, _DONE = 2, 3
-_EXCLUSIVE, _NESTED = 0x200, 0x8000
+# Types of messages.
+_NEW = 0x100
+_GET = 0x101
+_DELETE = 0x102
+_ERROR = 2
+_DONE = 3
+
+# Netlink's flags and socket options.
+_EXCLUSIVE = 0x200
+_NESTED = 0x8000
 _ALL_EVENTS = 0b111
-_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
-_ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8
-_NAT_DESTINATION, _ZONE, _LABELS = 13, 18, 22
-_TCP, _TCP_STATE, _TCP_SCALE_ORIGINAL, _TCP_SCALE_REPLY = 1, 1, 2, 3
-_TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY = 4, 5
+_SO_SNDBUFFORCE = 32
+_SO_RCVBUFFORCE = 33
+
+# Attributes of an entry.
+_ORIGINAL = 1
+_REPLY = 2
+_STATUS = 3
+_PROTOCOL_INFO = 4
+_NAT_SOURCE = 6
+_TIMEOUT = 7
+_MARK = 8
+_NAT_DESTINATION = 13
+_ZONE = 18
+_LABELS = 22
+
+# Attributes within `_PROTOCOL_INFO`.
+_TCP = 1
+_TCP_STATE = 1
+_TCP_SCALE_ORIGINAL = 2
+_TCP_SCALE_REPLY = 3
+_TCP_FLAGS_ORIGINAL = 4
+_TCP_FLAGS_REPLY = 5
+
+# A bit of `_STATUS`.
 _CONFIRMED = 0x8
-_WINDOW_SCALE, _SACK, _CLOSE_BEGUN, _LIBERAL = 0x01, 0x02, 0x04, 0x08
+
+# Conntrack's flags for each direction of TCP.
+_WINDOW_SCALE = 0x01
+_SACK = 0x02
+_CLOSE_BEGUN = 0x04
+_LIBERAL = 0x08
+
 _LARGEST_SCALE = 14
-_GENERIC_BYTES, _HEADER_BYTES = 4, 16
+_GENERIC_BYTES = 4
+_HEADER_BYTES = 16
 _TUPLES = {
     48: struct.Struct("8x4s4x4s8xc7x2s6x2s2x"),
     72: struct.Struct("8x16s4x16s8xc7x2s6x2s2x"),

@@ -107,7 +107,8 @@ class Copy:
 
     def _follows(self, batch: Batch) -> bool:
         """A batch whose sender has given up on it may still arrive, after later ones."""
-        stream, present = (batch.term, batch.stream), (self.term, self._stream)
+        stream = (batch.term, batch.stream)
+        present = (self.term, self._stream)
         if stream > present and batch.number == 0:
             self.term, self._stream = stream
             self._unconfirmed = set(self.connections)

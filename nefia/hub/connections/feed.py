@@ -1,7 +1,11 @@
-"""Sends a tunnel's connections to one standby.
+"""Sends a tunnel's conntrack entries to one standby, so that they survive a failover.
 
-Only one batch is under way at a time, on the connection for calls, which heartbeats do not use. A
-connection that changes several times before its turn is sent once, as it is then.
+The entries go in a *stream* of numbered batches: first all entries, and then the changes. If the
+standby has restarted or has fallen too far behind, a new stream begins. A `Path`, conntrack's
+tuple, identifies each entry.
+
+Only one batch is under way at a time, on the members' connection for calls, which heartbeats do not
+use. An entry that changes several times before its turn is sent once, as it is then.
 """
 
 from __future__ import annotations
@@ -20,9 +24,10 @@ from nefia.hub.connections.connection import Path
 from nefia.hub.connections.copy import BATCH_SIZE, Batch, Receipt
 from nefia.hub.connections.ledger import Ledger
 
-PROBE_SECONDS, IDLE_PROBE_SECONDS = 1.0, 10.0
-"""The longest pause between batches, with connections and without. Only an answer shows that a
-standby has restarted, and has lost its copy."""
+PROBE_SECONDS = 1.0
+"""The longest pause between batches. Only an answer shows that a standby has lost its copy."""
+IDLE_PROBE_SECONDS = 10.0
+"""The longest pause while there is no connection to copy."""
 RETRY_SECONDS = 0.5
 STUCK_SECONDS = 0.25
 """A hand-over does not wait for a standby that has owed its answer for this long."""
@@ -147,7 +152,8 @@ class Feed:
         if not batch.is_complete:
             self.behind_since = min(self.behind_since, self._clock.now())
         count = len(copied)
-        began = self._asked_at = self._clock.now()
+        began = self._clock.now()
+        self._asked_at = began
         try:
             receipt = await self._send(batch)
         except NefiaError as error:

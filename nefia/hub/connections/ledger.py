@@ -1,4 +1,12 @@
-"""The leader's list of a tunnel's connections. It decides which of them the standbys get."""
+"""The leader's list of a tunnel's connections. It decides which of them the standbys get.
+
+The ledger *tracks* the conntrack entries of the tunnel's devices, by their `Path` (conntrack's
+tuple). An entry is also *copied* to the standbys if the next leader could continue its connection.
+An SSH session that NAT sends from the virtual IP is copied. A DNS query is not, and neither is a
+connection that NAT sends from this node's own address.
+
+*Caps* limit the copies of each device and of the whole tunnel.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +26,10 @@ DEVICES_TO_FILL = 16
 MAX_TRACKED = TABLE_PER_COPY * MAX_COPIES
 MAX_FILLED = 1000
 """The most connections that one call of `fill_room` copies, so that it delays no heartbeat."""
-CROWDED, NEARLY_FULL = 3 / 4, 7 / 8
-"""The fractions of the conntrack table at which some devices are refused, and then all."""
+CROWDED = 3 / 4
+"""With the conntrack table this full, the devices above their cap are refused."""
+NEARLY_FULL = 7 / 8
+"""With the table this full of entries that the kernel would keep, all devices are refused."""
 
 K = TypeVar("K")
 
@@ -120,7 +130,8 @@ class Ledger:
     def refusal(self, entries: int, capacity: int) -> Refusal:
         """Say who must be refused so that the conntrack table keeps room for the members.
 
-        Only entries that hold their place can be a reason to refuse everybody. A scan makes others.
+        A port scan fills the table with unanswered entries, which the kernel drops when it needs
+        room. So only the entries that it would keep are a reason to refuse everybody.
         """
         if self._holding_count >= NEARLY_FULL * capacity:
             return Refusal(of_all=True)

@@ -1,4 +1,12 @@
-"""What a leader does for a tunnel's connections while the tunnel runs."""
+"""The leader's side of copying a running tunnel's open connections to the standbys.
+
+A `Tracker` reads the kernel's conntrack events into a `Ledger`, which decides what is copied. For
+each standby, a `Feed` sends the ledger's changes. `Serving` runs these parts, and reports their
+problems in status.
+
+If the conntrack table is filling up, the members could soon not connect to each other. A *refusal*
+then keeps the busiest devices, or all devices, from opening more connections.
+"""
 
 from __future__ import annotations
 
@@ -113,7 +121,8 @@ class Serving:
         def names(keys: frozenset[str] | list[str]) -> str:
             return listed(sorted(peers[key].name for key in keys if key in peers))
 
-        service, ledger = self._service, self.ledger
+        service = self._service
+        ledger = self.ledger
         if self.tracker.error:
             yield gateways.ConnectionsAtRisk(service, self.tracker.error)
             return
@@ -169,7 +178,8 @@ class Serving:
             self._refuse(self.ledger.refusal(conntrack.entry_count(), conntrack.capacity()))
 
     def _refuse(self, wanted: Refusal) -> None:
-        present, now = self._refusal, self._clock.now()
+        present = self._refusal
+        now = self._clock.now()
         if now < self._refused_at + REFUSAL_SECONDS:
             wanted = Refusal(wanted.devices | present.devices, wanted.of_all or present.of_all)
         if wanted != present:

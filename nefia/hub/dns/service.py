@@ -24,7 +24,7 @@ from nefia.services.interface import GuardedService, Tenure
 from nefia.state.records import TunnelDns
 
 STOP_SECONDS = 0.2
-"""It has nothing to save, and a switchover waits for it."""
+"""dnsmasq has nothing to save, and a switchover waits for it."""
 READY_POLL_SECONDS = 0.02
 FOLLOW_SECONDS = 0.25
 CHECK_SECONDS = 1.0
@@ -57,9 +57,9 @@ class DnsService:
         )
         self._inner = guarded(self.config)
         self.dns = dns
-        """The settings that the files have."""
+        """The settings from which dnsmasq's files were written."""
         self._admission: object = None
-        """The tunnel's admission that the files have."""
+        """The tunnel's `Admission`, its admitted peers, from which the files were written."""
         self._files: dict[str, str] = {}
         self._pid = 0
         self._failed_upstreams: dict[upstreams.Upstream, str] = {}

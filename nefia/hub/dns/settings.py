@@ -1,4 +1,8 @@
-"""Works out the settings that a request asks for, and refuses those that would break names."""
+"""Works out the hub's new DNS settings for `nefia tunnel dns on`, `name` and `unname`.
+
+It refuses settings that would break name resolution. For example, the devices' domain must not
+contain the hub's public name, or the devices would no longer find the hub.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ FIRST_COMMAND = "nefia tunnel dns on --upstream ADDRESS"
 
 
 def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelDns:
-    """Raises InvalidArgument, InvalidConfiguration and TooLarge."""
+    """Merge the request into the present settings.
+
+    Raises InvalidArgument, InvalidConfiguration and TooLarge.
+    """
     own = [str(it.ip) for it in sorted(directory.hub.addresses, key=lambda it: it.version)]
     if not own:
         hint = "write an Address into its file"
@@ -71,7 +78,7 @@ def _require_harmless_domain(domain: str, hub: Hub) -> None:
 
 
 def with_server(directory: PeerDirectory, asked: api.DnsName) -> TunnelDns:
-    """Raises Conflict and TooLarge."""
+    """Set a server's name, or delete it if it has no addresses. Raises Conflict and TooLarge."""
     names = directory.dns_names
     if names is None:
         raise Conflict(f"{directory.service} does not answer DNS", hint=f"run {FIRST_COMMAND}")

@@ -1,4 +1,8 @@
-"""Judges the forward chains of an operator's own ruleset, which nefia does not change."""
+"""Judges the forward chains of an operator's own ruleset, which nefia does not change.
+
+If such an nftables chain drops the tunnel's packets, nefia can only warn, and print the command
+that would admit them. The rules are judged by their text in `nft list chain`.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,8 @@ class Exposure:
 
     async def run(self) -> None:
         while True:
-            versions, due = self._versions(), self._clock.now() + RECHECK_SECONDS
+            versions = self._versions()
+            due = self._clock.now() + RECHECK_SECONDS
             self.notices = await self._find(versions, due) if versions else []
             while self._clock.now() < due and versions == self._versions():
                 await tick(self._clock, POLL_SECONDS)

@@ -21,7 +21,8 @@ from nefia.linux.nftables import INET, Chain
 
 CHAIN = Chain(INET, "firewalld", "filter_FORWARD")
 """With its older back end, firewalld has no such chain, and `iptables` admits the tunnel."""
-ZONE, POLICY = "nefia", "nefia-gateway"
+ZONE = "nefia"
+POLICY = "nefia-gateway"
 
 _BUS = "org.fedoraproject.FirewallD1"
 _PATH = "/org/fedoraproject/FirewallD1"

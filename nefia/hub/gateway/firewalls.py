@@ -1,4 +1,9 @@
-"""One pass over the machine's firewalls, which admits a tunnel or withdraws it."""
+"""One pass over the machine's firewalls, which admits a tunnel or withdraws it.
+
+A forwarded packet has to pass every firewall. nefia adds its own rules to iptables and firewalld.
+It does not change other nftables chains, but reports each as an `Obstacle`, with the command that
+would open it.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +102,8 @@ async def withdraw(interface: str, present: Collection[Chain], run: Execute) -> 
         try:
             await tool.withdraw(interface)
         except OSError as error:
-            errors += [str(error)] * (not iptables.is_foreign(error))
+            if not iptables.is_foreign(error):
+                errors.append(str(error))
     return errors
 
 

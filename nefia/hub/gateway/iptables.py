@@ -33,7 +33,7 @@ _OURS = "-m comment --comment nefia-gateway -j ACCEPT"
 _DEFAULT = re.compile(
     r"(-m comment --comment (\S+|\".*\") )?-j (DROP|REJECT\b.*|ufw6?-after-logging-forward)"
 )
-"""The first rule of a default. ufw logs there what it is going to drop."""
+"""A rule that drops all remaining packets, or ufw's rule that logs them before the drop."""
 
 
 Pause: TypeAlias = Callable[[], Awaitable[None]]
@@ -65,7 +65,9 @@ class Iptables:
             changes = _changes(interface, listing)
             if changes and pause and self._is_legacy:
                 await pause()
-                if listing != (listing := await self._list()):
+                before_pause = listing
+                listing = await self._list()
+                if listing != before_pause:
                     continue
             for change in changes:
                 await self._run(*change.split())
@@ -133,7 +135,8 @@ def legacy_programs(versions: Collection[int]) -> Iterator[str]:
 
 def _changes(interface: str, listing: list[str]) -> list[str]:
     """Return the arguments of each call that it takes to put the tunnel's rules in their place."""
-    (policy, rules), ours = _forward(listing), _rules_of(interface)
+    policy, rules = _forward(listing)
+    ours = _rules_of(interface)
     end = next((at for at, rule in enumerate(rules) if _DEFAULT.fullmatch(rule)), len(rules))
     is_needed = policy == "DROP" or end < len(rules)
     # The rules of other gateways may be in between.

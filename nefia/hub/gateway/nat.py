@@ -1,4 +1,11 @@
-"""Works out a gateway's NAT from its settings, and from this machine's addresses and sockets."""
+"""Works out a gateway's NAT from its settings, and from this machine's addresses and sockets.
+
+Packets that leave by a link with a virtual IP from `nat_source` get that source address, which
+moves with the hub. On any other link they are *masqueraded*, and get this node's own address.
+
+The ports on which this machine listens are collected too, since NAT must not give such a port to a
+peer's connection (see `table`).
+"""
 
 from __future__ import annotations
 
@@ -24,8 +31,10 @@ from nefia.linux.netlink import (
 )
 
 CHALLENGE_PORT = 80
-_NETLINK_SOCK_DIAG, _BY_FAMILY = 4, 20
-_DIAG_REQUEST, _DIAG_ANSWER = struct.Struct("=BB2xI48x"), struct.Struct(">4xH2x16s")
+_NETLINK_SOCK_DIAG = 4
+_BY_FAMILY = 20
+_DIAG_REQUEST = struct.Struct("=BB2xI48x")
+_DIAG_ANSWER = struct.Struct(">4xH2x16s")
 _LISTENING = {socket.IPPROTO_TCP: 10, socket.IPPROTO_UDP: 7}
 """The state of a socket that takes packets from anybody: LISTEN, and for UDP, CLOSE."""
 _LOOPBACK = {socket.AF_INET: b"\x7f", socket.AF_INET6: packed("::1")}

@@ -1,4 +1,9 @@
-"""Says which of a gateway's connections end at a failover, since they have a node's own address."""
+"""Says which of a gateway's connections end at a failover, since they have a node's own address.
+
+A connection survives a failover only if its source address still works on the next leader. There
+are two notices. Either the peers use an *exit*, a link with an IP version, that has no virtual IP
+in `nat_source`. Or somebody else's NAT rule has overridden the source that nefia would give.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +22,10 @@ def of_running(
     routed: set[Exit],
     own_sources: Mapping[bytes, int],
 ) -> Iterator[GatewayLinkWithoutSource | GatewaySourceOverridden]:
-    """`routed` are the exits to the peers' networks, and `survey` is None without NAT.
+    """Yield the notices about a running gateway.
 
-    `own_sources` counts the open connections for each address that does not move.
+    `routed` are the exits to the networks that the peers reach. `survey` is None without NAT.
+    `own_sources` counts the open connections for each source address that does not move.
     """
     exits = survey.exits if survey else {}
     masqueraded = survey.masqueraded if survey else {}

@@ -54,13 +54,29 @@ from nefia.linux.netlink import IPV4_BYTES, attribute, attributes_in
 from nefia.linux.nftables import REGISTER, UNEQUAL, number
 
 PREFIX = "nefia_gateway/"
+
+# Priorities of the chains.
 _COUNTING = {"arrived": -10_000, "passed": 10_000}
-_MANGLE, _BEFORE_SOURCE_NAT, _AFTER_SOURCE_NAT, _AFTER_ALL_NAT = -150, 90, 110, 120
-_HUB_PORTS, _PORT_TYPE = "hub_ports", 13
-_FIRST_PORT, _LAST_PORT = 1024, 65_535
-_FIRST_PORT_REGISTER, _LAST_PORT_REGISTER = 2, 3
-_SOURCE_NAT, _FULLY_RANDOM = 0, 0x10
-_ROUTE_MSS, _TO_NETWORK_ORDER, _TCP_OPTION, _MSS_OPTION = 3, 1, 1, b"\2"
+_MANGLE = -150
+_BEFORE_SOURCE_NAT = 90
+_AFTER_SOURCE_NAT = 110
+_AFTER_ALL_NAT = 120
+
+_HUB_PORTS = "hub_ports"
+_PORT_TYPE = 13
+_FIRST_PORT = 1024
+_LAST_PORT = 65_535
+_FIRST_PORT_REGISTER = 2
+_LAST_PORT_REGISTER = 3
+
+# The kernel's numbers for NAT and for clamping the MSS.
+_SOURCE_NAT = 0
+_FULLY_RANDOM = 0x10
+_ROUTE_MSS = 3
+_TO_NETWORK_ORDER = 1
+_TCP_OPTION = 1
+_MSS_OPTION = b"\2"
+
 _EXPRESSIONS = 4
 _PORT = struct.Struct(">H")
 

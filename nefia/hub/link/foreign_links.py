@@ -1,6 +1,7 @@
 """Notices a link that has a tunnel's name, but belongs to somebody else.
 
-The node is then not eligible, and none of the tunnel's rules may apply to that link.
+A standby may have a `wg0` of its own, for a backup VPN. The hub's `wg0` could not start there, so
+the node is not eligible to lead. And the hub's rules must not apply to that *foreign* link.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from nefia.hub.link.device import link_index
 from nefia.services.checks.eligibility import Condition
 
 INTERVAL_SECONDS = 3.0
-FAILURES, SUCCESSES = 1, 1
+FAILURES = 1
+SUCCESSES = 1
 MAX_THREADS = 2
 """The most threads that wait for the kernel or a disk at a time."""
 
@@ -26,7 +28,9 @@ class ForeignLinks:
 
     def __init__(self) -> None:
         self._indexes: dict[str, int] = {}
+        """The interface index of each foreign link, by name. A new link gets a new index."""
         self._started: dict[str, int | None] = {}
+        """The index of each link that this daemon has started, by name."""
         self._threads = trio.CapacityLimiter(MAX_THREADS)
 
     def adopt(self, interface: str) -> None:
@@ -36,7 +40,9 @@ class ForeignLinks:
     def includes(self, interface: str) -> bool:
         """Return True if the link that has this name now was found to be foreign."""
         found = self._indexes.get(interface)
-        return found not in (None, self._started.get(interface)) and found == link_index(interface)
+        if found is None or found == self._started.get(interface):
+            return False
+        return found == link_index(interface)
 
     async def look_for(self, config: WireguardConfig) -> str:
         """Return a clause if the tunnel's name is taken, or "". Raises OSError."""

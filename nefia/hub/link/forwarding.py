@@ -1,4 +1,9 @@
-"""The kernel's IP forwarding, and what a hub's own hooks do to make it a router."""
+"""Turns on the kernel's IP forwarding, and finds out where a hub lacks it.
+
+Some hubs set up forwarding and NAT by *hooks*, the PreUp and PostUp commands of their WireGuard
+file. This module also recognizes such hooks, and notices when a firewall's reload has deleted their
+NAT.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +22,14 @@ from nefia.linux import nftables as nft
 from nefia.state.tunnels.validation import is_host
 
 SYSCTLS = Path("/proc/sys/net")
-ROUTES, MAX_ROUTES_READ = Path("/proc/net/route"), 1000
+ROUTES = Path("/proc/net/route")
+MAX_ROUTES_READ = 1000
 IPV4_FORWARDING = "net.ipv4.ip_forward"
 RECORDS = Path("/run/nefia-forwarding")
 """Has a file for each IP version that nefia has turned on. A reboot ends it with the sysctls."""
 DOCKER_DAEMONS = ("dockerd", "/snap/docker/current/bin/dockerd")
-_IPV4_SWITCH, _IPV6_SWITCH = "ipv4/ip_forward", "ipv6/conf/all/forwarding"
+_IPV4_SWITCH = "ipv4/ip_forward"
+_IPV6_SWITCH = "ipv6/conf/all/forwarding"
 _IPV4_OF_NEW_LINKS = "ipv4/conf/default/forwarding"
 
 
@@ -109,7 +116,8 @@ def forwarding_off(
         4: (f"ipv4/conf/{interface}/forwarding", IPV4_FORWARDING),
         6: (_IPV6_SWITCH, "net.ipv6.conf.all.forwarding"),
     }
-    off = [switches[each][1] for each in sorted(versions) if _is_off(switches[each][0])]
+    needed = [switches[each] for each in sorted(versions)]
+    off = [name for path, name in needed if _is_off(path)]
     if gateway and 4 in versions and IPV4_FORWARDING not in off:
         off += _closed_uplinks(interface)
     return off
@@ -125,7 +133,8 @@ def _closed_uplinks(interface: str) -> list[str]:
         # A router may have a million routes. The kernel lists the default ones first.
         rows = [line.split() for line in islice(table, 1, MAX_ROUTES_READ)]
     masks = [(row[0], int(row[7], 16)) for row in rows if row[0] not in (interface, "*")]
-    links = {link for link, mask in masks if not mask} or {link for link, _ in masks}
+    with_default_route = {link for link, mask in masks if not mask}
+    links = with_default_route or {link for link, _ in masks}
     if not all(_is_off(f"ipv4/conf/{link}/forwarding") for link in links):
         return []
     return [f"net.ipv4.conf.{link.replace('.', '/')}.forwarding" for link in sorted(links)]
@@ -176,7 +185,8 @@ class HookNat:
         if self._chains is None:
             self._chains = chains
         # Other hooks may have used iptables-legacy, which no reload of nftables affects.
-        is_gone = bool(self._chains or self._table) and not {*chains} & {*self._chains}
+        was_in_nftables = bool(self._chains or self._table)
+        is_gone = was_in_nftables and set(chains).isdisjoint(self._chains)
         # Docker's rules have no expression of this name, since iptables writes them.
         self.is_gone = is_gone and not any(b"masq\0" in each for each in rules.values())
 

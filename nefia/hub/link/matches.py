@@ -1,4 +1,8 @@
-"""The nftables expressions that several of a hub's tables use."""
+"""The nftables expressions that several of a hub's tables use.
+
+Each expression is a string of netlink bytes, and `+` joins them into a rule. For example,
+`comes_from("wg0") + IS_NEW` is nft's `iifname "wg0" ct state new`.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +13,18 @@ import sys
 from nefia.linux import nftables as nft
 from nefia.linux.nftables import EQUAL, REGISTER, UNEQUAL, number
 
-SYN, RST, ACK = 0x02, 0x04, 0x10
+SYN = 0x02
+RST = 0x04
+ACK = 0x10
 LABEL_BYTES = 16
-CT_STATE, CT_DIRECTION, CT_STATUS, CT_LABELS = 0, 1, 2, 13
+CT_STATE = 0
+CT_DIRECTION = 1
+CT_STATUS = 2
+CT_LABELS = 13
 
-_INPUT_NAME, _OUTPUT_NAME, _VRF_MEMBER_NAME = 6, 7, 34
+_INPUT_NAME = 6
+_OUTPUT_NAME = 7
+_VRF_MEMBER_NAME = 34
 _NAME_BYTES = 16
 _TCP_FLAGS_AT = 13
 _BITS = struct.Struct("=I")

@@ -1,6 +1,8 @@
 """Decides which peers may leave the link for a moment, so that they can be called again.
 
-WireGuard calls a peer at most every 5 s, but a peer that was removed and added is called at once.
+After a failover, the new hub *calls* each peer: it starts a handshake. If that packet is lost,
+WireGuard waits 5 s before it sends another. But a peer that is removed and added again is called at
+once.
 """
 
 from __future__ import annotations

@@ -11,10 +11,18 @@ from typing import NamedTuple
 from nefia.linux.netlink import IPV4_BYTES, Netlink, attribute, attributes_in, message
 
 # linux/rtnetlink.h, linux/if_link.h and linux/if.h.
-_GET_LINK, _GET_ROUTE, _FIB_MATCH = 18, 26, 0x2000
-_DESTINATION, _OUTGOING_LINK, _NAME, _LINK_INFO, _KIND = 1, 4, 3, 18, 1
-_UP, _LOWER_UP = 0x1, 0x10000
-_ROUTE, _LINK = struct.Struct("=BB6xI"), struct.Struct("=4xiI4x")
+_GET_LINK = 18
+_GET_ROUTE = 26
+_FIB_MATCH = 0x2000
+_DESTINATION = 1
+_OUTGOING_LINK = 4
+_NAME = 3
+_LINK_INFO = 18
+_KIND = 1
+_UP = 0x1
+_LOWER_UP = 0x10000
+_ROUTE = struct.Struct("=BB6xI")
+_LINK = struct.Struct("=4xiI4x")
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL, errno.EOPNOTSUPP)
 """There is none, it is `unreachable`, `prohibit` or `blackhole`, or the kernel lacks IPv6."""
 
@@ -56,7 +64,8 @@ def link_state(netlink: Netlink, index: int) -> LinkState | None:
         if error.errno == errno.ENODEV:
             return None
         raise
-    flags, values = _LINK.unpack_from(answer)[1], attributes_in(answer[_LINK.size :])
+    flags = _LINK.unpack_from(answer)[1]
+    values = attributes_in(answer[_LINK.size :])
     name = values[_NAME].rstrip(b"\0").decode(errors="replace")
     fault = f"{name} has no carrier" if flags & _UP else f"{name} is down"
     is_bridge = attributes_in(values.get(_LINK_INFO, b"")).get(_KIND) == b"bridge\0"

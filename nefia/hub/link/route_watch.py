@@ -11,7 +11,7 @@ from nefia.services.kernel_events import KernelEvents, route_events
 class RouteWatch:
     """Listens for any change of a route or a link on this machine, and for lost addresses.
 
-    While `interface` is missing, nothing counts as certain, since its routes cannot be right.
+    While `interface` is missing, its routes cannot be right, so each call reports a change.
     """
 
     def __init__(self, interface: str | None = None) -> None:

@@ -156,7 +156,8 @@ class _Table:
 
     async def route(self, networks: Collection[str]) -> None:
         """Make these the table's routes. A refused route does not affect the others."""
-        wanted, known_missing = {*networks} - self.left_to_hooks, self.missing
+        wanted = {*networks} - self.left_to_hooks
+        known_missing = self.missing
         lines = [
             f"route {verb} {network} {' '.join(self._where)}\n"
             for verb, due in (("del", self._present - wanted), ("add", wanted - self._present))

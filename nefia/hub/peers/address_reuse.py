@@ -2,6 +2,8 @@
 
 The leader searches in a thread, so that no node has to go through all peers while it applies an
 entry. The state still refuses an address that an active peer has.
+
+A `Span` is a network as two numbers, its first and its last address.
 """
 
 from __future__ import annotations
@@ -25,7 +27,8 @@ def reusable_addresses(directory: PeerDirectory, now: int) -> tuple[str, ...]:
 def former_holders(directory: PeerDirectory, public_key: str, networks: Iterable[str]) -> list[str]:
     """Return the names of the removed peers whose addresses this peer would newly get."""
     present = directory.records.get(public_key)
-    spans = [span_of(each) for each in {*networks} - {*(present.allowed_ips if present else ())}]
+    own = present.allowed_ips if present else ()
+    spans = [span_of(each) for each in set(networks) - set(own)]
 
     def is_inherited(address: str) -> bool:
         first, last = span_of(address)
@@ -40,7 +43,8 @@ def all_reusable(directory: PeerDirectory, now: int) -> list[str]:
 
     Expired and disabled peers keep theirs, since they may be admitted again.
     """
-    registry, defaults = directory.registry, directory.defaults
+    registry = directory.registry
+    defaults = directory.defaults
     if not defaults.reuse_after_ms:
         return []
 
@@ -53,7 +57,9 @@ def all_reusable(directory: PeerDirectory, now: int) -> list[str]:
     # An address that was reused has several records, and the last of them counts.
     used: dict[Span, float] = dict.fromkeys(map(span_of, directory.file.reserved), inf)
     for peer in registry.peers.values():
-        for span in map(span_of, peer.allowed_ips) if peer.service == directory.service else ():
+        if peer.service != directory.service:
+            continue
+        for span in map(span_of, peer.allowed_ips):
             used[span] = max(used.get(span, 0), used_until_ms(peer))
     latest_ms = now - defaults.reuse_after_ms
     taken = {span for span, until_ms in used.items() if until_ms > latest_ms}
@@ -62,8 +68,7 @@ def all_reusable(directory: PeerDirectory, now: int) -> list[str]:
     found = []
     for _, (number, end) in sorted((used[span], span) for span in used.keys() - taken):
         is_assignable = number == end and any(first < number < last for first, last in pools)
-        if is_assignable and taken.isdisjoint(
-            (number & ~mask, number | mask) for mask in host_masks
-        ):
+        enclosing_networks = ((number & ~mask, number | mask) for mask in host_masks)
+        if is_assignable and taken.isdisjoint(enclosing_networks):
             found.append(host_at(number))
     return found

@@ -1,4 +1,8 @@
-"""What the questions about access derive from all peers. They share it until the state changes."""
+"""Sorts a tunnel's devices into their groups, with each group's size, addresses and people.
+
+Requests such as `nefia tunnel access who` need these figures, and finding them takes a pass over
+all peers. So the requests share one `Census` until the state changes.
+"""
 
 from __future__ import annotations
 

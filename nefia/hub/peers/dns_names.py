@@ -52,7 +52,7 @@ def single_addresses(networks: Iterable[str]) -> list[str]:
 
 
 class Names:
-    """The names in one tunnel. `devices` has the name of each device that holds on to its own."""
+    """The DNS names in one tunnel. `devices` is the result of `PeerDirectory.held_names`."""
 
     def __init__(self, dns: TunnelDns, devices: Sequence[str]) -> None:
         self.dns = dns
@@ -73,12 +73,15 @@ class Names:
         return label in self._devices
 
     def is_contested(self, name: str) -> bool:
-        """Tell whether one of the devices meets a server or another device."""
+        """Tell whether an existing device has the same label as a server or another device."""
         label = label_of(name)
         return bool(label) and (self._devices[label] > 1 or self._has_server(label))
 
     def is_taken(self, name: str) -> bool:
-        """Tell the same of a new device. The very name of another device has its own rules."""
+        """Tell whether a new device would get the label of a server or another device.
+
+        A name that is exactly another device's is left to the check for duplicate peer names.
+        """
         label = label_of(name)
         if not label or name in self._names:
             return False

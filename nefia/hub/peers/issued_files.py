@@ -1,7 +1,11 @@
-"""Tells which lines of a device's file later settings have outdated.
+"""Tells which lines of a device's WireGuard file are outdated.
 
-The state has a checksum of each setting with which the file was made. It covers the setting, not
-the line, so neither a new leader's MTU nor a new version's layout outdates a file.
+An operator changes the default name server, but Ann's laptop keeps the file that it was given.
+nefia does not store that file. It stores a checksum of each setting with which the file was made,
+and so can tell that her `DNS` line is outdated.
+
+A checksum covers the setting, and not the line's text. So neither a new leader's MTU nor a new
+version's layout outdates a file.
 """
 
 from __future__ import annotations
@@ -32,12 +36,16 @@ class IssuedFiles:
     feature_level: int
 
     def outdated(self, peer: KnownPeer) -> tuple[str, ...]:
-        """Return the names of the lines that a new file would have otherwise."""
+        """Return the names of the lines that would differ in a new file."""
         issued = self.records.get((self.directory.service, peer.public_key))
         if issued is None or peer.state is PeerState.REMOVED or not self.directory.public_key:
             return ()
-        now, then = enumerate(self._checksums(peer).items()), issued.checksums
-        return tuple([line for n, (line, it) in now if not then.startswith(it, n * CHECKSUM_BYTES)])
+        lines = []
+        for position, (line, checksum) in enumerate(self._checksums(peer).items()):
+            offset = position * CHECKSUM_BYTES
+            if issued.checksums[offset : offset + CHECKSUM_BYTES] != checksum:
+                lines.append(line)
+        return tuple(lines)
 
     def name_servers(self, peer: KnownPeer) -> tuple[str, ...] | None:
         """Return the name servers in the file that the peer has, or None if nobody can tell."""
@@ -55,11 +63,13 @@ class IssuedFiles:
     def unknown(
         self, keys: Iterable[str], origin: str = "", *, again: bool = False
     ) -> list[IssuedFile]:
-        """Return present records for those of the cluster's peers that have none, or `again`.
+        """Return the records to commit for the peers whose file is not recorded yet.
 
+        The new records have the present settings. With `again`, existing records are replaced too.
         A record of an older version gains its name servers, unless they have changed already.
         """
-        directory, service = self.directory, self.directory.service
+        directory = self.directory
+        service = self.directory.service
         wanted = [(service, key) for key in keys if again or self._is_incomplete(key)]
         peers = filter(None, map(directory.registry.peers.get, wanted))
         made = [
@@ -88,11 +98,12 @@ class IssuedFiles:
 
     def _checksums(self, peer: KnownPeer) -> dict[str, bytes]:
         """The order and the values are stored, so they must not change."""
-        own, usual = peer.client, self.directory.defaults.client
-        routes, dns, mtu, keepalive = (
-            getattr(usual if getattr(own, name) is None else own, name)
-            for name in ("routes", "dns", "mtu", "keepalive")
-        )
+        own = peer.client
+        usual = self.directory.defaults.client
+        routes = usual.routes if own.routes is None else own.routes
+        dns = usual.dns if own.dns is None else own.dns
+        mtu = usual.mtu if own.mtu is None else own.mtu
+        keepalive = usual.keepalive if own.keepalive is None else own.keepalive
         return {
             "Address": _checksum(*filter(is_host, peer.allowed_ips)),
             "DNS": _checksum(",".join(dns or ())),
@@ -111,5 +122,5 @@ def _addresses_in(dns: tuple[str, ...] | None) -> tuple[str, ...]:
 
 @lru_cache(maxsize=64)
 def _checksum(*values: object) -> bytes:
-    """Their order does not count. Most peers share all but their addresses."""
+    """Ignores the values' order. It is cached, since most peers differ only in their addresses."""
     return crc32(" ".join(sorted({*map(str, values)})).encode()).to_bytes(CHECKSUM_BYTES)

@@ -1,4 +1,8 @@
-"""Describes a peer of a tunnel's file or of the cluster, and compares it with requests."""
+"""Describes a peer of a tunnel's file or of the cluster, and compares it with requests.
+
+A peer is either a `[Peer]` section in the hub's WireGuard file, or a record in the replicated
+state. `KnownPeer` gives both one form, for lists, searches and answers.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +21,13 @@ from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
 from nefia.state.tunnels.rule import PersonRecords, Terms
 
-FILE, CLUSTER = "file", "cluster"
-PEER_BYTES, NETWORK_BYTES, CHARACTER_BYTES = 1056, 48, 12
-"""Upper bounds on the size of a peer, a network and a character of a plain setting in JSON."""
+FILE = "file"
+CLUSTER = "cluster"
+
+# Upper bounds on the size in JSON of a peer, a network and a character of a plain setting.
+PEER_BYTES = 1056
+NETWORK_BYTES = 48
+CHARACTER_BYTES = 12
 
 
 @has_plain_settings
@@ -96,9 +104,11 @@ class KnownPeer:
         )
 
     def differences(self, asked: TunnelAdd) -> list[Difference]:
-        """Compare the settings that are given. A key or a lifetime only has to be there.
+        """Return how this peer differs from a request of `nefia tunnel add --if-needed`.
 
-        A client's setting counts only if the peer has its own: version 0.2 stored none.
+        Only the settings in the request are compared. For a preshared key or an expiry, it is
+        enough that the peer has one. A client setting is compared only if the peer has its own
+        value, since version 0.2 stored none.
         """
 
         def is_set(value: object) -> str:
@@ -116,7 +126,8 @@ class KnownPeer:
         }
         for name in PLAIN_SETTINGS:
             values[name] = str(getattr(self, name) or ""), str(getattr(asked, name) or "")
-        own, given = _texts(self.client), _texts(asked.client) if asked.client else {}
+        own = _texts(self.client)
+        given = _texts(asked.client) if asked.client else {}
         values |= {f"client.{name}": (own[name], given.get(name, "")) for name in own}
         for name in asked.unset:
             setting = f"client.{name}" if name in ClientSettings.__struct_fields__ else name

@@ -1,4 +1,9 @@
-"""The key that keeps a lost device's place until its link is used. Nobody has its private key."""
+"""The placeholder for the public key of a lost device.
+
+When a laptop is reported lost, its key is revoked at once. But the peer keeps its name and address
+until its owner opens the link for a new file. Meanwhile it has a random public key, whose private
+key nobody knows.
+"""
 
 from __future__ import annotations
 

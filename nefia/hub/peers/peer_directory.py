@@ -57,9 +57,13 @@ _BY_PRECEDENCE = (
 
 
 def command_for(service: str, peer: NewPeer, level: int) -> AddTunnelPeer:
-    """Build the command. One that needs feature level 3 gets it, to be refused for that cause."""
-    needs_it = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
-    return (AddTunnelPeerV3 if level >= AddTunnelPeerV3.level or needs_it else AddTunnelPeer)(
+    """Build the command that adds a peer, at the cluster's feature `level`.
+
+    A peer that needs level 3 always gets that level's command, so that a refusal names the cause.
+    """
+    needs_v3 = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
+    kind = AddTunnelPeerV3 if level >= AddTunnelPeerV3.level or needs_v3 else AddTunnelPeer
+    return kind(
         service=service,
         name=peer.name,
         public_key=peer.public_key,
@@ -119,9 +123,10 @@ class FilePeers:
     def overlapping(self, network: str) -> Iterator[tuple[str, KnownPeer]]:
         """Yield the networks that contain `network` or lie within it, each with its peer."""
         first, last = span_of(network)
-        protected = [(first & ~mask, first | mask) for mask in self._host_masks]
-        start, end = (bisect_left(self._spans, (at,)) for at in (first, last + 1))
-        for span in (*protected, *self._spans[start:end]):
+        enclosing = [(first & ~mask, first | mask) for mask in self._host_masks]
+        start = bisect_left(self._spans, (first,))
+        end = bisect_left(self._spans, (last + 1,))
+        for span in (*enclosing, *self._spans[start:end]):
             yield from self._by_span.get(span, ())
 
     @cached_property
@@ -208,7 +213,7 @@ class PeerDirectory:
         return [*held, *expired.difference(held)]
 
     def require_free_dns_name(self, name: str, key: str) -> None:
-        """Raise Conflict if this peer's new name would come to that of a server or another peer."""
+        """Raise Conflict if `name` would give this peer a DNS name that is taken."""
         former = self.records.get(key) or self.file.by_key.get(key)
         names = self.dns_names
         if names is None or (former and label_of(former.name) == label_of(name)):
@@ -224,8 +229,10 @@ class PeerDirectory:
         """Tell whether a new peer could not have this name. Raises Conflict."""
         if self.dns_names and self.dns_names.is_taken(name):
             return True
-        name, taken = self.spelled(name), (PeerState.ACTIVE, PeerState.DISABLED)
-        named, now = [peer for peer in self.peers if peer.name == name], self.registry.time_ms
+        name = self.spelled(name)
+        taken = (PeerState.ACTIVE, PeerState.DISABLED)
+        named = [peer for peer in self.peers if peer.name == name]
+        now = self.registry.time_ms
         # A device that has expired only with its person keeps its name.
         own = [self.records[peer.public_key].state(now) for peer in named if peer.identity]
         return PeerState.ACTIVE in own or any(peer.state in taken for peer in named)

@@ -51,14 +51,18 @@ class PeerSearch:
 
     def page(self, request: TunnelList, hub: HubState) -> tuple[Sequence[KnownPeer], str | None]:
         """Return the peers that the request asks for, and the cursor of the next page."""
-        texts = {name: composed(getattr(request, name)) for name in ("search", "owner")}
-        filters = replace(request, **texts, group=as_stored(request.group))
+        filters = replace(
+            request,
+            search=composed(request.search),
+            owner=composed(request.owner),
+            group=as_stored(request.group),
+        )
         if request.order:
             return self._sorted_page(filters, hub, request.order)
         cursor = request.cursor.removeprefix(_AMONG_CONNECTED)
         if not request.connected_first:
             found = self._passing(filters, hub, cursor, connected=request.connected or None)
-        elif request.cursor and request.cursor == cursor:
+        elif request.cursor and not request.cursor.startswith(_AMONG_CONNECTED):
             found = self._passing(filters, hub, cursor, connected=False)
         else:
             first = self._passing(filters, hub, cursor, connected=True)
@@ -66,8 +70,10 @@ class PeerSearch:
         page, more = page_of(found, request.limit)
         if not more:
             return page, None
-        is_marked = request.connected_first and page[-1].public_key in hub.connected
-        return page, _AMONG_CONNECTED * is_marked + page[-1].cursor
+        last = page[-1]
+        if request.connected_first and last.public_key in hub.connected:
+            return page, _AMONG_CONNECTED + last.cursor
+        return page, last.cursor
 
     def _sorted_page(
         self, filters: TunnelList, hub: HubState, order: Order
@@ -83,7 +89,10 @@ class PeerSearch:
     def _passing(
         self, filters: TunnelList, hub: HubState, cursor: str, *, connected: bool | None
     ) -> Iterator[KnownPeer]:
-        """Yield the peers that pass. Unless `connected` is None, only those that are so, or not."""
+        """Yield the peers after `cursor` that pass the filters.
+
+        `connected` selects the connected peers (True), the others (False), or both (None).
+        """
         if filters.connected and not connected:
             return
         start = bisect_right(self.peers, cursor, key=attrgetter("cursor"))

@@ -1,4 +1,8 @@
-"""Turns requests about the settings of peers and tunnels into commands of feature level 4."""
+"""Turns requests about a peer's settings, or a tunnel's defaults, into commands for the log.
+
+The settings are a peer's owner, group and expiry, and the *client* settings that go into its
+WireGuard file, such as routes and name servers. Most of them need feature level 4.
+"""
 
 from __future__ import annotations
 
@@ -110,7 +114,7 @@ def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
 
 
 def renaming(directory: PeerDirectory, asked: TunnelRename, *, is_retry: bool) -> AddTunnelPeerV4:
-    """Raises NotFound, InvalidArgument and Conflict."""
+    """Build the command that renames a peer. Raises NotFound, InvalidArgument and Conflict."""
     peer = require_in_cluster(directory, asked.new_name if is_retry else asked.name)
     name = directory.spelled(asked.new_name)
     # An expired peer keeps its name too, or it could not be renewed.
@@ -174,7 +178,7 @@ def addition_command(
 def defaults_command(
     directory: PeerDirectory, hub: Hub, request: TunnelSetDefaults
 ) -> SetTunnelDefaults:
-    """Raises InvalidArgument."""
+    """Build the command that changes a tunnel's defaults. Raises InvalidArgument."""
     command = SetTunnelDefaults(
         service=directory.service,
         client=client_settings(request.client),

@@ -1,4 +1,11 @@
-"""What the roster derives from all peers. Requests share it until the state changes."""
+"""Indexes of all people and their devices, with which `people.roster` lists and finds people.
+
+Not every person has a record. A guest may be named only by an invitation or by a device. So finding
+everybody takes a pass over all peers and grants, and requests share one index until the state
+changes.
+
+An *owner label* is the free text in a device's `owner`. It does not make the device anybody's.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +62,7 @@ class PeopleIndex:
 
     @cached_property
     def everybody(self) -> list[Person]:
+        """All people. A name comes from the record, a sign-in, an owner label or the subject."""
         names = {each.identity: each.name for each in self.records.values()}
         for grant in self.grants.values():
             if grant.kind is not GrantKind.USED_INVITATION and self.now < grant.expires_ms:
@@ -96,6 +104,7 @@ class PeopleIndex:
 
     @cached_property
     def by_admitter(self) -> dict[Identity | None, list[Device]]:
+        """The devices, by the person who has let each of them in."""
         return _grouped(self._live(), lambda device: device[1].admitted_by)
 
 

@@ -1,4 +1,8 @@
-"""A tunnel's access to the replicated state."""
+"""A tunnel's access to the replicated state.
+
+The tunnel's service reads its peers here. It also records *sightings*: each peer's last endpoint
+and handshake, by which the next leader reaches the peers after a failover.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ class TunnelStore(EndpointStore, Protocol):
         """Wait until this node applies more log entries."""
 
     def leads_in(self, term: int) -> bool:
-        """Tell whether the leadership in which the service was started in that term goes on."""
+        """Tell whether this node still leads in `term`, and no lapse has ended the service."""
 
     def usage(self) -> list[tuple[int, int, str]]:
         """See `Tunnels.usage`."""
@@ -77,17 +81,25 @@ class ReplicaTunnelStore:
         return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)
 
     def registry(self) -> PeerRegistry:
-        machine, members = self.replica.applier.machine, {}
+        machine = self.replica.applier.machine
+        members = {}
         for member in self.replica.raft.log.configuration.members:
             if network := _host_network(member.address):
                 members[network] = member.id
-        tunnels, now = machine.tunnels, machine.time_ms
-        peers, disabled = tunnels.table.records, tunnels.disabled.records
-        profiles = tunnels.profiles
-        settings = profiles.table.records, profiles.defaults.records, tunnels.access.table.records
-        next_ms, people = tunnels.next_expiry_ms(now), tunnels.people.records
-        dns = tunnels.of(TunnelDns).records
-        return PeerRegistry(peers, now, next_ms, members, disabled, *settings, people, dns)
+        tunnels = machine.tunnels
+        now = machine.time_ms
+        return PeerRegistry(
+            peers=tunnels.table.records,
+            time_ms=now,
+            next_expiry_ms=tunnels.next_expiry_ms(now),
+            members=members,
+            disabled=tunnels.disabled.records,
+            profiles=tunnels.profiles.table.records,
+            defaults=tunnels.profiles.defaults.records,
+            access=tunnels.access.table.records,
+            people=tunnels.people.records,
+            dns=tunnels.of(TunnelDns).records,
+        )
 
     async def applied(self) -> None:
         await self.replica.applier.applied.wait()

@@ -1,5 +1,8 @@
 """Answers questions about an access policy with a tunnel's present devices and people.
 
+`rules` says what each group may reach, `who` says who reaches a target, and `effect` says who gains
+and loses what by a change. `warnings` finds likely mistakes.
+
 Call it in a thread, since it goes through all peers.
 """
 
@@ -116,7 +119,7 @@ class Survey:
     def _unknown_name_servers(
         self, differences: Iterable[questions.Difference], wording: Wording
     ) -> Iterator[str]:
-        """Warn if a group loses port 53 somewhere, and nobody knows what some of its files name."""
+        """Warn if a group loses port 53 somewhere, and has devices with unknown name servers."""
         files = self.files
         if files is None:
             return

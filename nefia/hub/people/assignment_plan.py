@@ -1,5 +1,9 @@
 """Works out what a list of assignments would do, and which peers still need a person.
 
+An *assignment* gives a device to a person, such as `anns-laptop` to Ann. The device's group and
+expiry may change by that, so each `Step` of the plan shows them before and after. A device's *owner
+label* is only free text, from which a person is suggested.
+
 Call it in a thread, since it goes through all peers and people.
 """
 
@@ -29,7 +33,8 @@ class Step:
     public_key: str = ""
     person: Person | None = None
     is_same_human: bool = False
-    """A guest who is named after the device hands it to the person whom its owner label names."""
+    """The device stays in the same hands. For example, it goes from the guest "anns-laptop", whom
+    an invitation has named after the device, to Ann, whom its owner label names."""
 
 
 @define

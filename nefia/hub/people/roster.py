@@ -1,4 +1,4 @@
-"""Lists and finds people, including those whom only a device or a secret names."""
+"""Lists and finds people, even if only a device, an invitation or a sign-in names them."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Roster:
         return self.index.device_counts.copy()
 
     def with_same_owner(self, person: Person) -> list[str]:
-        """Return the peers that a label gives to this person, and that are not theirs."""
+        """Return the peers whose free-text `owner` suggests this person, but are not theirs."""
         who = person.identity
         # Removed devices count, since the list matters most after a removal.
         labels = set(self.index.owner_labels.get(who, ()))

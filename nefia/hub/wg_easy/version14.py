@@ -122,8 +122,10 @@ def _client(
         raise ValueError(f"in the client {fields.get('name') or id_!r}: {error}") from None
     kept = tuple(each for each in allowed if each not in EVERYTHING)
     peer = api.ImportedPeer(of.name, of.public_key, kept, of.pre_shared_key or "")
-    peer.disabled, peer.client = not of.enabled, defaults
-    (client := Client(peer)).expire_at(of.expired_at)
+    peer.disabled = not of.enabled
+    peer.client = defaults
+    client = Client(peer)
+    client.expire_at(of.expired_at)
     if len(kept) < len(allowed):
         client.notes.append("the default route through it is not kept")
     return client

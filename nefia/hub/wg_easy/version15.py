@@ -85,7 +85,8 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
             lacks_log = is_logged and not Path(f"{path.resolve()}-wal").stat().st_size
             hub = _only(db, "interfaces_table", _Interface)
             usual = _only(db, "user_configs_table", _Defaults)
-            hooks, rows = _only(db, "hooks_table", _Hooks), [*_rows(db, "clients_table", _Client)]
+            hooks = _only(db, "hooks_table", _Hooks)
+            rows = [*_rows(db, "clients_table", _Client)]
     except sqlite3.Error as error:
         raise ValueError(str(error).partition(" with text")[0]) from None  # That may be a key.
     families = 1 if environment.get("DISABLE_IPV6") == "true" else 2
@@ -97,7 +98,8 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
         notes.append(f"The routing table {quoted(hub.routing_table)} is not kept.")
     if environment.get("EXPERIMENTAL_AWG") == "true":
         notes.append("If the clients use AmneziaWG, they cannot connect without new files.")
-    routes, dns = _list(usual.default_allowed_ips), _list(usual.default_dns)
+    routes = _list(usual.default_allowed_ips)
+    dns = _list(usual.default_dns)
     return Server(
         private_key=hub.private_key,
         public_key=hub.public_key,
@@ -142,12 +144,14 @@ def _list(text: str | None) -> list[str]:
 
 
 def _client(row: _Client, hub: _Interface, usual: _Defaults, families: int) -> Client:
+    """Convert a client's row. `families` is 1 for IPv4 alone, and 2 with IPv6."""
     own = (f"{IPv4Address(row.ipv4_address)}/32", f"{IPv6Address(row.ipv6_address)}/128")
     behind = [each for each in server.networks(_list(row.server_allowed_ips)) if each not in own]
     networks = (*own[:families], *(each for each in behind if each not in EVERYTHING))
     peer = api.ImportedPeer(row.name, row.public_key, networks, row.pre_shared_key)
     peer.disabled = not row.enabled
-    (client := Client(peer)).expire_at(row.expires_at)
+    client = Client(peer)
+    client.expire_at(row.expires_at)
     if any(each in EVERYTHING for each in behind):
         client.notes.append("the default route through it is not kept")
     if is_endpoint(endpoint := (row.server_endpoint or "").lower()):
@@ -157,7 +161,8 @@ def _client(row: _Client, hub: _Interface, usual: _Defaults, families: int) -> C
     if row.pre_up or row.post_up or row.pre_down or row.post_down:
         client.notes.append("its hooks stay in its present file, but a new one will lack them")
     routes = _list(row.allowed_ips or usual.default_allowed_ips)
-    dns, limits = _list(row.dns or usual.default_dns), _list(row.firewall_ips)
+    dns = _list(row.dns or usual.default_dns)
+    limits = _list(row.firewall_ips)
     try:
         peer.client = server.settings(routes, dns, row.mtu, row.persistent_keepalive)
     except ValueError as error:
@@ -184,10 +189,16 @@ def _limit(client: Client, entries: list[str], families: int) -> None:
 
 def _rules(entry: str) -> list[Rule]:
     """Translate `10.1.0.0/16`, `10.1.0.5:443/tcp` or `[fd00::5]:53`. Raises ValueError."""
-    found = _LIMIT.fullmatch(entry)
-    [to] = server.networks([found[1] or found[2] if found else entry])
-    if "%" in to or (found and found[3] and not 0 < int(found[3]) <= ALL_PORTS[1]):
+    address = entry
+    port = None
+    protocol = None
+    if found := _LIMIT.fullmatch(entry):
+        in_brackets, bare, port, protocol = found.groups()
+        address = in_brackets or bare
+    [to] = server.networks([address])
+    if "%" in to or (port and not 0 < int(port) <= ALL_PORTS[1]):
         raise ValueError(entry)
-    if not (found and found[3]):
+    if not port:
         return [Rule(to)]
-    return [Rule(to, f"{int(found[3])}/{it}") for it in ("tcp", "udp") if found[4] in (it, None)]
+    protocols = [protocol] if protocol else ["tcp", "udp"]
+    return [Rule(to, f"{int(port)}/{each}") for each in protocols]

@@ -373,7 +373,8 @@ class _Path:
         return remedy
 
     def _how_to_route(self, address: str) -> str:
-        device, defaults = self._probe.device, self._probe.hub.defaults
+        device = self._probe.device
+        defaults = self._probe.hub.defaults
         present = device.client.routes if device else None
         if present is None and defaults:
             present = defaults.client.routes

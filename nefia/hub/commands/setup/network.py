@@ -19,7 +19,8 @@ from nefia.config.tunnel.wg_quick import Interface
 from nefia.hub.commands.new_tunnel import DEFAULT_ADDRESSES
 
 IP_SECONDS = 5.0
-ANSWER_SECONDS, POLL_SECONDS = 1.2, 0.3
+ANSWER_SECONDS = 1.2
+POLL_SECONDS = 0.3
 DISCARD_PORT = 9
 
 
@@ -41,7 +42,8 @@ def parse_own_address(text: str) -> Interface:
 
 def parse_virtual_ip(text: str) -> Interface:
     """Return the address with the prefix of its network. Raises ValueError unless it is free."""
-    given, own = ip_interface(text), own_addresses()
+    given = ip_interface(text)
+    own = own_addresses()
     ip = given.ip
     if any(ip == each.ip for each in own):
         raise ValueError(
@@ -129,7 +131,8 @@ def free_udp_port(first: int) -> int:
 
 def is_answered(address: Interface) -> bool:
     """A packet makes the kernel ask for its neighbour, which answers even behind a firewall."""
-    ip, family = str(address.ip), socket.AF_INET if address.version == 4 else socket.AF_INET6
+    ip = str(address.ip)
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     _ip("neighbour", "flush", "to", ip)
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.sendto(b"", (ip, DISCARD_PORT))

@@ -74,6 +74,7 @@ class Answers:
         return {"enabled": True, "node_id": self.node_id or "node-1", **places}
 
     def tunnel_options(self) -> list[str]:
+        """Return the arguments for `nefia tunnel init`."""
         name = _tunnel_name(self.tunnel)
         if self.port:
             _require_free_port(self.port)
@@ -144,7 +145,9 @@ class Answers:
                 )
                 self.key = self._get("key", "The file of its private key", _parse_file)
         passed = self._passed("acme_directory", "acme_email", "acme_ca", "cert", "key")
-        return [url, *["--acme"] * self.acme, *passed]
+        if self.acme:
+            return [url, "--acme", *passed]
+        return [url, *passed]
 
     def _name(self, proposed: str | None = None) -> str:
         if not self.may_ask:
@@ -154,6 +157,7 @@ class Answers:
         return self.name
 
     def _passed(self, *names: str) -> list[str]:
+        """Return `--name=value` for each of these options that has a value."""
         return [f"{_flag(name)}={value}" for name in names if (value := getattr(self, name))]
 
     def _get(

@@ -60,7 +60,8 @@ def set_up(setup: Setup, answers: Answers) -> None:
         try:
             _bring_up(setup, config, answers)
         except NefiaError as error:
-            error.changed, error.message = True, f"the set-up is partly done: {error.message}"
+            error.changed = True
+            error.message = f"the set-up is partly done: {error.message}"
             again = "nefia setup with the same options then continues from here"
             error.hint = f"{error.hint or 'correct that'}; {again}"
             raise
@@ -69,7 +70,8 @@ def set_up(setup: Setup, answers: Answers) -> None:
 
 def _require_fit(old: Config, answers: Answers) -> None:
     """Raise Conflict if what was asked for would have to replace something."""
-    tunnel, portal = _service(old, WireguardConfig), _service(old, PortalConfig)
+    tunnel = _service(old, WireguardConfig)
+    portal = _service(old, PortalConfig)
     if _is_member(old) and not (tunnel and portal):
         raise Conflict(
             "this machine belongs to a cluster already",
@@ -102,11 +104,13 @@ def _require_fit(old: Config, answers: Answers) -> None:
 
 def _configure(setup: Setup, path: Path, old: Config | None, answers: Answers) -> None:
     """Write what is missing. After an error all is as before, so another answer can be tried."""
-    tunnel, portal = _service(old, WireguardConfig), _service(old, PortalConfig)
+    tunnel = _service(old, WireguardConfig)
+    portal = _service(old, PortalConfig)
     section = None if old and old.cluster.enabled else answers.cluster_section()
     steps = {} if tunnel else {"tunnel init": answers.tunnel_options()}
     answers.settle_upstreams(is_new=not tunnel)
-    steps |= {} if portal else {"portal init": answers.portal_arguments()}
+    if not portal:
+        steps["portal init"] = answers.portal_arguments()
     if not (section or steps):
         return
     if answers.may_ask:
@@ -115,7 +119,8 @@ def _configure(setup: Setup, path: Path, old: Config | None, answers: Answers) -
         if not path.exists():
             write_file(path, b"", 0o644)
             undo.callback(path.unlink)
-        undo.callback(replace_file, path, before := path.read_bytes())
+        before = path.read_bytes()
+        undo.callback(replace_file, path, before)
         if section:
             replace_file(path, with_cluster(yaml_text(before), section).encode())
         for command, words in steps.items():
@@ -130,7 +135,8 @@ def _configure(setup: Setup, path: Path, old: Config | None, answers: Answers) -
 
 
 def _bring_up(setup: Setup, config: Config, answers: Answers) -> None:
-    tunnel, portal = _service(config, WireguardConfig), _service(config, PortalConfig)
+    tunnel = _service(config, WireguardConfig)
+    portal = _service(config, PortalConfig)
     assert tunnel is not None
     assert portal is not None
     is_new = not _is_member(config)
@@ -148,7 +154,8 @@ def _bring_up(setup: Setup, config: Config, answers: Answers) -> None:
     members = {each.id for each in setup.call(GetMembers()).members}
     further = further_nodes(members, answers.invite)
     invitations = {each: _run(setup, "cluster invite", each) for each in further}
-    passkey = ["--passkey"] * (not is_within(portal.host, EVERYTHING))  # It needs a domain.
+    is_ip_address = is_within(portal.host, EVERYTHING)
+    passkey = [] if is_ip_address else ["--passkey"]  # A passkey needs a domain.
     link = _run(setup, "portal login", "--valid=1h", *passkey, "--", answers.admin or "")
     show_summary(setup, config, tunnel, portal, invitations, link["url"])
 
@@ -175,7 +182,8 @@ def _obstacles(status: Status) -> list[str]:
 
 def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> None:
     """Set the defaults that the tunnel lacks, and import wg-easy's clients."""
-    defaults, service = describe_hub(setup, tunnel.name).defaults, f"--service={tunnel.name}"
+    defaults = describe_hub(setup, tunnel.name).defaults
+    service = f"--service={tunnel.name}"
     if defaults is None:
         raise needs_upgrade()
     has = defaults.client
@@ -187,7 +195,9 @@ def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> 
         elif given not in (None, present):
             note(f"warning: {flag} is set already, and stays. nefia tunnel defaults changes it.")
     if answers.source:
-        options = [service, *answers.wg_easy_options(), *["--yes"] * (not answers.may_ask)]
+        options = [service, *answers.wg_easy_options()]
+        if not answers.may_ask:
+            options.append("--yes")
         with redirect_stdout(sys.stderr):
             failed = _invoke(setup, ["tunnel", "import", *options, "--", str(answers.source)])
         if failed:

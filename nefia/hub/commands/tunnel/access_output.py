@@ -26,11 +26,8 @@ def _rows(rules: api.AccessRules, default: str) -> Iterator[tuple[object, ...]]:
             yield each.group, each.peers, *cells
     like = api.named_group(default)
     by_default = {api.ANY: (api.ANY, "all"), api.NONE: ("nothing", None)}
-    yield (
-        api.NO_GROUP,
-        rules.ungrouped_peers,
-        *((f"as {like}", None) if like else by_default[default]),
-    )
+    reach, ports = (f"as {like}", None) if like else by_default[default]
+    yield api.NO_GROUP, rules.ungrouped_peers, reach, ports
 
 
 def _cells(group: api.GroupAccess, policy: Policy | None) -> Iterator[tuple[str, str | None]]:
@@ -74,12 +71,13 @@ def note_likely_mistakes(rules: api.AccessRules) -> None:
     has_peers = {each.group for each in rules.groups if each.peers}
     has_rules = {each.group for each in rules.groups if each.rules}
     named = {api.named_group(rule.to) for each in rules.groups for rule in each.rules}
-    for group in sorted(
-        {*named, *(each.group for each in rules.groups)} - has_peers - {"", *lending}
-    ):
+    all_groups = named | {each.group for each in rules.groups}
+    # A group that lends its rules to other groups, or to the default, needs no peers.
+    for group in sorted(all_groups - has_peers - lending - {""}):
         note(f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}")
     # A group that is a target, such as that of printers, may be meant to open no connection.
-    for group in sorted({*has_peers - named, like} - has_rules - {""}):
+    needs_rules = (has_peers - named) | {like}
+    for group in sorted(needs_rules - has_rules - {""}):
         whose = "its peers" if group != like else "its peers and those without a group"
         note(
             f"The group {group} has no rules, so {whose} reach nothing. "

@@ -71,13 +71,15 @@ def add(
         allowed_ips=allowed_ips or (),
         **asked,
     )
-    hub, client = describe_hub(setup, request.service), request.client
+    hub = describe_hub(setup, request.service)
+    client = request.client
     require_reachable(hub)
     if hub.defaults is None:  # Below feature level 4, the settings go only into the file.
         if request.owner or request.group:
             raise api.needs_upgrade()
         ClientFile.of(hub, client).check()
-        request.client, request.unset = None, ()
+        request.client = None
+        request.unset = ()
     with turn_in(output.parent) if request.if_needed and output else nullcontext():
         if request.if_needed and output and os.path.lexists(output):
             answer = _peer_of_file(
@@ -153,7 +155,8 @@ def _peer_of_file(
     except (OSError, UnusableFile) as error:
         raise InvalidArgument(f"{path} {why_unusable(error)}") from None
     if not has_own_key:
-        asked.public_key = public_key_of(key) if is_key(key := has.get("PrivateKey", "")) else ""
+        private_key = has.get("PrivateKey", "")
+        asked.public_key = public_key_of(private_key) if is_key(private_key) else ""
     page = with_retries(lambda: all_peers(setup, asked.service), setup.timeout).result
     if all(each.public_key != asked.public_key for each in page.peers):
         raise Conflict(
@@ -163,15 +166,11 @@ def _peer_of_file(
     answer = send(setup, asked)
     file = ClientFile.of(hub, client, answer.result.peer.client)
     wanted = _values_in(file.text(answer.result.peer))
-    compared = (
-        "Address",
-        "DNS",
-        "PublicKey",
-        "Endpoint",
-        "AllowedIPs",
-        *["MTU"] * bool(file.mtu),
-        *["PersistentKeepalive"] * bool(client and client.keepalive is not None),
-    )
+    compared = ["Address", "DNS", "PublicKey", "Endpoint", "AllowedIPs"]
+    if file.mtu:
+        compared.append("MTU")
+    if client and client.keepalive is not None:
+        compared.append("PersistentKeepalive")
     if found := "; ".join(
         f"{name} is {has.get(name, 'none')}, not {wanted.get(name, 'none')}"
         for name in compared
@@ -213,7 +212,8 @@ def rotate(
     asked = api.TunnelShow(name=name, service=service)
     old = with_retries(lambda: setup.call(asked), setup.timeout)
     # A file with a new private key must be complete, and the old preshared key is never shown.
-    preshared_key |= old.peer.has_preshared_key and public_key is None
+    if old.peer.has_preshared_key and public_key is None:
+        preshared_key = True
     handout = Handout.new(public_key, output, preshared_key=preshared_key, qr=qr)
     request = api.TunnelRotate(
         name=old.peer.public_key,

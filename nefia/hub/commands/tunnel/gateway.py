@@ -153,12 +153,15 @@ def _keys(
     elif nat_source is None and not _has_nat_already(tunnel):
         nat_source = tunnel.sources if gateway_settings.allows(level, NAT_LEVEL) else ()
     if nat_source is not None and nat_source != tunnel.nat_sources:
-        keys["nat_source"] = nat_source[0] if len(nat_source) == 1 else [*nat_source] or None
+        if len(nat_source) == 1:
+            keys["nat_source"] = nat_source[0]
+        else:
+            keys["nat_source"] = list(nat_source) or None
     return keys
 
 
 def _has_nat_already(tunnel: WireguardConfig) -> bool:
-    """Then an office's firewall may depend on the address that the hub sends from."""
+    """Tell whether the hub has NAT, so that an office's firewall may rely on its source address."""
     from nefia.config.tunnel.wg_quick import read_tunnel_file
 
     hooks = "\n".join(read_tunnel_file(tunnel.config).hooks).lower()

@@ -102,7 +102,8 @@ def _from_wg_easy(setup: Setup, server: Server, service: str, *, dry_run: bool, 
             raise
         _note_refused(due, late)
         refused |= late
-    done, known = len(plan.peers) - len(refused), len(server.clients) - len(plan.peers)
+    done = len(plan.peers) - len(refused)
+    known = len(server.clients) - len(plan.peers)
     return _sum_up(done, known, refused, dry_run=dry_run, notes=plan.notes)
 
 
@@ -231,7 +232,8 @@ def _import(
                 refused |= _import_singly(setup, part, service)
                 continue
         except NefiaError as error:
-            error.changed = error.changed if part is parts[0] or dry_run else "unknown"
+            if part is not parts[0] and not dry_run:
+                error.changed = "unknown"
             raise
         refused |= result.refused
         if is_last and not (dry_run or result.in_effect):
@@ -248,7 +250,8 @@ def _parts(peers: list[api.ImportedPeer]) -> Iterator[list[api.ImportedPeer]]:
         size_bytes += len(json.dumps(to_builtins(peer)))
         if len(part) == api.MAX_IMPORTED_PEERS or size_bytes > MAX_LINE_BYTES // 2:
             yield part
-            part, size_bytes = [], 0
+            part = []
+            size_bytes = 0
     if part:
         yield part
 
@@ -256,12 +259,15 @@ def _parts(peers: list[api.ImportedPeer]) -> Iterator[list[api.ImportedPeer]]:
 def _import_singly(setup: Setup, peers: list[api.ImportedPeer], service: str) -> dict[str, str]:
     refused = {}
     for number, peer in enumerate(peers):
-        peer.keepalive *= bool(peer.endpoint)
+        if not peer.endpoint:
+            peer.keepalive = 0  # In version 0.1, a keepalive needs an endpoint.
         try:
             send(setup, api.TunnelAdd(**to_builtins(peer), service=service))
         except (Conflict, InvalidArgument) as error:
             refused[peer.public_key] = error.message
         except NefiaError as error:
-            error.changed = "unknown" if number > len(refused) else error.changed
+            has_added_some = number > len(refused)
+            if has_added_some:
+                error.changed = "unknown"
             raise
     return refused

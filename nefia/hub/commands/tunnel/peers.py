@@ -58,7 +58,8 @@ def disable(setup: Setup, /, **params: Any) -> None:
 @pass_setup
 def enable(setup: Setup, /, **params: Any) -> None:
     """Admit a disabled peer again."""
-    _show_changed(setup, answer := setup.answer(api.TunnelEnable(**params)), "enabled")
+    answer = setup.answer(api.TunnelEnable(**params))
+    _show_changed(setup, answer, "enabled")
     if answer.result.peer.state == "expired":
         note("The peer has expired. To renew it, run nefia tunnel set with --expires.")
 

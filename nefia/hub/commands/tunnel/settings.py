@@ -85,8 +85,12 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     answer = setup.answer(request)
     peer = answer.result.peer
-    show(answer, _described(peer) + " Nothing was changed." * (not answer.result.changed))
-    in_file = request.client or allowed_ips or {*request.unset} & {*api.Client.__struct_fields__}
+    summary = _described(peer)
+    if not answer.result.changed:
+        summary += " Nothing was changed."
+    show(answer, summary)
+    unset_in_file = set(request.unset) & set(api.Client.__struct_fields__)
+    in_file = request.client or allowed_ips or unset_in_file
     if answer.result.changed and in_file and not request.file_updated:
         note(f"Update the client's configuration too: nefia tunnel show {peer.name} prints it.")
     if request.client and request.client.routes:
@@ -127,7 +131,8 @@ def defaults(setup: Setup, /, **asked: Any) -> None:
         data = to_builtins(api.DefaultsResult(hub.service, hub.defaults, changed=False))
     else:
         answer = setup.answer(request)
-        data, hub.defaults = answer.json, answer.result.defaults
+        data = answer.json
+        hub.defaults = answer.result.defaults
     if not show_data(data):
         for name, value in _listed(hub, hub.defaults).items():
             line(f"{name + ':':<23}{value}")
