@@ -67,7 +67,8 @@ class AcmeClient:
     """One attempt to get a certificate for `host`. It raises whatever the libraries raise."""
 
     def __init__(self, config: AcmeConfig, trust: SSLContext, host: str) -> None:
-        self._config, self._host = config, host
+        self._config = config
+        self._host = host
         self._net = client.ClientNetwork(
             alg=ES256, user_agent=f"nefia/{__version__}", timeout=REQUEST_SECONDS
         )
@@ -81,7 +82,8 @@ class AcmeClient:
 
     def _note(self, response: requests.Response, **_: object) -> None:
         """Keep what the library's errors leave out."""
-        self._status, self.pause_seconds = response.status_code, 0.0
+        self._status = response.status_code
+        self.pause_seconds = 0.0
         with suppress(ValueError):
             self.date = parsedate_to_datetime(response.headers.get("Date", "")).timestamp()
         with suppress(ValueError):

@@ -42,7 +42,9 @@ from nefia.portal.visit import signed
 
 _log = structlog.get_logger()
 
-READ, CHANGE, FORM = ["GET"], ["POST"], ["GET", "POST"]
+READ = ["GET"]
+CHANGE = ["POST"]
+FORM = ["GET", "POST"]
 MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 

@@ -67,9 +67,14 @@ class CertificateKeeper:
         now: Callable[[], float] = time.time,
     ) -> None:
         assert config.acme is not None
-        self._url, self._host, self._directory = config.url, config.host, config.acme.directory
-        self._daemon, self._connect, self._now = daemon, connect, now
-        self._state, self._served = AcmeState(), ""
+        self._url = config.url
+        self._host = config.host
+        self._directory = config.acme.directory
+        self._daemon = daemon
+        self._connect = connect
+        self._now = now
+        self._state = AcmeState()
+        self._served = ""
         self._ask_at = 0.0
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
@@ -134,10 +139,12 @@ class CertificateKeeper:
             await self._save(is_wanted=True)
 
     async def _load(self) -> None:
-        state = self._state = await self._daemon.ask(PortalLoadAcme())
+        state = await self._daemon.ask(PortalLoadAcme())
+        self._state = state
         if (state.host, state.directory) != (self._host, self._directory):
             if state.host != self._host:
-                self._state = state = replace(state, certificate="", not_before=0, not_after=0)
+                state = replace(state, certificate="", not_before=0, not_after=0)
+                self._state = state
             await self._save(host=self._host, directory=self._directory, is_wanted=True, **_IDLE)
         if state.certificate and state.certificate != self._served:
             try:
@@ -151,12 +158,17 @@ class CertificateKeeper:
         await self._daemon.ask(PortalSaveAcme(state=self._state))
 
     def _is_due(self, now: float) -> bool:
-        begin, end = self._state.not_before, self._state.not_after
+        begin = self._state.not_before
+        end = self._state.not_after
         return self._state.is_wanted or now >= begin + RENEWAL_AGE * (end - begin)
 
     def _is_paused(self) -> bool:
-        """A pause of twice the longest was set by a wrong clock, and does not count."""
-        own, asked = self._state.retry_at - self._now(), self._state.retry_after - self._now()
+        """Tell whether our own back-off or the CA's Retry-After still lasts.
+
+        A pause that is twice as long as its limit was set by a wrong clock, and is ignored.
+        """
+        own = self._state.retry_at - self._now()
+        asked = self._state.retry_after - self._now()
         return 0 < own < 2 * PAUSES_SECONDS[-1] or 0 < asked < 2 * MAX_RETRY_AFTER_SECONDS
 
     def _after_pause(self, number: int) -> int:
@@ -165,7 +177,8 @@ class CertificateKeeper:
     async def _obtain(self, ca: AcmeClient) -> str:
         """Return the chain for `order_key`."""
         await trio.to_thread.run_sync(ca.sign_in, self._state.account_key)
-        if not self._is_due(ca.date + PAUSES_SECONDS[-1]):  # The next would be due at once too.
+        # With a clock that is far ahead, each new certificate would be due at once too.
+        if not self._is_due(ca.date + PAUSES_SECONDS[-1]):
             raise ValueError(f"this node's clock is ahead: the CA has {format_second(ca.date)}")
         present = self._state.certificate
         url = self._state.order_url or await trio.to_thread.run_sync(ca.order, present)
@@ -182,7 +195,8 @@ class CertificateKeeper:
         certificate = self._state.order_key + chain
         _install(certificate, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))  # It must fit its key.
         leaf = x509.load_pem_x509_certificate(chain.encode())
-        begin, end = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+        begin = leaf.not_valid_before_utc.timestamp()
+        end = leaf.not_valid_after_utc.timestamp()
         # The pause bounds the orders even if the new certificate seems due at once.
         retry_at = int(self._now() + min((end - begin) / 3, PAUSES_SECONDS[-1]))
         await self._save(

@@ -1,4 +1,9 @@
-"""The pages that list, add and change devices."""
+"""The pages that list, add and change devices.
+
+A handler serves both a form and its submission. `words.mistakes` catches a refused submission, and
+the handler then goes on to show the form again, with the errors in `wrong`. A form that makes a key
+is a *seeded* page (see `handout`).
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,8 @@ async def home(visit: Visit) -> Response:
         return await mine(visit)
     order: Any = visit.query("order") or None  # The daemon checks it.
     filters = {**FILTERS.get(visit.query("show"), {}), "order": order}
-    cursor, group = visit.query("cursor"), visit.query("group")
+    cursor = visit.query("cursor")
+    group = visit.query("group")
     listing = api.PortalList(visit.secret, PAGE_ROWS, cursor, visit.search, group, **filters)
     page = await visit.site.ask(listing)
     return visit.page(
@@ -201,7 +207,8 @@ async def rename(visit: Visit) -> Response:
     with words.mistakes() as wrong:
         if visit.submitted:
             # By its key, since a retry would not find the old name.
-            key, name = visit.form["key"], visit.name(MAX_PEER_NAME_CHARACTERS)
+            key = visit.form["key"]
+            name = visit.name(MAX_PEER_NAME_CHARACTERS)
             renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name))
             return _done(visit, renamed, "renamed")
     device = (await _shown(visit)).device
@@ -214,7 +221,8 @@ async def assign(visit: Visit) -> Response:
             request = PortalAssign(visit.secret, _name(visit), visit.form["who"])
             return _done(visit, await visit.site.ask(request), "saved")
     asked = PortalPeople(visit.search, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
-    page, device = await visit.site.ask(asked), (await _shown(visit)).device
+    page = await visit.site.ask(asked)
+    device = (await _shown(visit)).device
     pages = visit.pages(page.cursor)
     return visit.page("assign", device=device, people=page.people, pages=pages, wrong=wrong)
 
@@ -243,7 +251,10 @@ async def remove(visit: Visit) -> Response:
 
 def _done(visit: Visit, changed: api.Changed, done: str) -> Response:
     """Return to the list or the device that the change was made from, and say what it did."""
-    to = _url(changed.device)
-    if done == "removed" or visit.form["list"].startswith("?"):
-        to = "/" if done == "removed" else "/" + visit.form["list"]
+    if done == "removed":
+        to = "/"
+    elif visit.form["list"].startswith("?"):
+        to = "/" + visit.form["list"]
+    else:
+        to = _url(changed.device)
     return visit.done(to, f"{changed.device.label} was {done}.", in_effect=changed.in_effect)

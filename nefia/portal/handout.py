@@ -1,4 +1,9 @@
-"""Makes a device's key, and the one page that shows it."""
+"""Makes a device's key, and the one page that shows it.
+
+The private key is stored nowhere. If a failover loses the page, the browser sends its form again,
+and needs another key for the same device. So the form comes with a *seed*, a random cookie. A
+`retry_secret` is derived from the seed, and shows the daemon that the same browser is asking.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +45,8 @@ class Keys:
         retry_secret = token(site.new_secret(request, form, "retry", *subject))
         key = bytearray(secrets.token_bytes(KEY_BYTES))
         # Clamped (RFC 7748), so that `wg show` prints the key that the file has.
-        key[0], key[31] = key[0] & 248, key[31] & 127 | 64
+        key[0] = key[0] & 248
+        key[31] = key[31] & 127 | 64
         private = b64encode(key).decode()
         return cls(public_key_of(private), private, retry_secret)
 

@@ -1,4 +1,9 @@
-"""The pages behind one-time links. Only a POST uses a link, since previews fetch pages."""
+"""The pages behind one-time links: a device's invitation, and an administrator's sign-in.
+
+Chat programs fetch a link to show a preview. So a GET only shows a form, and the POST uses the link
+up. The form is *seeded* with a random cookie, by which the same browser can repeat a POST whose
+answer was lost.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +49,7 @@ async def login(site: Site, request: Request) -> Response:
         if request.method == "POST":
             form = await site.form(request)
             new_secret = token(site.new_secret(request, form))
-            return site.signed_in((await site.ask(api.PortalUseLink(secret, new_secret))).secret)
+            signed_in = await site.ask(api.PortalUseLink(secret, new_secret))
+            return site.signed_in(signed_in.secret)
     link = await site.ask(api.PortalLink(secret))
     return site.seeded_page(request, "login", 422 if wrong else 200, link=link, wrong=wrong)

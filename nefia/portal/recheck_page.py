@@ -1,4 +1,8 @@
-"""The page on which administrators see who is about to lose access, and confirm held losses."""
+"""The page on which administrators see who is about to lose access, and confirm held losses.
+
+If the OpenID provider suddenly refuses many people, it may be broken. So their loss of access is
+*held* for a grace period, unless an administrator confirms it here.
+"""
 
 from __future__ import annotations
 

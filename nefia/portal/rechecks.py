@@ -1,4 +1,9 @@
-"""Carries the daemon's questions to the provider, and its answers back (`hub.actions.rechecks`)."""
+"""Regularly asks the OpenID provider whether each person is still admitted.
+
+The daemon has the refresh tokens and judges the answers (`hub.actions.rechecks`), but only the
+portal talks to the provider. In a *round*, each request to the daemon delivers the last answer and
+gets the next *question*, one person's token, until nobody is left.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +53,8 @@ async def one_round(
             question = (await daemon.ask(PortalRecheck(issuer, answer, is_provider_down))).question
         except NefiaError as error:
             if error.message != logged:
-                _log.warning("recheck_delayed", cause=(logged := error.message))
+                logged = error.message
+                _log.warning("recheck_delayed", cause=logged)
             if answer and isinstance(error, InvalidArgument | TooLarge):
                 # One person with too many claims must not hold up the others.
                 answer = ProviderAnswer(answer.number, "failed", answer.refresh_token, cause=logged)

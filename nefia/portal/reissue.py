@@ -1,4 +1,8 @@
-"""The pages that make links for new files: for one device, or for all whose file is outdated."""
+"""The pages that make links for new files: for one device, or for all whose file is outdated.
+
+With such a one-time link, a device's owner gets a new key and a new WireGuard file. A file is
+*outdated* if a setting in it, such as the name server, has changed since it was handed out.
+"""
 
 from __future__ import annotations
 

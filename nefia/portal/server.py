@@ -2,6 +2,8 @@
 
 The process opens its port, reads its secrets and imports all that it will need while it may be
 root. It drops its privileges before it accepts a connection.
+
+While it serves, it regularly sends the daemon a *pulse*, which shows that it does not hang.
 """
 
 from __future__ import annotations
@@ -77,11 +79,14 @@ def main(argument: str) -> int:
             daemon = hold_socket(launch.socket, account)
         except OSError as error:
             raise NoDaemon(f"{launch.socket} cannot be opened: {error.strerror}") from None
-        sockets, pulses = _listen(config), _connect(launch.pulses)
-        keeper, plain = None, []
+        sockets = _listen(config)
+        pulses = _connect(launch.pulses)
+        keeper = None
+        plain = []
         if config.acme:
             keeper = _keeper(config, config.acme, daemon)
-            tls, plain = keeper.tls, _listen(config, config.acme.port)
+            tls = keeper.tls
+            plain = _listen(config, config.acme.port)
     except NefiaError as error:
         print(error.message, file=sys.stderr)  # noqa: T201
         return 1
@@ -144,7 +149,10 @@ async def _serve(
 
 
 def _connect(name: str) -> socket.socket:
-    """Connect while the process is the daemon's user, who alone is heard. Raises NoDaemon."""
+    """Open the socket for pulses. Raises NoDaemon.
+
+    The daemon accepts only its own user, so call this before the privileges are dropped.
+    """
     pulses = socket.socket(socket.AF_UNIX)
     try:
         pulses.connect(f"\0{name}")
@@ -154,7 +162,10 @@ def _connect(name: str) -> socket.socket:
 
 
 def _rechecks(settings: OpenIdSettings, daemon: Path) -> Callable[[], Awaitable[None]]:
-    """They have clients of their own, so that a flood of visitors does not crowd them out."""
+    """Return the task that asks the provider again about each person.
+
+    The task has its own clients, so that a flood of visitors does not crowd it out.
+    """
     from nefia.portal import rechecks
     from nefia.portal.openid import Provider
 
@@ -165,7 +176,8 @@ def _rechecks(settings: OpenIdSettings, daemon: Path) -> Callable[[], Awaitable[
 
 def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
     portal_files.require_extra()
-    secret_file, ca_file = config.client_secret_file, config.ca_file
+    secret_file = config.client_secret_file
+    ca_file = config.ca_file
     return OpenIdSettings(
         issuer=config.issuer,
         client_id=config.client_id,
@@ -183,7 +195,8 @@ def _listen(config: PortalConfig, other_port: int = 0) -> list[socket.socket]:
     if config.socket_path:
         return [_listen_for_proxy(config.socket_path)]
     host, port = parse_address(config.listen) if config.listen else (None, config.port)
-    port, sockets = other_port or port, []
+    port = other_port or port
+    sockets = []
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, kind, _, _, address in dict.fromkeys(found):

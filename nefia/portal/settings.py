@@ -1,4 +1,8 @@
-"""What the portal's application is told. The files have been read, since it cannot open them."""
+"""The settings of the portal's web application.
+
+They hold the contents of files instead of paths, since the application runs without the privileges
+to open those files.
+"""
 
 from __future__ import annotations
 

@@ -119,7 +119,11 @@ def capital(text: str) -> str:
 
 @contextmanager
 def mistakes() -> Iterator[dict[str, str]]:
-    """Catch what calls for showing the form again, and yield it as the text for each field."""
+    """Catch the errors after which a form is shown again.
+
+    The yielded dictionary is empty at first. After such an error, it maps the wrong field to its
+    message, and the caller goes on below the `with` block. The field "" stands for the whole form.
+    """
     wrong: dict[str, str] = {}
     try:
         yield wrong
