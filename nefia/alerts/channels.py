@@ -1,4 +1,9 @@
-"""Keeps the channels in memory, so that a daemon whose disk has stalled still knows them."""
+"""Keeps the channels in memory, so that a daemon whose disk has stalled still knows them.
+
+A *channel* is a URL to which alerts go, such as a chat's webhook or a mail server. One channel can
+have several *targets*, such as mailboxes. Each attempt to send starts a *sender* process, whose
+`Receipt` says which targets have the message.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +31,11 @@ START_SECONDS = 15.0
 
 
 class KnownChannels:
-    """The channels of one daemon, and the way to them. `path` is None without a nefia.yaml."""
+    """Reads one daemon's channels, and sends to them. `path` is None without a nefia.yaml."""
 
     def __init__(self, path: Path | None, clock: NodeClock) -> None:
         self.now = Channels()
+        """The channels as they were last read."""
         self.has_file = False
         self.are_known = path is None
         """False until a read has succeeded. Until then, an empty `now` says nothing."""
@@ -59,16 +65,17 @@ class KnownChannels:
     def _take(self, found: Channels | None) -> None:
         self.warning = None
         self.are_known = True
-        if found != (self.now if self.has_file else None):
+        before = self.now if self.has_file else None
+        if found != before:
             self.now = found or Channels()
             self.has_file = found is not None
             self.changed.set()
             self.changed = trio.Event()
 
     async def send(self, channel: Channel, message: Message | None) -> Receipt:
-        """Send without the queue; None is a heartbeat's call.
+        """Send at once, without the replicated queue. Without a message, call a heartbeat's URL.
 
-        Raises ServiceFailed only if no target has the message, so the caller's retry repeats none.
+        Raises ServiceFailed only if no target has the message, so a retry makes no duplicate.
         """
         receipt = await self.attempt(channel, message)
         if receipt.error and not receipt.reached:

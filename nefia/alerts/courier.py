@@ -1,13 +1,15 @@
-"""Delivers the queue of messages through the Reactor's outbox, in order for each channel.
+"""Queues alerts in the replicated state, and delivers them in order for each channel.
 
-A task holds a message and the name of its channel. The URL stays in the servers' files.
+A *channel* is a named URL, such as a chat's webhook. Each task in the queue holds a message and the
+channel's name, while the secret URL stays in the servers' files. The Reactor's `Outbox` claims the
+tasks and retries them.
 
 A fault that cuts the leader off from its clients may also cut it off from the channel. So the
-leader leaves every second attempt to another server.
+leader leaves every second attempt to another server, as an *errand*.
 
-While a channel takes nothing, its messages wait in order. If it refuses only one mailbox, the
-message is tried again for that mailbox until the next message is due. If it refuses only one
-message, a stand-in tells of that message.
+While a channel is down, its messages wait in order. If it refuses only one mailbox, the message is
+tried again for that mailbox until the next message is due. If it refuses only one message, as a
+spam filter does, it gets a *stand-in*: a harmless text that says where to look.
 """
 
 from __future__ import annotations
@@ -112,7 +114,8 @@ class Courier:
         """Queue the message for every channel, once for each `key`. Raises NefiaError."""
         from nefia.services.reactor.rules import ActionRequest
 
-        replica, encoded = self._node.replica, msgspec.Raw(msgspec.json.encode(message))
+        replica = self._node.replica
+        encoded = msgspec.Raw(msgspec.json.encode(message))
         names = [each.name for each in self._channels.now.for_messages]
         tasks = [
             NewTask(
@@ -253,6 +256,7 @@ class Courier:
 
 
 def _has_nobody(receipt: Receipt) -> bool:
+    """Tell whether the attempt has failed for all of the channel's recipients."""
     return bool(receipt.error) and not receipt.reached
 
 

@@ -1,6 +1,10 @@
-"""What alerts add to a daemon.
+"""Builds the parts that send alerts, and connects them to the daemon and its node.
 
-They are no service, because they must go out just when the services do not run.
+On the leader, `Reporter` turns the history into messages, `Courier` delivers them, and `Heartbeat`
+calls an outside monitor. On every server, `LostQuorum` reports that nothing can be committed, and
+`Probe` sends test messages.
+
+Alerts are not a service, because they must go out just when the services do not run.
 """
 
 from __future__ import annotations

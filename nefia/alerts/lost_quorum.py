@@ -1,4 +1,6 @@
-"""Reports that nothing can be committed, which the queue cannot report, since it needs commits.
+"""Sends an alert when the quorum is lost, and an *all-clear* when it is back.
+
+Other alerts go through a replicated queue. That queue needs commits, so these are sent directly.
 
 Every server watches for itself, and needs neither its disk nor a running node for that. Servers
 that still reach each other take turns, and ask each other first, so that one message goes out.
@@ -128,7 +130,7 @@ class LostQuorum:
                 loss.is_over.set()
 
     async def _until_lasting(self, seconds: float, *, is_lost: bool) -> None:
-        """Return once every check for this long has found the quorum lost, or has found it not."""
+        """Return once every check for `seconds` has had the result `is_lost`."""
         since: float | None = None
         while since is None or self._clock.now() - since < seconds - CHECK_SECONDS / 2:
             while is_lost and not self._channels.now.for_messages:
@@ -141,6 +143,7 @@ class LostQuorum:
                 since = self._clock.now()
 
     def _check(self) -> bool:
+        """Return whether the quorum is lost now, and keep `_lost_since` up to date."""
         if not self._is_lost():
             self._lost_since = None
         elif self._lost_since is None:
@@ -231,6 +234,7 @@ class LostQuorum:
             return []
 
     def _own_returns(self, loss: _Loss) -> list[Event]:
+        """Return the history's lines since the loss that say that this server is back."""
         lines = (each for each in self._history() if each.number > loss.last_line)
         return [each for each in lines if each.node_id == self._node_id and is_return(each)]
 
@@ -246,7 +250,7 @@ class LostQuorum:
         return bool(returns) and not has_returned_before(returns[-1], self._history())
 
     def _is_probably_cut_off(self) -> bool:
-        """It was so a short while ago, or somebody is working on this machine."""
+        """Guess whether only this server lacks a leader: it was cut off lately, or is drained."""
         try:
             node = self._node()
         except NefiaError:
@@ -260,14 +264,16 @@ class LostQuorum:
     def _turn(self) -> int:
         """Return how many servers come before this one. A leader knows the most, so it is first."""
         try:
-            servers, leader = [self._node_id, *other_servers(self._node())], self._node().leader_id
+            servers = [self._node_id, *other_servers(self._node())]
+            leader = self._node().leader_id
         except NefiaError:
             return 0
         return sorted(servers, key=lambda each: (each != leader, each)).index(self._node_id)
 
     async def _has_another_told(self, channel: Channel) -> bool:
         try:
-            calls, servers = self._node().calls, other_servers(self._node())
+            calls = self._node().calls
+            servers = other_servers(self._node())
         except NefiaError:
             return False
         for server in servers:

@@ -1,7 +1,8 @@
 """Finds the real cause when a mail is not sent, which is more often in the URL than at the server.
 
 Apprise parses nearly anything: it takes the rest of a password for the server's name, for example.
-Such a mistake is named only after a failure. A recipient whom Apprise leaves out always is.
+Such a mistake is named only after a failure. But if Apprise silently leaves out a recipient,
+that is reported even though the mail was sent.
 """
 
 from __future__ import annotations
@@ -59,7 +60,8 @@ class MailUrl:
     def _mistake_in_login(self) -> str:
         # A /, ? or # in the password ends the login early, and the password looks like a port.
         before_options = re.split(r"\?\w+=", self._rest)[0]
-        is_cut = not self._has_valid_port and before_options.count("@") > bool(self._login)
+        expected_at_signs = 1 if self._login else 0
+        is_cut = not self._has_valid_port and before_options.count("@") > expected_at_signs
         if "@" in self._login or self._login.count(":") > 1 or is_cut:
             return f"the URL's user or password has a special character; {ESCAPES}"
         return ""

@@ -5,6 +5,9 @@ unreachable member. So the reporter waits until the cluster has settled, and sen
 
 Its cursor into the history is replicated, and moves only after a message is queued. If the leader
 dies in between, the next one reads the same lines. That may repeat a message, but loses none.
+
+A message can also become wrong without a new line in the history. `LastWord` remembers what the
+last message said, so that the reporter can send a *correction*.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ from nefia.state.cluster.service_lease import OWN_PREFIX
 from nefia.state.commands import Remember
 from nefia.state.records import Event, unless_refused
 
-MEMORY, CURSOR = f"{OWN_PREFIX}alerts", "history"
+MEMORY = f"{OWN_PREFIX}alerts"
+CURSOR = "history"
 """The place in the replicated state that holds the number of the last line that was read."""
 LOOK_SECONDS = 1.0
 """The pause between looks at the history, and between attempts to commit."""
@@ -73,6 +77,7 @@ class Reporter:
                 await self._persist(self._report)
 
     async def _persist(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Repeat the step until it raises no NefiaError."""
         while True:
             try:
                 return await step()
@@ -84,7 +89,10 @@ class Reporter:
     # The cursor.
 
     async def _begin(self) -> None:
-        """Without a stored cursor, there was no channel during the earlier terms."""
+        """Go on from the stored cursor.
+
+        Without one, there was no channel during the earlier terms, so their lines are skipped.
+        """
         lines = (await self._node.replica.inherited_state()).history_after(0)
         self._cursor = max((it.number for it in lines if it.term < self._node.term), default=0)
         if (stored := self._stored_cursor()).isdecimal():
@@ -115,7 +123,7 @@ class Reporter:
         return self._node.machine.history_after(self._cursor)
 
     async def _until_news(self) -> None:
-        """Raises NefiaError."""
+        """Wait until new lines or a correction call for a message. Raises NefiaError."""
         while True:
             applied = self._node.replica.applier.applied
             lines = self._unread()
@@ -159,7 +167,7 @@ class Reporter:
         )
 
     async def _report(self) -> None:
-        """Raises NefiaError."""
+        """Queue one message about the unread lines, and move the cursor. Raises NefiaError."""
         channels = await self._channels.refresh()
         if not self._channels.are_known:
             raise ServiceFailed("the file with the channels cannot be read")

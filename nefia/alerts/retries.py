@@ -1,4 +1,8 @@
-"""Tries a message again for the targets that lack it, while others have it already."""
+"""Tries a message again for the targets that lack it, while others have it already.
+
+A mail goes to Ann and Bob, and the server accepts it only for Ann. The attempt's `Receipt` lists
+the *targets* that were reached, so the next attempt goes only to Bob.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ async def reach_the_rest(
         with clock.deadline_scope(clock.now() + pause):
             while not is_outdated():
                 await sleep(clock, LOOK_SECONDS)
-            break
+            break  # The message is outdated. If the pause ends first, this line is skipped.
         receipt = await attempt(receipt.reached)
     if receipt.error:
         _log.warning("alert_missed", channel=channel, reason=receipt.error)

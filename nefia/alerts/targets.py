@@ -1,6 +1,10 @@
 """Keeps track of which of a URL's targets have a message, so that a retry can skip them.
 
-It runs in the sender, whose process sends one message and then ends. So it may replace methods.
+One Apprise URL can name several *targets*, such as mailboxes or chats, but Apprise reports only one
+result for all. So this module patches Apprise's plugin or smtplib to see each target. That is safe,
+since the sender's process ends after one message.
+
+A target's name may be secret. So a target is remembered by its *mark*, a keyed hash of the name.
 """
 
 from __future__ import annotations
