@@ -1,4 +1,12 @@
-"""One node's part in replicating the connections of its tunnels."""
+"""One node's part in replicating the open connections of its tunnels.
+
+A device's SSH session through the hub is an entry in the leader's conntrack table. The session
+survives a failover only if the next leader has that entry too. So each node has three jobs:
+
+* As the leader, it sends its entries to the standbys (`serving`).
+* As a standby, it keeps a copy of them, which goes into its kernel if it is elected (`succession`).
+* In both roles, it keeps an nftables table that labels the tunnels' entries (`table`).
+"""
 
 from __future__ import annotations
 
@@ -26,10 +34,13 @@ from nefia.node.node import Node
 from nefia.services.kernel_events import ruleset_events
 
 ASK_SECONDS = 2.0
+"""How long the leader waits for a standby's receipt."""
 RESTORE_PAUSE_SECONDS = 0.05
 """The shortest pause between looks at the table after a change of the ruleset."""
 RETRY_SECONDS = 10.0
+"""The pause after the kernel has refused the table, or a watch on the ruleset."""
 SHUTDOWN_SECONDS = 3.0
+"""How long a daemon that stops waits for the removal of the table."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -41,6 +52,7 @@ class Replication:
         self.clock = clock
         self.kernel = Kernel()
         self.streams: Iterator[int] = count()
+        """Numbers the streams of batches that this node sends to its standbys."""
         self._node = node
         self._nursery = nursery
         self._tunnels: list[WireguardConfig] = []
@@ -49,54 +61,69 @@ class Replication:
         """For each replicated tunnel, the virtual IPs that NAT may have given its connections.
 
         An open connection keeps its address when `nat_source` changes or NAT is turned off. So
-        these are the present `nat_source`, the former ones, and those that the copies have.
+        the set has the present `nat_source`, each former `nat_source`, and the virtual IPs that
+        appear in the leader's batches.
         """
         self._successions: dict[str, Succession] = {}
-        self._table = ConnectionsTable()
-        self._commits = trio.CapacityLimiter(1)
-        self._table_error = ""
-        self._has_used_table = False
-        self._asked = trio.Event()
-        self._next_pass = trio.Event()
-        """Set at the end of a pass over the table that has not begun yet."""
         self._may_have_entries = True
-        """The kernel may have entries from a tenure of this node, or of its last daemon."""
+        """This node has led since its last purge, or the daemon before this one may have led."""
+
+        self._table = ConnectionsTable()
+        self._one_commit = trio.CapacityLimiter(1)
+        self._table_error = ""
+        """Why the last update of the table has failed, or ""."""
+        self._has_used_table = False
+        """This daemon has tried to create the table, and so has to remove it at the end."""
+        self._update_wanted = trio.Event()
+        self._next_update_done = trio.Event()
+        """An update that is under way may have missed a change. So this event belongs to the next
+        update that begins, and is set when that update has ended."""
+
         node.calls.serve(COPY_CONNECTIONS, self._take)
         node.leader_tasks.append(self._lead)
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
+        """Follow the configuration, at the daemon's start and after each reload."""
         self._tunnels = [each for each in services if isinstance(each, WireguardConfig)]
         self._virtual_ips = {packed(ip) for each in services for ip in each.ips}
-        former_sources = self._nat_sources
-        self._nat_sources = {}
-        for each in self._replicated:
-            former = former_sources.get(each.name, set()) & self._virtual_ips
-            self._nat_sources[each.name] = former | set(map(packed, each.nat_sources))
-        for name, succession in self._successions.items():
-            if all(each.name != name for each in self._replicated):
+        self._nat_sources = {each.name: self._nat_sources_of(each) for each in self._replicated}
+        for service, succession in self._successions.items():
+            if not self._is_replicated(service):
                 succession.forget()
         if self._tunnels or self._has_used_table:
             self.update_table()
 
+    def _nat_sources_of(self, tunnel: WireguardConfig) -> set[bytes]:
+        """A former NAT source is remembered for as long as it is one of the virtual IPs."""
+        former = self._nat_sources.get(tunnel.name, set()) & self._virtual_ips
+        configured = {packed(ip) for ip in tunnel.nat_sources}
+        return former | configured
+
     def of(self, service: str) -> Succession:
+        """Return the object that carries a tunnel's connections from one leader to the next."""
         if service not in self._successions:
             self._successions[service] = Succession(service, self, self._nursery)
         return self._successions[service]
 
     def remarks(self) -> Iterator[ConnectionsAtRisk]:
-        for each in self._replicated if self._table_error else ():
-            yield ConnectionsAtRisk(each.name, self._table_error)
+        if self._table_error:
+            for tunnel in self._replicated:
+                yield ConnectionsAtRisk(tunnel.name, self._table_error)
 
     @property
     def _replicated(self) -> list[WireguardConfig]:
         return [each for each in self._tunnels if each.keeps_connections]
 
-    # For the leader. These implement `serving.Surroundings`.
+    def _is_replicated(self, service: str) -> bool:
+        return any(tunnel.name == service for tunnel in self._replicated)
+
+    # For the leader. `serving.Surroundings` describes the public methods.
 
     def caps(self) -> Caps:
         return Caps.of(conntrack.capacity(), len(self._replicated))
 
     def standbys(self) -> set[str]:
+        """A member counts as a standby until it has reported that it may not lead."""
         others = self._node.configuration.ids - {self._node.node_id}
         reports = {each: self._node.member_health.report_of(each) for each in others}
         return {each for each, report in reports.items() if report is None or report.may_lead}
@@ -110,24 +137,26 @@ class Replication:
         if report and report.may_lead and self.can_receive(node_id):
             return await self._node.calls.ask(node_id, COPY_CONNECTIONS, batch, ASK_SECONDS)
         member = self._node.configuration.get(node_id)
-        if member and 0 < member.features < COPY_CONNECTIONS.level:
+        if member and 0 < member.features < COPY_CONNECTIONS.level:  # 0 means unknown.
             raise NewerFormat(f"{node_id} runs nefia 0.4 or older, which takes no copy")
         raise PeerUnreachable(f"{node_id} is not connected")
 
     def update_table(self) -> trio.Event:
-        self._asked.set()
-        return self._next_pass
+        self._update_wanted.set()
+        return self._next_update_done
 
     async def _lead(self) -> None:
+        """This node has been elected. Put its copies of the connections into the kernel."""
         self._may_have_entries = True
         for each in self._replicated:
             self.of(each.name).insert_copy(self._node.term)
 
     # For a standby.
 
-    def _take(self, _: str, batch: Batch) -> Receipt:
+    def _take(self, _sender: str, batch: Batch) -> Receipt:
+        """Add a batch from the leader to this node's copy. Raises NotFound and Conflict."""
         node = self._node
-        if all(each.name != batch.service for each in self._replicated):
+        if not self._is_replicated(batch.service):
             raise NotFound(f"{node.node_id} does not replicate the connections of {batch.service}")
         if node.leads or batch.term < node.term:
             raise Conflict(f"{node.node_id} has a newer term")
@@ -138,6 +167,7 @@ class Replication:
         return self.of(batch.service).take(batch)
 
     def _learn_nat_sources(self, batch: Batch) -> None:
+        """The replies of a connection go to the address that NAT has given it."""
         known = self._nat_sources[batch.service]
         used = {destination_of(each.reply) for each in batch.connections} & self._virtual_ips
         if not used <= known:
@@ -145,10 +175,11 @@ class Replication:
             self.update_table()
 
     async def _purge(self) -> None:
-        """Delete the entries of an earlier tenure, now that another node forwards their packets.
+        """Delete the kernel's entries from an earlier tenure of this node.
 
-        Their TCP windows go stale, and their devices may be removed. While no other node has
-        served, they stay: they are what keeps the connections if this node leads again.
+        A batch has shown that another node forwards the packets now. So the TCP windows of our
+        entries go stale, and their devices may be removed. Until such a batch comes, the entries
+        stay, because they keep the connections open if this node leads again.
         """
 
         async def delete(found: list[Connection]) -> None:
@@ -172,23 +203,26 @@ class Replication:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._follow_ruleset)
                 while True:
-                    await self._asked.wait()
-                    await self._make_pass()
-                    if self._table_error:  # A commit that fails delays all others.
+                    await self._update_wanted.wait()
+                    await self._update()
+                    if self._table_error:
+                        # A commit that fails delays all other commits, so do not retry at once.
                         await sleep(self.clock, RETRY_SECONDS)
-                        self._asked.set()
+                        self._update_wanted.set()
         finally:
             with self.clock.deadline_scope(self.clock.now() + SHUTDOWN_SECONDS) as scope:
                 scope.shield = True
                 if self._has_used_table:
                     await self._put(None)
 
-    async def _make_pass(self) -> None:
-        done = self._next_pass
-        self._asked = trio.Event()
-        self._next_pass = trio.Event()
+    async def _update(self) -> None:
+        done = self._next_update_done
+        # Whoever asks from now on gets another update.
+        self._update_wanted = trio.Event()
+        self._next_update_done = trio.Event()
         rules = self._rules()
-        self._has_used_table |= rules is not None
+        if rules is not None:
+            self._has_used_table = True
         error = await self._put(rules)
         if error and not self._table_error:
             _log.warning("connections_at_risk", reason=error)
@@ -196,49 +230,64 @@ class Replication:
         done.set()
 
     def _rules(self) -> Rules | None:
-        if not (replicated := self._replicated):
+        """Return what the table should hold now, or None if there should be no table."""
+        replicated = self._replicated
+        if not replicated:
             return None
-        resting = [each for each in replicated if not self.of(each.name).is_serving]
-        silent = {ip for each in resting for ip in self._nat_sources[each.name]}
         return Rules(
-            replicated=tuple(each.interface for each in replicated),
-            tunnels=tuple(each.interface for each in self._tunnels),
-            silent=tuple(map(unpacked, sorted(silent))) if resting else None,
+            replicated=tuple(tunnel.interface for tunnel in replicated),
+            tunnels=tuple(tunnel.interface for tunnel in self._tunnels),
+            silent=self._silent_addresses(),
             refused=tuple(
-                (each.interface, network)
-                for each in replicated
-                for network in self.of(each.name).refused_networks()
+                (tunnel.interface, network)
+                for tunnel in replicated
+                for network in self.of(tunnel.name).refused_networks()
             ),
         )
 
+    def _silent_addresses(self) -> tuple[str, ...] | None:
+        """Return the NAT sources of the tunnels that do not run here, or None if all of them run.
+
+        A virtual IP arrives before its tunnel. In between, the kernel must not answer a server's
+        packet to that address with a reset.
+        """
+        stopped = [each.name for each in self._replicated if not self.of(each.name).is_serving]
+        if not stopped:
+            return None
+        addresses = {ip for service in stopped for ip in self._nat_sources[service]}
+        return tuple(unpacked(ip) for ip in sorted(addresses))
+
     async def _put(self, rules: Rules | None) -> str:
-        """Return the error, or ""."""
+        """Write the table, or remove it if `rules` is None. Return why that failed, or ""."""
+        return await trio.to_thread.run_sync(
+            self._put_in_thread, rules, abandon_on_cancel=True, limiter=self._one_commit
+        )
 
-        def put() -> str:
-            try:
-                self._table.put(rules)
-            except OSError as error:
-                why = error.strerror or error
-                return f"nftables refuses to label them ({why})" if rules else ""
-            try:
-                if rules:
-                    conntrack.turn_on_events()
-            except OSError as error:
-                why = error.strerror or error
-                step = how_to_turn_on(["net.netfilter.nf_conntrack_events"])
-                return f"nefia cannot turn on conntrack's events ({why}); {step}"
+    def _put_in_thread(self, rules: Rules | None) -> str:
+        if rules is None:
+            with suppress(OSError):  # A table that stays behind puts no connection at risk.
+                self._table.put(None)
             return ""
-
-        return await trio.to_thread.run_sync(put, abandon_on_cancel=True, limiter=self._commits)
+        try:
+            self._table.put(rules)
+        except OSError as error:
+            return f"nftables refuses to label them ({error.strerror or error})"
+        try:
+            conntrack.turn_on_events()
+        except OSError as error:
+            step = how_to_turn_on(["net.netfilter.nf_conntrack_events"])
+            return f"nefia cannot turn on conntrack's events ({error.strerror or error}); {step}"
+        return ""
 
     async def _follow_ruleset(self) -> None:
-        """Restore the table after a firewall's reload."""
+        """A firewall's reload may delete the table, so update it after each change of nftables."""
         while True:
-            while not self._replicated:
-                await self._next_pass.wait()
+            while not self._replicated:  # `configure` asks for an update when it adds a tunnel.
+                await self._next_update_done.wait()
             with suppress(OSError), closing(ruleset_events()) as watch:  # `_put` reports the cause.
                 while self._replicated:
-                    self._asked.set()
+                    self._update_wanted.set()
                     await sleep(self.clock, RESTORE_PAUSE_SECONDS)
                     await watch.changed()
-            await sleep(self.clock, RETRY_SECONDS if self._replicated else 0)
+            has_watch_failed = bool(self._replicated)
+            await sleep(self.clock, RETRY_SECONDS if has_watch_failed else 0)
