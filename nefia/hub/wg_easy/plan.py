@@ -1,8 +1,13 @@
-"""Decides what an import of wg-easy's data changes in a hub. It asks and changes nothing itself."""
+"""Decides what an import of wg-easy's data changes in a hub. The caller carries out the plan.
+
+wg-easy's firewall has rules for each client, while nefia has rules for each group. So the clients
+that have the same rules get one group. A client whose key the cluster knows already stays as it is,
+which makes it safe to repeat an import.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from hashlib import sha256
 
 from attrs import Factory, define
@@ -16,13 +21,18 @@ from nefia.config.tunnel.peer_names import as_name, numbered
 from nefia.hub.wg_easy.server import Client, Server
 from nefia.state.limits import MAX_LIFETIME_MS
 
+_BLOCKED_GROUP = "wg-easy-blocked"
+"""The group of the clients whose rules exceed nefia's limits. It reaches nothing."""
+
 
 @define
 class Plan:
     defaults: api.ClientParams
-    """wg-easy's defaults, as far as the tunnel has none."""
+    """wg-easy's defaults, for each setting of the clients' files that the tunnel leaves unset."""
     notes: list[str]
+    """Sentences that tell the operator what will differ from wg-easy."""
     peers: list[api.ImportedPeer] = Factory(list)
+    """The peers to add."""
     groups: dict[str, tuple[Rule, ...]] = Factory(dict)
     """The new groups. Their rules have to be in force before the peers arrive."""
     restricts: bool = False
@@ -30,43 +40,39 @@ class Plan:
 
 
 def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: float) -> Plan:
-    """`page` has all peers, removed ones too. It completes `server.clients`. Raises Conflict."""
+    """Plan the import of wg-easy's `server`. Raises Conflict.
+
+    `page` has all peers of the hub, even the removed peers, and `access` has the hub's rules. The
+    new clients in `server.clients` are changed in place, and their peers become the plan's peers.
+    """
     hub = page.hub
-    if hub.public_key != server.public_key:
-        raise Conflict(
-            f"{hub.service} has another key than wg-easy, so no client's file would work",
-            hint=f"if it has no peers, run nefia tunnel init {hub.service} --replace --from FILE, "
-            "and nefia config push; else create another hub: nefia tunnel init wg1 --from FILE",
-        )
+    _require_same_key(server, hub)
     if hub.defaults is None:
         raise api.needs_upgrade()
-    present = asdict(hub.defaults.client)
-    lacking = {key: it for key, it in asdict(server.defaults).items() if present[key] is None}
-    known = {each.public_key: each for each in page.peers if each.source == "cluster"}
-    new = [each for each in server.clients if each.peer.public_key not in known]
-    plan = Plan(api.ClientParams(**lacking), [*server.notes, *_differences(server, hub)])
-    plan.restricts = server.has_firewall and access.default is None
-    keys, usual = {each.peer.public_key for each in new}, present | lacking
-    taken = [p.name for p in page.peers if p.public_key not in keys and p.state != "removed"]
-    names = numbered([as_name(each.peer.name) or "client" for each in new], taken)
-    for client, name in zip(new, names, strict=True):
-        peer = client.peer
-        if name != peer.name.replace(" ", "-"):
-            client.notes.append(f"wg-easy calls it {quoted(peer.name)}")
-        if peer.expires_at > (latest := int(now) + MAX_LIFETIME_MS // 1000):
-            peer.expires_at = latest
-            client.notes.append("it expires in ten years, which is the most")
-        own = asdict(peer.client or api.ClientParams()).items()
-        peer.client = api.ClientParams(**{key: it for key, it in own if it != usual[key]})
-        peer.name, peer.group = name, _group(client, plan, access)
-        plan.peers.append(peer)
-        plan.notes += [f"{name}: {each}." for each in client.notes]
-    for client in server.clients:
-        if (old := known.get(client.peer.public_key)) and (what := _lacks(old, client, access)):
-            plan.notes.append(f"{old.name} is known already and stays as it is, but {what}.")
+    hub_defaults = asdict(hub.defaults.client)
+    added_defaults = {
+        key: value for key, value in asdict(server.defaults).items() if hub_defaults[key] is None
+    }
+    plan = Plan(
+        defaults=api.ClientParams(**added_defaults),
+        notes=[*server.notes, *_differences(server, hub)],
+        restricts=server.has_firewall and not _has_rules(access),
+    )
+
+    known = {peer.public_key: peer for peer in page.peers if peer.source == "cluster"}
+    new_clients = [client for client in server.clients if client.peer.public_key not in known]
+    other_peers = _other_peers(page, new_clients)
+    _give_names(new_clients, other_peers)
+    for client in new_clients:
+        _limit_expiry(client, now)
+        _drop_default_settings(client.peer, hub_defaults | added_defaults)
+        client.peer.group = _plan_group(client, plan, access)
+        plan.peers.append(client.peer)
+        plan.notes += [f"{client.peer.name}: {note}." for note in client.notes]
+    plan.notes += _notes_on_known_peers(server, known, access)
+
     if plan.restricts:
-        staying = [p for p in page.peers if p.public_key not in keys and p.state != "removed"]
-        _require_nobody_cut_off(staying)
+        _require_nobody_cut_off(other_peers)
         plan.notes.append("A peer that is added later reaches nothing until it has a group.")
     elif server.has_firewall and access.default == ANY:
         plan.notes.append(
@@ -74,6 +80,54 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
             "group. To change that, run nefia tunnel access default none."
         )
     return plan
+
+
+def _require_same_key(server: Server, hub: api.Hub) -> None:
+    if hub.public_key != server.public_key:
+        raise Conflict(
+            f"{hub.service} has another key than wg-easy, so no client's file would work",
+            hint=f"if it has no peers, run nefia tunnel init {hub.service} --replace --from FILE, "
+            "and nefia config push; else create another hub: nefia tunnel init wg1 --from FILE",
+        )
+
+
+def _has_rules(access: AccessRules) -> bool:
+    """A tunnel has a default for its peers without a group exactly while its rules are on."""
+    return access.default is not None
+
+
+def _other_peers(page: api.PeerPage, new_clients: list[Client]) -> list[api.Peer]:
+    """Return the hub's peers that the import leaves as they are.
+
+    A peer of the tunnel's file that has a new client's key is replaced by that client.
+    """
+    new_keys = {client.peer.public_key for client in new_clients}
+    present = [peer for peer in page.peers if peer.state != "removed"]
+    return [peer for peer in present if peer.public_key not in new_keys]
+
+
+def _give_names(clients: list[Client], other_peers: list[api.Peer]) -> None:
+    """Give each client a name that is valid in nefia, with a number if that name is taken."""
+    wanted = [as_name(client.peer.name) or "client" for client in clients]
+    taken = [peer.name for peer in other_peers]
+    for client, name in zip(clients, numbered(wanted, taken), strict=True):
+        if name != client.peer.name.replace(" ", "-"):
+            client.notes.append(f"wg-easy calls it {quoted(client.peer.name)}")
+        client.peer.name = name
+
+
+def _limit_expiry(client: Client, now: float) -> None:
+    latest = int(now) + MAX_LIFETIME_MS // 1000
+    if client.peer.expires_at > latest:
+        client.peer.expires_at = latest
+        client.notes.append("it expires in ten years, which is the most")
+
+
+def _drop_default_settings(peer: api.ImportedPeer, defaults: Mapping[str, object]) -> None:
+    """Keep only the settings that differ, so that the peer follows a later change of a default."""
+    settings = asdict(peer.client or api.ClientParams())
+    differing = {key: value for key, value in settings.items() if value != defaults[key]}
+    peer.client = api.ClientParams(**differing)
 
 
 def _require_nobody_cut_off(peers: list[api.Peer]) -> None:
@@ -90,23 +144,50 @@ def _require_nobody_cut_off(peers: list[api.Peer]) -> None:
         )
 
 
-def _group(client: Client, plan: Plan, access: AccessRules) -> str:
-    """Return the client's group. Its name follows from its rules, so a second run finds it."""
-    if client.limits is None and access.default in (None, ANY) and not plan.restricts:
+def _plan_group(client: Client, plan: Plan, access: AccessRules) -> str:
+    """Return the client's group, or "" if it needs no group. A new group is added to the plan."""
+    if client.limits is not None:
+        rules = client.limits
+    elif _ungrouped_reach_everything(plan, access):
         return ""
-    rules = (Rule(ANY),) if client.limits is None else client.limits
-    name = f"wg-easy-{sha256(described(rules).encode()).hexdigest()[:10]}"
-    if name in plan.groups or any(each.group == name and each.peers for each in access.groups):
-        return name  # An administrator may have changed its rules since.
-    after = {each.group: each.rules for each in access.groups} | plan.groups | {name: rules}
-    if len(rules) > MAX_GROUP_RULES or sum(map(len, after.values())) > MAX_RULES:
+    else:
+        rules = (Rule(ANY),)
+    name = _group_name(rules)
+    if name in plan.groups:
+        return name
+    if any(each.group == name and each.peers for each in access.groups):
+        return name  # An earlier import made it. An administrator may have changed its rules since.
+    if not _has_room_for(name, rules, plan, access):
         client.disable(f"a group has at most {MAX_GROUP_RULES} rules, and a tunnel {MAX_RULES}")
-        name, rules = "wg-easy-blocked", ()
+        plan.groups[_BLOCKED_GROUP] = ()
+        return _BLOCKED_GROUP
     plan.groups[name] = rules
     return name
 
 
+def _ungrouped_reach_everything(plan: Plan, access: AccessRules) -> bool:
+    """Tell whether a peer without a group will reach everything after the import."""
+    if plan.restricts:
+        return False
+    return not _has_rules(access) or access.default == ANY
+
+
+def _group_name(rules: tuple[Rule, ...]) -> str:
+    """The name follows from the rules, so a second import finds the group again."""
+    digest = sha256(described(rules).encode()).hexdigest()
+    return f"wg-easy-{digest[:10]}"
+
+
+def _has_room_for(group: str, rules: tuple[Rule, ...], plan: Plan, access: AccessRules) -> bool:
+    rules_by_group = {each.group: each.rules for each in access.groups}
+    rules_by_group.update(plan.groups)
+    rules_by_group[group] = rules
+    total = sum(len(each) for each in rules_by_group.values())
+    return len(rules) <= MAX_GROUP_RULES and total <= MAX_RULES
+
+
 def _differences(server: Server, hub: api.Hub) -> Iterator[str]:
+    """Yield a note for each setting of the hub itself that differs from wg-easy's."""
     if server.endpoint and server.endpoint != hub.endpoint:
         yield f"The clients dial {server.endpoint}, which is not the endpoint of {hub.service}."
     for address in server.addresses:
@@ -118,15 +199,29 @@ def _differences(server: Server, hub: api.Hub) -> Iterator[str]:
         yield f"wg-easy ran without NAT. So does {hub.service}, if nefia.yaml gives it nat: false."
 
 
-def _lacks(old: api.Peer, client: Client, access: AccessRules) -> str:
-    """Name a restriction that the peer lacks, as after an import of wg0.conf."""
-    if old.state != "active":
-        return ""
+def _notes_on_known_peers(
+    server: Server, known: Mapping[str, api.Peer], access: AccessRules
+) -> Iterator[str]:
+    """Yield a note for each known peer that has more access here than in wg-easy.
+
+    That happens after an import of wg0.conf, which has no expiries and no firewall.
+    """
+    for client in server.clients:
+        peer = known.get(client.peer.public_key)
+        if peer is None or peer.state != "active":
+            continue
+        if missing := _missing_restrictions(peer, client, access):
+            yield f"{peer.name} is known already and stays as it is, but {', and '.join(missing)}."
+
+
+def _missing_restrictions(peer: api.Peer, client: Client, access: AccessRules) -> list[str]:
+    """Return a clause for each restriction that wg-easy's `client` has, and our `peer` lacks."""
     if client.peer.disabled:
-        return "would arrive disabled"
-    lacks = []
-    if client.peer.expires_at and not old.expires_at:
-        lacks.append(f"wg-easy ends it at {format_second(client.peer.expires_at)}")
-    if client.limits is not None and not (old.group and access.default):
-        lacks.append(f"wg-easy limits it to {described(client.limits)}")
-    return ", and ".join(lacks)
+        return ["would arrive disabled"]
+    missing = []
+    if client.peer.expires_at and not peer.expires_at:
+        missing.append(f"wg-easy ends it at {format_second(client.peer.expires_at)}")
+    is_limited_here = bool(peer.group) and _has_rules(access)
+    if client.limits is not None and not is_limited_here:
+        missing.append(f"wg-easy limits it to {described(client.limits)}")
+    return missing
