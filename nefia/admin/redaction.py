@@ -31,7 +31,8 @@ def redacted(result: T) -> T:
     if isinstance(result, Status):
         found = _status(result)
     elif isinstance(result, Members):
-        members, services = map(_fitness, result.members), map(_service, result.services)
+        members = map(_fitness, result.members)
+        services = map(_service, result.services)
         found = replace(result, members=[*members], services=[*services])
     elif isinstance(result, History):
         found = replace(result, events=[*map(_event, result.events)])
@@ -39,7 +40,8 @@ def redacted(result: T) -> T:
 
 
 def _status(status: Status) -> Status:
-    flows, last = status.flows, status.last_failover
+    flows = status.flows
+    last = status.last_failover
     shown = replace(
         status,
         services=[*map(_service, status.services)],
@@ -57,7 +59,8 @@ def _service(service: ServiceStatus) -> ServiceStatus:
 
 
 def _detail(detail: ServiceDetail) -> ServiceDetail:
-    failure, error = detail.failure and HIDDEN, detail.error and HIDDEN
+    failure = detail.failure and HIDDEN
+    error = detail.error and HIDDEN
     remarks = tuple(map(public, detail.remarks))
     return replace(detail, failure=failure, error=error, remarks=remarks).with_remarks()
 

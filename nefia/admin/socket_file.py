@@ -128,11 +128,12 @@ def _open_to_group(path: Path, group_id: int) -> None:
     os.chown(path, -1, group_id)
     path.chmod(0o660)
     directory = path.parent.stat()
-    reachable = directory.st_mode & (0o010 if directory.st_gid == group_id else 0o001)
-    if not reachable:
+    search_bit = stat.S_IXGRP if directory.st_gid == group_id else stat.S_IXOTH
+    if not directory.st_mode & search_bit:
         # The group may traverse the state directory, but not list it.
         os.chown(path.parent, -1, group_id)
-        path.parent.chmod(stat.S_IMODE(directory.st_mode) & 0o700 | 0o010)
+        owner_bits = directory.st_mode & stat.S_IRWXU
+        path.parent.chmod(owner_bits | stat.S_IXGRP)
 
 
 def _close_to_group(directory: Path) -> None:

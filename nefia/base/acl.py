@@ -16,29 +16,42 @@ _ATTRIBUTE = "system.posix_acl_access"
 _HEADER = struct.pack("<I", 2)
 _ENTRY = struct.Struct("<HHI")
 """A tag, permissions and an id, as in linux/posix_acl_xattr.h."""
-_USER, _GROUP_OBJ, _GROUP = 0x02, 0x04, 0x08
+_NAMED_USER = 0x02  # ACL_USER
+_OWNING_GROUP = 0x04  # ACL_GROUP_OBJ
+_NAMED_GROUP = 0x08  # ACL_GROUP
+_READ = 0o4
+_SEARCH = 0o1
 
 
 def mode_of(file: Path | int) -> int:
-    """Return an `st_mode` that admits no reader whom the ACL keeps out. Raises OSError."""
+    """Return an `st_mode` that admits no reader whom the ACL keeps out. Raises OSError.
+
+    An ACL can open a file to everybody except one user, which a mode cannot express. The mode
+    then shuts out each class to which that user may belong.
+    """
     mode = os.stat(file).st_mode
-    mask, needed = mode >> 3, stat.S_IXOTH if stat.S_ISDIR(mode) else stat.S_IROTH
+    mask = (mode & stat.S_IRWXG) >> 3
+    needed = _SEARCH if stat.S_ISDIR(mode) else _READ
     for tag, permissions, _ in _entries(file):
-        if tag == _GROUP_OBJ:
-            mode &= ~stat.S_IRWXG | permissions << 3
-        elif tag in (_USER, _GROUP) and not permissions & mask & needed:
-            # A mode cannot name those who are shut out. Such a user may be in the group too.
-            mode &= ~(stat.S_IRWXO | (stat.S_IRWXG if tag == _USER else 0))
+        is_shut_out = not permissions & mask & needed
+        if tag == _OWNING_GROUP:
+            denied_to_group = stat.S_IRWXG & ~(permissions << 3)
+            mode &= ~denied_to_group
+        elif tag == _NAMED_USER and is_shut_out:
+            mode &= ~(stat.S_IRWXG | stat.S_IRWXO)
+        elif tag == _NAMED_GROUP and is_shut_out:
+            # Its members keep their access if they are in the owning group too.
+            mode &= ~stat.S_IRWXO
     return mode
 
 
 def set_mode(file: int, mode: int) -> None:
     """Set the mode, also for the group itself. An ACL's named entries stay. Raises OSError."""
     os.fchmod(file, mode)
-    if mode_of(file) != os.fstat(file).st_mode:
+    if mode_of(file) != os.fstat(file).st_mode:  # There is an ACL, so chmod has set its mask.
         group = (mode & stat.S_IRWXG) >> 3
         entries = (
-            _ENTRY.pack(tag, group if tag == _GROUP_OBJ else permissions, who)
+            _ENTRY.pack(tag, group if tag == _OWNING_GROUP else permissions, who)
             for tag, permissions, who in _entries(file)
         )
         os.setxattr(file, _ATTRIBUTE, _HEADER + b"".join(entries))

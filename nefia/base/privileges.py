@@ -10,8 +10,10 @@ import signal
 from nefia.base.linux import checked, signal_at_parents_death
 
 # linux/prctl.h, linux/capability.h
-_PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 4, 38
-_CAPABILITY_VERSION_3, _CAPABILITY_WORDS = 0x20080522, 6
+_PR_SET_DUMPABLE = 4
+_PR_SET_NO_NEW_PRIVS = 38
+_CAPABILITY_VERSION_3 = 0x20080522
+_CAPABILITY_WORDS = 6
 
 _libc = ctypes.CDLL(None, use_errno=True)
 

@@ -27,7 +27,8 @@ def why_not_secret(path: Path, found: os.stat_result) -> str | None:
     mode = stat.S_IMODE(found.st_mode)
     if found.st_uid not in (0, os.geteuid()):
         return f"belongs to the user {found.st_uid}, who can read and change it"
-    if mode & (GROUP_WRITES_OTHERS_ANY if found.st_uid == 0 else OTHERS_ANY):
+    forbidden_bits = GROUP_WRITES_OTHERS_ANY if found.st_uid == 0 else OTHERS_ANY
+    if mode & forbidden_bits:
         return f"may be read by others (mode {mode:04o}); chmod 0600 {path}"
     return None
 

@@ -1,4 +1,11 @@
-"""Finds the files that the services name, which `join`, `config push` and `backup` copy."""
+"""Finds and reads the files that the services name, which `join`, `config push` and `backup` copy.
+
+Examples are a tunnel's WireGuard file, a Reactor's tokens and a hook's script. Two rules protect
+them: a copy gets a stricter mode if only a directory or an ACL protects the original (`File.read`),
+and this node's own keys, settings and data are never copied (`is_own`, `require_no_keys`).
+
+What a service lists under `files:` is copied by `nefia.config.files` instead.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +30,8 @@ from nefia.config.schema.keys import values_of
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.programs import programs_run_by
-from nefia.tls.keystore import CA_KEY, KEY, MODES, OPERATOR_KEY, write_file
+from nefia.tls import keystore
+from nefia.tls.keystore import CA_KEY, KEY, OPERATOR_KEY, write_file
 
 WIREGUARD_DIRECTORY = Path("/etc/wireguard")
 PRIVATE_KEYS = (KEY, CA_KEY, OPERATOR_KEY)
@@ -41,40 +49,46 @@ class File:
     content: bytes
     mode: int
     group: str = ""
-    """The group that alone may read the file beside its owner, or "" if there is none."""
+    """The group that the copy needs, such as `ssl-cert` for a key with the mode 0640.
+
+    It is "" if the group does not decide who may read the file, or is the daemon's own group.
+    """
 
     @classmethod
     def read(cls, path: Path, *, as_is: bool = False) -> File:
-        """Read a file, or a larger one to just above the limit. Raises OSError.
+        """Read a file. Raises OSError.
 
-        Unless `as_is`, the mode admits only those whom its ACL and its directories admit too, since
-        a copy has no ACL, and its directories may be open.
+        A copy has no ACL, and its directories may be open. So the mode is narrowed to the users
+        whom the original's ACL and directories admit. With `as_is`, that step is left out.
+
+        Of a file that is too large, one byte more than the limit is read, so the caller can tell.
         """
         with path.open("rb") as file:
-            content, found = file.read(MAX_FILE_BYTES + 1), os.fstat(file.fileno())
+            content = file.read(MAX_FILE_BYTES + 1)
+            found = os.fstat(file.fileno())
             mode = found.st_mode if as_is else acl.mode_of(file.fileno())
-        mode, gid = mode & COPIED_MODE, found.st_gid
-        for parent in () if as_is else _real(path).parents:
-            directory, admits = parent.stat(), acl.mode_of(parent)
-            if admits & stat.S_IXOTH:
-                continue
-            if mode & stat.S_IROTH:  # At most the directory's group reaches the file.
-                mode, gid = mode & stat.S_IRWXU | (mode & stat.S_IRWXO) << 3, directory.st_gid
-            if not (admits & stat.S_IXGRP and directory.st_gid == gid):
-                mode &= stat.S_IRWXU
-        if gid == os.getegid() or mode & stat.S_IROTH or not mode & stat.S_IRGRP:
+        mode &= COPIED_MODE
+        gid = found.st_gid
+        if not as_is:
+            for directory in _real(path).parents:
+                mode, gid = _narrowed_by(directory, mode, gid)
+        if gid == os.getegid() or not group_decides(mode):
             return cls(content, mode)
         try:
             return cls(content, mode, grp.getgrgid(gid).gr_name)
-        except KeyError:
+        except KeyError:  # A group is copied by name, so a group without a name loses its access.
             return cls(content, mode & stat.S_IRWXU)
 
     @property
     def has_group_here(self) -> bool:
+        """Whether this machine has the group that the copy needs, if it needs any."""
+        if not self.group:
+            return True
         try:
-            return bool(not self.group or grp.getgrnam(self.group))
+            grp.getgrnam(self.group)
         except KeyError:
             return False
+        return True
 
     def write(self, path: Path) -> None:
         """Write the file atomically. Raises Permission.
@@ -94,8 +108,30 @@ class File:
             raise Permission(f"{path} cannot be written: {error.strerror}") from None
 
 
+def group_decides(mode: int) -> bool:
+    """Return whether a file's group may read it while other users may not, as with 0640."""
+    return bool(mode & stat.S_IRGRP) and not mode & stat.S_IROTH
+
+
+def _narrowed_by(directory: Path, mode: int, gid: int) -> tuple[int, int]:
+    """Return the mode and group of a file, without the users whom a directory above keeps out."""
+    directory_gid = directory.stat().st_gid
+    directory_mode = acl.mode_of(directory)
+    if directory_mode & stat.S_IXOTH:  # Everybody may pass through the directory.
+        return mode, gid
+    owner_bits = mode & stat.S_IRWXU
+    if mode & stat.S_IROTH:
+        # A 0644 file in a 0750 directory is readable only by that directory's group.
+        others_as_group = (mode & stat.S_IRWXO) << 3
+        mode = owner_bits | others_as_group
+        gid = directory_gid
+    if gid == directory_gid and directory_mode & stat.S_IXGRP:  # The file's group may pass.
+        return mode, gid
+    return owner_bits, gid
+
+
 def directory_of(config: Config) -> Path:
-    """Return nefia's configuration directory, which is that of nefia.yaml."""
+    """Return nefia's configuration directory, which holds nefia.yaml."""
     assert config.path is not None, "only a configuration from a file has a directory"
     return Path(os.path.abspath(config.path)).parent
 
@@ -110,15 +146,17 @@ def current_text(config: Config) -> str:
 
 
 def files_of(config: Config) -> list[Path]:
-    """Return the services' files, without those that belong to this node alone.
+    """Return the paths of the files that other nodes need. There are three kinds:
 
-    These are the files in keys such as `config` and `token_file`, wherever they are. Scripts, and
-    the files that commands and hooks name, count only below the configuration directories. What
-    `files:` covers is left to `nefia.config.files`. The alert channels travel with these files.
+    * the files in keys such as `config` and `token_file`, wherever they are;
+    * the scripts and other files that commands and hooks name, below a configuration directory;
+    * the file of the alert channels.
     """
-    scripts = [path for path in named_paths(config) if os.path.isfile(path) and _is_portable(path)]
-    channels = [channels_file(config)] if os.path.isfile(channels_file(config)) else []
-    return _copied(config, files_in_keys(config.services) + scripts + channels)
+    paths = files_in_keys(config.services)
+    paths += [path for path in named_paths(config) if os.path.isfile(path) and _is_portable(path)]
+    if os.path.isfile(channels_file(config)):
+        paths.append(channels_file(config))
+    return _copied(config, paths)
 
 
 def channels_file(config: Config) -> Path:
@@ -127,16 +165,24 @@ def channels_file(config: Config) -> Path:
 
 
 def named_paths(config: Config) -> list[Path]:
-    """Return the paths that `files_of` would have if a portable file were there."""
+    """Return the paths below the configuration directories that commands and hooks name.
+
+    The paths need not exist. `files_of` takes each path at which it finds a portable file.
+    """
     words = (word for service in config.services for word in _words_of(service))
     named = [Path(word) for word in words if os.path.isabs(word)]
     return _copied(config, [path for path in named if is_inside(config, path)])
 
 
 def _copied(config: Config, paths: Iterable[Path]) -> list[Path]:
-    covered = [path for service in config.services for path in service.files]
-    others = [path for path in paths if not any(map(path.is_relative_to, covered))]
-    return [path for path in dict.fromkeys(others) if not is_own(config, path)]
+    """Leave out repeated paths, this node's own files, and what a service's `files:` covers."""
+    in_file_sets = [path for service in config.services for path in service.files]
+    copied = []
+    for path in dict.fromkeys(paths):
+        is_covered = any(path.is_relative_to(top) for top in in_file_sets)
+        if not is_covered and not is_own(config, path):
+            copied.append(path)
+    return copied
 
 
 def files_in_keys(services: Iterable[ServiceConfig]) -> list[Path]:
@@ -149,7 +195,7 @@ def _is_portable(path: Path) -> bool:
     """A compiled program may not suit another machine, and a large file is no configuration."""
     with suppress(OSError), path.open("rb") as file:
         return file.read(len(_ELF)) != _ELF and path.stat().st_size <= MAX_SCRIPT_BYTES
-    return True  # Reading it reports the error.
+    return True  # The file is unreadable, which `read_files` will report.
 
 
 def _words_of(service: ServiceConfig) -> Iterator[str]:
@@ -157,10 +203,17 @@ def _words_of(service: ServiceConfig) -> Iterator[str]:
     yield from (word for _, word in programs_run_by(service))
     yield from (value for _, value in service.env)
     for _, value in values_of(service):
-        for word in value if isinstance(value, tuple) else ():
-            if isinstance(word, str):
-                yield word.partition("=")[2] if word.startswith("-") else word
+        if isinstance(value, tuple):
+            yield from (_without_option(word) for word in value if isinstance(word, str))
     yield from kind_of(service).files_read()
+
+
+def _without_option(argument: str) -> str:
+    """Return the path of an argument such as `--config=/etc/nefia/app.conf`."""
+    if argument.startswith("-"):
+        _, _, value = argument.partition("=")
+        return value
+    return argument
 
 
 def is_inside(config: Config, path: Path) -> bool:
@@ -171,15 +224,39 @@ def is_inside(config: Config, path: Path) -> bool:
 
 def is_own(config: Config, path: Path) -> bool:
     """Return whether `path` leads to this node's identity, trust, settings or data."""
-    directory, real = _real(directory_of(config)), _real(path)
-    trees = [_real(each) for each in (config.state_dir, config.data_dir)]
+    real = _real(path)
     return (
         real in own_paths(config)
-        or any(tree in real.parents and not directory.is_relative_to(tree) for tree in trees)
-        or real.name.startswith(tuple(MODES))  # Retired keys have a longer name.
-        # nefia's temporary files and its record of pushes have hidden names.
-        or (directory in real.parents and real.relative_to(directory).parts[0].startswith("."))
+        or _is_node_data(config, real)
+        or _has_keystore_name(real)
+        or _is_bookkeeping(config, real)
     )
+
+
+def _is_node_data(config: Config, real: Path) -> bool:
+    """Return whether a path is below the state directory or the data directory.
+
+    If nefia.yaml lies in such a directory, the services' files may too, so it does not count.
+    """
+    config_directory = _real(directory_of(config))
+    for tree in (_real(config.state_dir), _real(config.data_dir)):
+        if tree in real.parents and not config_directory.is_relative_to(tree):
+            return True
+    return False
+
+
+def _has_keystore_name(real: Path) -> bool:
+    """A retired key keeps its name and gets a suffix, so the start of the name counts."""
+    return any(real.name.startswith(name) for name in keystore.MODES)
+
+
+def _is_bookkeeping(config: Config, real: Path) -> bool:
+    """nefia's temporary files and its record of pushes have hidden names beside nefia.yaml."""
+    config_directory = _real(directory_of(config))
+    if config_directory not in real.parents:
+        return False
+    first_name = real.relative_to(config_directory).parts[0]
+    return first_name.startswith(".")
 
 
 def own_paths(config: Config) -> list[Path]:
@@ -192,7 +269,7 @@ def own_paths(config: Config) -> list[Path]:
 def read_files(config: Config, paths: Iterable[Path]) -> dict[Path, File]:
     """Read files for another node.
 
-    Raises Permission, and InvalidConfiguration if one holds the node's, CA's or operator's key.
+    Raises Permission, and InvalidConfiguration if a file holds the node's, CA's or operator's key.
     """
     try:
         files = {path: File.read(path) for path in paths}
@@ -205,9 +282,12 @@ def read_files(config: Config, paths: Iterable[Path]) -> dict[Path, File]:
 def require_no_keys(config: Config, contents: Mapping[Path, bytes]) -> None:
     """Raise InvalidConfiguration if a file holds the node's, the CA's or the operator's key."""
     for key_file in _key_files(config):
-        with suppress(OSError):
+        try:
             key = key_file.read_bytes().strip()
-            for path in (path for path, content in contents.items() if key and key in content):
+        except OSError:  # Most nodes lack the CA's key, for example.
+            continue
+        for path, content in contents.items():
+            if key and key in content:
                 raise InvalidConfiguration(
                     f"{path} holds the key of {key_file}, which must not leave this node",
                     hint="give the service a key of its own",
@@ -215,10 +295,14 @@ def require_no_keys(config: Config, contents: Mapping[Path, bytes]) -> None:
 
 
 def _key_files(config: Config) -> list[Path]:
+    """Return the places at which this node may keep a private key."""
     cluster = config.cluster
     files = [directory_of(config) / name for name in PRIVATE_KEYS]
-    files += [cluster.tls_key_file] if cluster.tls_key_file else []
-    return files + ([cluster.tls_ca_file.with_name(CA_KEY)] if cluster.tls_ca_file else [])
+    if cluster.tls_key_file:
+        files.append(cluster.tls_key_file)
+    if cluster.tls_ca_file:
+        files.append(cluster.tls_ca_file.with_name(CA_KEY))
+    return files
 
 
 def _real(path: Path) -> Path:

@@ -25,7 +25,8 @@ class PortalSocket:
     """The socket belongs to the daemon's user, until the portal hands it to its own account."""
 
     def __init__(self, handler: Handler, nursery: trio.Nursery) -> None:
-        self._handler, self._nursery = handler, nursery
+        self._handler = handler
+        self._nursery = nursery
         self._scope: trio.CancelScope | None = None
         self._serving = trio.Lock()
 
@@ -37,8 +38,9 @@ class PortalSocket:
                 self._scope.cancel()
             self._scope = None
         elif self._scope is None:
+            scope = trio.CancelScope()
             try:
-                await self._nursery.start(partial(self._serve, config, scope := trio.CancelScope()))
+                await self._nursery.start(partial(self._serve, config, scope))
             except NefiaError as error:
                 _log.error("portal_socket_failed", error=error.message)
             else:
@@ -48,7 +50,7 @@ class PortalSocket:
         self, config: Config, scope: trio.CancelScope, task_status: trio.TaskStatus[object]
     ) -> None:
         FROM_PORTAL.set(True)
-        async with self._serving:  # The last one may still be closing.
+        async with self._serving:  # The previous socket may still be closing.
             with scope:
                 path = config.state_dir / SOCKET_NAME
                 await serve_portal(path, self._handler, task_status=task_status)

@@ -11,7 +11,6 @@ import json
 import os
 import pwd
 import stat
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -25,7 +24,14 @@ from nefia.config.files.sets import FileSet
 from nefia.config.parsing.writer import shared_part
 from nefia.config.push.bundle import KIND
 from nefia.config.push.store import Version
-from nefia.config.service_files import File, directory_of, files_in_keys, files_of, read_files
+from nefia.config.service_files import (
+    File,
+    directory_of,
+    files_in_keys,
+    files_of,
+    group_decides,
+    read_files,
+)
 from nefia.state.cluster.statements import decode_statement
 from nefia.tls.certificates import describe, parse_certificates, untrusted
 from nefia.tls.invitation import MAX_ANSWER_BYTES
@@ -143,11 +149,13 @@ def answer_for(
     """
     assert config.path is not None, "only the file of a daemon names certificates"
     assert config.cluster.tls_ca_file is not None
-    directory, is_server = directory_of(config), not new.is_witness
+    directory = directory_of(config)
+    is_server = not new.is_witness
     copied = read_files(config, files_of(config)) if is_server else {}
     needed = files_in_keys(config.services)
     trust = [path for name in (OPERATOR_PIN, STATEMENTS) if (path := directory / name).exists()]
-    http, remarks = _http_for(new, config), []
+    http = _http_for(new, config)
+    remarks = []
     if config.http.listen and not http:
         remarks.append(
             f"http: is not copied, because {config.http.listen} is not an address of this machine; "
@@ -172,7 +180,7 @@ def answer_for(
         trust={path.name: read_file(path).decode() for path in trust},
         sealed_key=sealed_key,
         installed=installed if is_server and directory / STATEMENTS in trust else UNSET,
-        file_sets=(is_server and collect(config)) or UNSET,
+        file_sets=(collect(config) or UNSET) if is_server else UNSET,
         http=http or UNSET,
         remarks=tuple(remarks) or UNSET,
     )
@@ -181,25 +189,50 @@ def answer_for(
 def sent(path: Path, file: File, *, is_optional: bool) -> SentFile:
     """Return `file`, which was read from `path`, with its owner. Raises OSError."""
     found = path.stat()
-    uid, gid = found.st_uid, found.st_gid
-    if uid == os.geteuid() and found.st_mode & stat.S_IROTH and not file.mode & stat.S_IROTH:
-        # `File.read` has applied a closed directory's mode, which admits that directory's owner.
-        above = (each.stat() for each in path.resolve().parents)
-        uid = next((each.st_uid for each in above if not each.st_mode & stat.S_IXOTH), uid)
-    user, group = str(uid), str(gid)
-    with suppress(KeyError):
-        user = pwd.getpwuid(uid).pw_name
-    with suppress(KeyError):
-        group = grp.getgrgid(gid).gr_name
-    # Where the group decides who may read, `file.group` has the right one.
-    is_decisive = file.mode & stat.S_IRGRP and not file.mode & stat.S_IROTH
-    owner = Owner(
-        "" if uid == os.geteuid() else user, "" if gid == os.getegid() or is_decisive else group
-    )
-    has_owner = owner.user or owner.group
+    user = _user_name(_uid_of_copy(path, found, file))
+    # If the group decides who may read the file, `file.group` names the right group already.
+    group = "" if group_decides(file.mode) else _group_name(found.st_gid)
     return SentFile(
-        str(path), file.content, file.mode, file.group, is_optional, owner if has_owner else UNSET
+        path=str(path),
+        content=file.content,
+        mode=file.mode,
+        group=file.group,
+        optional=is_optional,
+        owner=Owner(user, group) if user or group else UNSET,
     )
+
+
+def _uid_of_copy(path: Path, found: os.stat_result, file: File) -> int:
+    """Return the user who has to own the copy. That is usually the owner of the original.
+
+    But root's 0644 file may lie in a service's 0700 directory. `File.read` then narrows the mode
+    to 0600, and the service can read the copy only if it owns the copy.
+    """
+    was_narrowed = found.st_mode & stat.S_IROTH and not file.mode & stat.S_IROTH
+    if was_narrowed and found.st_uid == os.geteuid():
+        for parent in path.resolve().parents:
+            directory = parent.stat()
+            if not directory.st_mode & stat.S_IXOTH:
+                return directory.st_uid
+    return found.st_uid
+
+
+def _user_name(uid: int) -> str:
+    if uid == os.geteuid():
+        return ""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def _group_name(gid: int) -> str:
+    if gid == os.getegid():
+        return ""
+    try:
+        return grp.getgrgid(gid).gr_name
+    except KeyError:
+        return str(gid)
 
 
 def _http_for(new: Newcomer, config: Config) -> Http | None:
@@ -209,7 +242,8 @@ def _http_for(new: Newcomer, config: Config) -> Http | None:
     """
     if not config.http.listen:
         return None
-    cluster, new_host = config.cluster, parse_address(new.address)[0]
+    cluster = config.cluster
+    new_host = parse_address(new.address)[0]
     own = {parse_address(each)[0] for each in (cluster.bind_addr, cluster.advertise_addr)}
     host, port = parse_address(config.http.listen)
     if host in own and host not in WILDCARDS:

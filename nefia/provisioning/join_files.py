@@ -33,19 +33,23 @@ class JoinedFiles:
     version: Version
     sets: tuple[FileSet, ...]
     files: dict[Path, File]
-    """The files that are missing or equal here, or else conflict."""
+    """The files to write if they are missing. Another content at such a path is a conflict."""
     replaced: dict[Path, File]
     """Scripts that differ here. They are replaced, as the last push has done on the members."""
     kept: list[Path]
-    """The same in a cluster that never had a push, where they may differ on purpose."""
+    """Scripts that differ here and stay: before a cluster's first push, that may be on purpose."""
     owners: dict[Path, tuple[int, int]]
+    """The uid and gid for each file that needs another owner than root."""
 
     @classmethod
     def of(cls, answer: JoinAnswer) -> JoinedFiles:
         """Raises InvalidConfiguration if this machine lacks an owner."""
-        plan = cls(answer.version(), answer.file_sets or (), {}, {}, [], {})
+        plan = cls(
+            answer.version(), answer.file_sets or (), files={}, replaced={}, kept=[], owners={}
+        )
         for each in answer.files:
-            path, file = Path(each.path), File(each.content, each.mode & COPIED_MODE, each.group)
+            path = Path(each.path)
+            file = File(each.content, each.mode & COPIED_MODE, each.group)
             if not (each.optional and differs(path, file)):
                 plan.files[path] = file
             elif plan.version.number and path.is_file():
@@ -58,7 +62,10 @@ class JoinedFiles:
         return plan
 
     def places(self) -> Iterator[Path]:
-        """Yield what only root may be able to change: each file, unless it has its owner."""
+        """Yield the paths that nobody but root should be able to change.
+
+        A file may belong to the same user here as on the member. Then only its directory counts.
+        """
         for path in self.files | self.replaced:
             uid, _ = self.owners.get(path, (UNCHANGED, UNCHANGED))
             is_owned = path.is_file() and not path.is_symlink() and path.stat().st_uid == uid
@@ -123,7 +130,8 @@ def _ids_of(file: SentFile) -> tuple[int, int]:
         )
 
     user, group = (file.owner.user, file.owner.group) if file.owner else ("", "")
-    uid = gid = UNCHANGED
+    uid = UNCHANGED
+    gid = UNCHANGED
     try:
         if user and os.geteuid() == 0:
             uid = int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid

@@ -28,7 +28,7 @@ class Tree(msgspec.Struct, frozen=True):
     children: dict[str, Tree] = {}
 
     def create(self, parent: int, name: str) -> None:
-        """Create the tree durably. Only its owner ever has more access than its mode allows."""
+        """Create the tree durably. Each entry is private until it has its owners and its mode."""
         if self.entry.kind == "link":
             os.symlink(self.entry.content, name, dir_fd=parent)
             # By now the name may be a hard link to another file, so the link is opened first.
@@ -72,8 +72,10 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def keeps_content(self) -> bool:
-        """A directory stays one, and only its owners or its mode change."""
-        return bool(self.old and self.new and self.old.kind == self.new.entry.kind == "directory")
+        """A directory stays a directory, and only its owners or its mode change."""
+        if self.old is None or self.new is None:
+            return False
+        return self.old.kind == "directory" and self.new.entry.kind == "directory"
 
 
 def changes_of(config: Config, sets: Sequence[FileSet]) -> list[Change]:
@@ -84,7 +86,9 @@ def changes_of(config: Config, sets: Sequence[FileSet]) -> list[Change]:
     reader = Reader()
     for each in narrowed(sets):
         require_no_keys(config, {Path(path): it.content for path, it in each.entries.items()})
-        for path in (path for path in each.paths if path in each.entries):
+        for path in each.paths:
+            if path not in each.entries:
+                continue
             with failing_as(path, "read"):
                 real = real_path(config, normal(path))
                 old |= {Path(name): it for name, it in reader.tree(str(real), real).items()}
@@ -103,26 +107,36 @@ def _below(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
     found = {}
     for name, entry in files.entries.items():
         if Path(normal(name)).is_relative_to(path):
-            above = files.entries.get(os.path.dirname(name))
-            is_placed = (
-                entry.kind != "link" if name == path else above and above.kind == "directory"
-            )
-            if not is_placed or entry.mode & ~MODES[entry.kind]:
+            if not _is_valid(files, name, is_top=name == path):
                 raise InvalidConfiguration(f"the services' files have an invalid entry for {name}")
             found[real / Path(name).relative_to(path)] = entry
     return found
 
 
+def _is_valid(files: FileSet, name: str, *, is_top: bool) -> bool:
+    """A set comes from another node. It must bring no setuid file, and write through no symlink."""
+    entry = files.entries[name]
+    if entry.mode & ~MODES[entry.kind]:
+        return False
+    if is_top:
+        return entry.kind != "link"
+    parent = files.entries.get(os.path.dirname(name))
+    return parent is not None and parent.kind == "directory"
+
+
 def with_parents(new: Mapping[Path, Entry], known: Mapping[Path, Entry]) -> dict[Path, Entry]:
-    """Add the missing directories above `new`. Those that are not `known` are open to all."""
-    plain = Entry("directory", b"", 0o755, str(os.geteuid()), str(os.getegid()))
-    above = {up for path in new if path.parent not in new for up in path.parents}
-    return {up: known.get(up, plain) for up in above if not os.path.lexists(up)} | dict(new)
+    """Add the missing directories above `new`. A directory that is not `known` is open to all."""
+    open_to_all = Entry("directory", b"", 0o755, str(os.geteuid()), str(os.getegid()))
+    tops = [path for path in new if path.parent not in new]
+    above = {parent for top in tops for parent in top.parents}
+    missing = {path: known.get(path, open_to_all) for path in above if not os.path.lexists(path)}
+    return missing | dict(new)
 
 
 def changes_between(old: Mapping[Path, Entry], new: Mapping[Path, Entry]) -> list[Change]:
     """Return the changes from `old` to `new`. Raises Permission for an owner that is missing."""
     changes: list[Change] = []
+    # What lies below a replaced path is no change of its own, but a part of that path's new tree.
     replaced: dict[Path, Tree | None] = {}
     for path in sorted({*old, *new}):
         if path.parent not in replaced and old.get(path) == new.get(path):
@@ -141,21 +155,29 @@ def changes_between(old: Mapping[Path, Entry], new: Mapping[Path, Entry]) -> lis
 
 def owners_of(path: Path, entry: Entry) -> tuple[int, int]:
     """Return this machine's numbers for the owners of an entry. Raises Permission."""
-    found = []
-    for kind, name, look_up in (
-        ("user", entry.user, pwd.getpwnam),
-        ("group", entry.group, grp.getgrnam),
-    ):
-        try:
-            found.append(int(name) if name.isdecimal() else int(look_up(name)[2]))
-        except (KeyError, ValueError):
-            raise Permission(
-                f'{path} belongs to the {kind} "{name}", which this machine lacks',
-                hint=f"install the service's package, or create the {kind}",
-            ) from None
-    uid, gid = found
-    if os.geteuid() and (uid != os.geteuid() or gid not in (os.getegid(), *os.getgroups())):
+    try:
+        uid = int(entry.user) if entry.user.isdecimal() else pwd.getpwnam(entry.user).pw_uid
+    except (KeyError, ValueError):
+        raise _missing_owner(path, "user", entry.user) from None
+    try:
+        gid = int(entry.group) if entry.group.isdecimal() else grp.getgrnam(entry.group).gr_gid
+    except (KeyError, ValueError):
+        raise _missing_owner(path, "group", entry.group) from None
+    if not _may_chown_to(uid, gid):
         raise Permission(
             f"only root can give {path} to {entry.user}:{entry.group}", hint="run nefia as root"
         )
     return uid, gid
+
+
+def _missing_owner(path: Path, kind: str, name: str) -> Permission:
+    return Permission(
+        f'{path} belongs to the {kind} "{name}", which this machine lacks',
+        hint=f"install the service's package, or create the {kind}",
+    )
+
+
+def _may_chown_to(uid: int, gid: int) -> bool:
+    if os.geteuid() == 0:
+        return True
+    return uid == os.geteuid() and gid in (os.getegid(), *os.getgroups())

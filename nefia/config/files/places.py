@@ -23,7 +23,8 @@ from nefia.config.validation.ownership import MAX_LINKS, OTHERS_WRITE, ROOT
 
 WRITER_DIRECTORY = Path("/var/lib/nefia-files")
 """The StateDirectory= of nefia-files@.service."""
-STAGED, REPLACED = ".nefia-new", ".nefia-old"
+STAGED = ".nefia-new"
+REPLACED = ".nefia-old"
 """The endings of the hidden names that a file has during its installation."""
 _KERNEL = (Path("/proc"), Path("/sys"), Path("/dev"))
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
@@ -38,7 +39,9 @@ def normal(path: str) -> str:
 
 def resolve(path: str | Path) -> Path:
     """Return `path` without symlinks. It need not exist. Raises Permission and OSError."""
-    place, names, links = Path("/"), [*reversed(Path(path).parts[1:])], 0
+    place = Path("/")
+    names = [*reversed(Path(path).parts[1:])]
+    links = 0
     while names:
         name = names.pop()
         place = place.parent if name == ".." else place / name
@@ -49,7 +52,8 @@ def resolve(path: str | Path) -> Path:
                 f"{place} is a symlink that another user can change",
                 hint="name its target in files:",
             )
-        if (links := links + 1) > MAX_LINKS:
+        links += 1
+        if links > MAX_LINKS:
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
         target = Path(os.readlink(place))
         place = Path("/") if target.is_absolute() else place.parent
@@ -58,13 +62,18 @@ def resolve(path: str | Path) -> Path:
 
 
 def is_protected(place: Path) -> bool:
-    """Return whether only root and this user decide what is at a path whose parents are real."""
-    ours = (ROOT, os.geteuid())
-    for each in (*reversed(place.parents[:-1]), place):
-        directory = each.parent.lstat()
+    """Return whether only root and this user can replace `place`, or a directory above it.
+
+    The directories above `place` must not be symlinks.
+    """
+    trusted = (ROOT, os.geteuid())
+    for step in (*reversed(place.parents[:-1]), place):
+        directory = step.parent.lstat()
         # In a sticky directory such as /tmp, users cannot replace each other's files.
-        is_sticky = directory.st_mode & stat.S_ISVTX and each.lstat().st_uid in ours
-        if directory.st_uid not in ours or (directory.st_mode & OTHERS_WRITE and not is_sticky):
+        is_ours_in_sticky = directory.st_mode & stat.S_ISVTX and step.lstat().st_uid in trusted
+        if directory.st_uid not in trusted:
+            return False
+        if directory.st_mode & OTHERS_WRITE and not is_ours_in_sticky:
             return False
     return True
 
@@ -74,11 +83,12 @@ def real_path(config: Config, path: str) -> Path:
     files or the kernel's are there."""
     real = resolve(path)
     own = [*own_paths(config), WRITER_DIRECTORY]
-    for each in (each for each in own if real in each.parents):
-        raise InvalidConfiguration(
-            f"{path} contains {each}, which is specific to this node and must not be copied",
-            hint="name the service's own files in files:",
-        )
+    for each in own:
+        if real in each.parents:
+            raise InvalidConfiguration(
+                f"{path} contains {each}, which is specific to this node and must not be copied",
+                hint="name the service's own files in files:",
+            )
     if is_own(config, real) or real in own or WRITER_DIRECTORY in real.parents:
         raise InvalidConfiguration(
             f"{path} is one of nefia's own files, which must not be copied to other nodes",
@@ -105,7 +115,8 @@ def opened(directory: str | Path, parent: int | None = None) -> Iterator[int]:
     descriptor = None if parent is None else os.dup(parent)
     try:
         for name in above:  # O_PATH needs no permission to list the directory.
-            outer, descriptor = descriptor, os.open(name, _DIRECTORY | os.O_PATH, dir_fd=descriptor)
+            outer = descriptor
+            descriptor = os.open(name, _DIRECTORY | os.O_PATH, dir_fd=outer)
             if outer is not None:
                 os.close(outer)
         result = os.open(last, _DIRECTORY, dir_fd=descriptor)

@@ -42,28 +42,44 @@ HIDDEN_FROM_DAEMON = ("/home", "/root", "/tmp", "/var/tmp")
 
 def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
     """Return the files of the services, for another node. Raises NefiaError."""
-    empty = (
-        FileSet(each.name, each.files, {}, {}, each.validate, each.env, *each.account)
-        for each in config.services
-        if each.files and config.cluster.may_lead
-    )
-    sets = current(config, empty)
+    if not config.cluster.may_lead:
+        return ()
+    sets = current(config, [_empty_set(service) for service in config.services if service.files])
     for each in sets:
-        for path in () if missing_ok else each.paths:
-            if path not in each.entries:
+        for path in each.paths:
+            if path not in each.entries and not missing_ok:
                 raise _missing(each.service, path)
         for path, entry in each.entries.items():
-            for owner in (name for name in (entry.user, entry.group) if name.isdigit()):
-                raise InvalidConfiguration(
-                    f"{path} belongs to the id {owner}, which has no name on this machine",
-                    hint="owners are copied by name, so create the account or chown the file",
-                )
+            _require_named_owners(path, entry)
     return sets
+
+
+def _empty_set(service: ServiceBase) -> FileSet:
+    user, group = service.account
+    return FileSet(
+        service=service.name,
+        paths=service.files,
+        entries={},
+        validate=service.validate,
+        env=service.env,
+        user=user,
+        group=group,
+    )
+
+
+def _require_named_owners(path: str, entry: Entry) -> None:
+    for owner in (entry.user, entry.group):
+        if owner.isdigit():
+            raise InvalidConfiguration(
+                f"{path} belongs to the id {owner}, which has no name on this machine",
+                hint="owners are copied by name, so create the account or chown the file",
+            )
 
 
 def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
     """Return the same sets with what this node has at their paths. Raises NefiaError."""
-    reader, found = Reader(), []
+    reader = Reader()
+    found = []
     for each in sets:
         entries: dict[str, Entry] = {}
         parents: dict[str, Entry] = {}
@@ -83,32 +99,53 @@ def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
 
 
 def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
-    """Return the sets with owners and modes that let no more users read them here than at their
-    source. Raises NefiaError."""
-    reader, tops = Reader(), []
-    missing: dict[Path, Entry] = {}
-    coming: dict[Path, Entry] = {}
+    """Return the sets so that no more users can read them here than at their source.
+
+    Only the *tops* change, which are the paths that `files:` names. A top that is a directory
+    protects all that is below it. Raises NefiaError.
+    """
+    tops = []
+    created_if_missing: dict[Path, Entry] = {}
     for each in sets:
-        for path in (path for path in each.paths if path in each.entries):
-            with failing_as(path, "read"):
-                tops.append((resolve(normal(path)), path, each))
-                missing |= directories_above(each)
+        for path in each.paths:
+            if path in each.entries:
+                with failing_as(path, "read"):
+                    tops.append((resolve(normal(path)), path, each))
+                    created_if_missing |= directories_above(each)
+
+    reader = Reader()
+    installed: dict[Path, Entry] = {}
+
+    def future_directories_above(real: Path) -> Iterator[Entry]:
+        for parent in real.parents[:-1]:
+            if parent in installed:
+                yield installed[parent]
+            elif parent.exists():
+                yield reader.parent(parent)
+            elif parent in created_if_missing:
+                yield created_if_missing[parent]
+
     copies: dict[str, Entry] = {}
-    # One path may be above another, and then brings its directories.
+    # One top may lie within another. The outer top comes first, since it brings its directories.
     for real, path, each in sorted(tops, key=itemgetter(0)):
         with failing_as(path, "read"):
-            here = [
-                coming.get(up) or (reader.parent(up) if up.exists() else missing.get(up))
-                for up in real.parents[:-1]
-            ]
-        inside = {Path(name): it for name, it in each.entries.items() if it.kind == "directory"}
-        coming |= {real / p.relative_to(path): inside[p] for p in inside if p.is_relative_to(path)}
-        copy = as_copied(each.entries[path], each.above(path), [*filter(None, here)])
-        coming[real] = copies[path] = copy
+            here = list(future_directories_above(real))
+        copies[path] = as_copied(each.entries[path], each.above(path), here)
+        installed.update(directories_within(each, path, real))
+        installed[real] = copies[path]
     return tuple(
         replace(each, entries={path: copies.get(path, it) for path, it in each.entries.items()})
         for each in sets
     )
+
+
+def directories_within(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
+    """Return a set's directories at and below `path`, which is `real` here, by their real paths."""
+    return {
+        real / Path(name).relative_to(path): entry
+        for name, entry in files.entries.items()
+        if entry.kind == "directory" and Path(name).is_relative_to(path)
+    }
 
 
 def directories_above(files: FileSet) -> dict[Path, Entry]:
@@ -120,9 +157,11 @@ def directories_above(files: FileSet) -> dict[Path, Entry]:
 def digests(service: ServiceBase) -> dict[str, bytes]:
     """Return a digest of the content, owners and modes at each path of `files:`.
 
-    It has no salt, so it must not leave the node. For what cannot be copied, the cause counts.
+    A digest has no salt, so it must not leave the node. If a file cannot be copied, the error's
+    message takes the place of its content.
     """
-    reader, found = Reader(is_lenient=True), {}
+    reader = Reader(is_lenient=True)
+    found = {}
     for path in service.files:
         tree: dict[str, Entry] | str
         try:
@@ -151,8 +190,10 @@ class Reader:
 
     def __init__(self, *, is_lenient: bool = False) -> None:
         self._is_lenient = is_lenient
-        self._bytes_left, self._entries_left = MAX_BYTES, MAX_ENTRIES
-        self._user, self._group = cache(_user_name), cache(_group_name)
+        self._bytes_left = MAX_BYTES
+        self._entries_left = MAX_ENTRIES
+        self._user = cache(_user_name)
+        self._group = cache(_group_name)
 
     def tree(self, path: str, real: Path) -> dict[str, Entry]:
         """Return all at and below `real`, named as if it were at `path`. It is empty if missing.

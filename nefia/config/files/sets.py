@@ -1,11 +1,19 @@
-"""A service's `files:` as they travel. The fields are part of the formats of pushes and backups."""
+"""A service's `files:`, as they travel from one node (the source) to another node or a backup.
+
+A key with the mode 0644 is still secret if it lies in a directory with the mode 0700. So a set also
+describes the directories above its files. If `files:` names /etc/app/tls, which is a symlink to
+/srv/tls, then `entries` has the content of /srv/tls under the name /etc/app/tls. `parents` has the
+directories /etc, /etc/app and /srv, and the link from /etc/app/tls to /srv/tls.
+
+The fields are part of the formats of pushes and backups.
+"""
 
 from __future__ import annotations
 
 import os
 import re
 import stat
-from functools import partial
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Literal
 
@@ -16,7 +24,7 @@ MAX_BYTES = 8 * 1024 * 1024
 MAX_ENTRIES = 2000
 """The limits for the files of all services together."""
 MODES = {"file": 0o777, "directory": 0o1777, "link": 0o777}
-"""The permissions that each kind of entry may have. None is setuid or setgid."""
+"""The permissions that each kind of entry may have. No entry is setuid or setgid."""
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -40,13 +48,15 @@ class FileSet(msgspec.Struct, frozen=True):
 
     service: str
     paths: tuple[str, ...]
-    """The paths that `files:` names. One that has no entry did not exist, and is left alone."""
+    """The paths that `files:` names. A path without an entry did not exist at the source, and the
+    receiver leaves that path alone."""
     entries: dict[str, Entry]
     """Everything at and below `paths`, by absolute path."""
     parents: dict[str, Entry] = {}
-    """The directories above `paths` and above their targets. Only missing ones are created.
+    """The directories above `paths` and above their origins. The receiver creates those it lacks.
 
-    A path that was read from another place is here too, as a link to that place.
+    A path's *origin* is the place from which it was really read. If the origin differs from the
+    path, as behind a symlink or after `moved`, the path is here too, as a link to its origin.
     """
     validate: tuple[str, ...] = ()
     env: tuple[tuple[str, str], ...] = ()
@@ -55,45 +65,93 @@ class FileSet(msgspec.Struct, frozen=True):
     """The service's variables and account, with which `validate` runs."""
 
     def above(self, path: str) -> list[Entry]:
-        """Return the directories that are above one of `paths` at its source."""
-        explained = {up for each in self.paths for up in Path(each).parents}
-        explained |= {up for each in self.paths for up in self._origin(each).parents}
-        # Version 0.3 recorded no links, so any other directory may be above this path's target.
-        places = (*self._origin(path).parents, *sorted({*map(Path, self.parents)} - explained))
+        """Return the directories that protected one of `paths` at the source, nearest first."""
+        names = [str(parent) for parent in self._origin(path).parents]
+        names += self._parents_of_unknown_origins()
         known = self.parents | self.entries
-        found = (known[str(it)] for it in places if str(it) in known and not self._is_link(str(it)))
-        return [it for it in found if it.kind == "directory"]
+        entries = [known[name] for name in names if name in known and not self._is_link(name)]
+        return [entry for entry in entries if entry.kind == "directory"]
+
+    def _parents_of_unknown_origins(self) -> list[str]:
+        """Return the `parents` that are above no path and above no recorded origin.
+
+        Version 0.3 recorded the directories above a symlink's target, but not the link. Such a
+        directory may have protected any of the paths, so it counts for all of them.
+        """
+        recorded = {str(Path(name)) for name in self.parents}
+        return sorted(recorded - self._above_paths() - self._above_origins(), key=Path)
+
+    def _above_paths(self) -> set[str]:
+        return _parents_of(Path(path) for path in self.paths)
+
+    def _above_origins(self) -> set[str]:
+        return _parents_of(self._origin(path) for path in self.paths)
 
     def _is_link(self, path: str) -> bool:
         return path in self.parents and self.parents[path].kind == "link"
 
     def _origin(self, path: str) -> Path:
-        return Path(os.fsdecode(self.parents[path].content) if self._is_link(path) else path)
+        """Return the place at the source from which one of `paths` was really read."""
+        if self._is_link(path):
+            return Path(os.fsdecode(self.parents[path].content))
+        return Path(path)
 
     def is_public(self, path: str) -> bool:
-        """Return whether every user may read an entry, also through its directories."""
+        """Return whether every user may read the entry at `path`, and search its directories.
+
+        A parent that is above none of `paths` is above the target of some symlink. The entry may
+        lie behind that symlink, so such a parent has to be open too.
+        """
         known = self.parents | self.entries
-        above = [known[str(each)] for each in Path(path).parents if str(each) in known]
-        # Those above no path are above the target of a symlink, which may be this path.
-        named = {str(each) for one in self.paths for each in Path(one).parents}
-        above += [entry for name, entry in self.parents.items() if name not in named]
-        return bool(known[path].mode & stat.S_IROTH) and all(d.mode & stat.S_IXOTH for d in above)
+        if not known[path].mode & stat.S_IROTH:
+            return False
+        directories = [known[name] for name in _parents_of([Path(path)]) if name in known]
+        above_targets = self.parents.keys() - self._above_paths()
+        directories += [self.parents[name] for name in above_targets]
+        return all(directory.mode & stat.S_IXOTH for directory in directories)
 
     def moved(self, old: str | Path, new: str | Path) -> FileSet:
         """Return the set for a node whose configuration directory is `new` instead of `old`."""
-        there = re.compile(r"(?<![\w./-])" + re.escape(f"{Path(old)}/"))
-        move = partial(there.sub, lambda _: f"{Path(new)}/")
-        # The source's directories stay under their own names, and links lead there.
-        named = {str(up) for path in self.paths for up in Path(path).parents}
-        origins = {str(up) for path in self.paths for up in self._origin(path).parents}
-        parents = {move(path): it for path, it in self.parents.items() if path in named}
-        parents |= {p: it for p, it in self.parents.items() if p in origins or p not in named}
-        parents |= {move(p): Entry.link_to(self._origin(p)) for p in self.paths if move(p) != p}
         return replace(
             self,
-            paths=tuple(map(move, self.paths)),
-            entries={move(path): entry for path, entry in self.entries.items()},
-            parents=parents,
-            validate=tuple(map(move, self.validate)),
-            env=tuple((name, move(value)) for name, value in self.env),
+            paths=tuple(_moved(path, old, new) for path in self.paths),
+            entries={_moved(path, old, new): entry for path, entry in self.entries.items()},
+            parents=self._moved_parents(old, new),
+            validate=tuple(_moved(word, old, new) for word in self.validate),
+            env=tuple((name, _moved(value, old, new)) for name, value in self.env),
         )
+
+    def _moved_parents(self, old: str | Path, new: str | Path) -> dict[str, Entry]:
+        above_paths = self._above_paths()
+        above_origins = self._above_origins()
+        parents = {}
+        # The receiver may have to create the directories above the new paths.
+        for name, entry in self.parents.items():
+            if name in above_paths:
+                parents[_moved(name, old, new)] = entry
+        # The source's directories still say who may read the files, so they keep their names.
+        for name, entry in self.parents.items():
+            may_be_above_origin = name in above_origins or name not in above_paths
+            if may_be_above_origin:
+                parents[name] = entry
+        # A link from each new path to its origin lets `above` find the source's directories.
+        for path in self.paths:
+            new_path = _moved(path, old, new)
+            if new_path != path:
+                parents[new_path] = Entry.link_to(self._origin(path))
+        return parents
+
+
+def _parents_of(paths: Iterable[Path]) -> set[str]:
+    return {str(parent) for path in paths for parent in path.parents}
+
+
+def _moved(text: str, old: str | Path, new: str | Path) -> str:
+    """Replace the directory `old` wherever a path in `text` begins with it.
+
+    For /etc/nefia, that changes `--config=/etc/nefia/app.conf`, but not `/srv/etc/nefia/app.conf`.
+    """
+    start_of_path = r"(?<![\w./-])"
+    pattern = start_of_path + re.escape(f"{Path(old)}/")
+    # In a replacement that is a string, `re` would take a backslash for an escape.
+    return re.sub(pattern, lambda _: f"{Path(new)}/", text)

@@ -28,8 +28,12 @@ from nefia.config.files.places import opened
 NOT_RUN = 127
 """The exit code if the validator was not started. A shell uses it for a missing program too."""
 
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
-_MS_BIND, _MS_REC, _MS_UNBINDABLE, _MS_PRIVATE = 1 << 12, 1 << 14, 1 << 17, 1 << 18
+_CLONE_NEWNS = 0x20000
+_CLONE_NEWUSER = 0x10000000
+_MS_BIND = 1 << 12
+_MS_REC = 1 << 14
+_MS_UNBINDABLE = 1 << 17
+_MS_PRIVATE = 1 << 18
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -68,9 +72,12 @@ def execute(job: Job) -> str:
 
 
 def _enter_view(root: Path, changes: Mapping[Path, Change]) -> None:
-    uid, gid = os.geteuid(), os.getegid()
-    checked(_libc.unshare(_CLONE_NEWNS | (_CLONE_NEWUSER if uid else 0)))
-    if uid:
+    uid = os.geteuid()
+    gid = os.getegid()
+    if uid == 0:
+        checked(_libc.unshare(_CLONE_NEWNS))
+    else:  # Any other user may mount only within a user namespace.
+        checked(_libc.unshare(_CLONE_NEWNS | _CLONE_NEWUSER))
         maps = {"setgroups": "deny", "uid_map": f"{uid} {uid} 1", "gid_map": f"{gid} {gid} 1"}
         for name, text in maps.items():
             Path("/proc/self", name).write_text(text)
@@ -115,14 +122,17 @@ def _bind(parent: int, name: str, copy: Path) -> None:
         if stat.S_ISLNK(mode):
             copy.symlink_to(os.readlink("", dir_fd=entry))
             return
-        (copy.mkdir if stat.S_ISDIR(mode) else copy.touch)()
+        if stat.S_ISDIR(mode):
+            copy.mkdir()
+        else:
+            copy.touch()
         _mount(f"/proc/self/fd/{entry}", copy, _MS_BIND | _MS_REC)
     finally:
         os.close(entry)
 
 
 def _mount(source: str, target: str | Path, flags: int) -> None:
-    """The type counts only without flags."""
+    """Without flags, mount a tmpfs. With the flags that are used here, the type is ignored."""
     paths = os.fsencode(source), os.fsencode(target)
     checked(_libc.mount(*paths, b"tmpfs", ctypes.c_ulong(flags), None))
 

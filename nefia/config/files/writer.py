@@ -64,12 +64,16 @@ class Installed(msgspec.Struct, frozen=True):
     signed_s: int
 
     def precedes(self, last: Installed) -> bool:
-        """Versions may begin again after `recover` or `restore`, and clocks may be wrong.
+        """Return whether this push is older than the `last` push that was installed.
 
-        So a push is old only if neither its version nor its time says otherwise.
+        Versions may begin again after `recover` or `restore`, and clocks may be wrong. So a push
+        is old only if neither its version nor its time says otherwise.
         """
-        has_later_version = self.cluster_id == last.cluster_id and self.version > last.version
-        return self.key == last.key and not has_later_version and self.signed_s < last.signed_s
+        if self.key != last.key:  # The operator has pinned another key, which begins a new count.
+            return False
+        if self.cluster_id == last.cluster_id and self.version > last.version:
+            return False
+        return self.signed_s < last.signed_s
 
 
 # The daemon's side.
@@ -141,7 +145,8 @@ def serve(config_path: Path, state_dir: str | None, given: BinaryIO, answer: Bin
         outcome = "checked" if request.is_check else f"changed {', '.join(changed) or 'nothing'}"
         sentence = f"Version {request.statement.version}: {outcome}."
     except NefiaError as error:
-        refusal, sentence = error.to_json(), f"Refused: {error.message}"
+        refusal = error.to_json()
+        sentence = f"Refused: {error.message}"
     with suppress(OSError):  # The daemon may have stopped, and then asks again.
         answer.write(msgspec.json.encode(refusal))
         answer.flush()
@@ -188,8 +193,10 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
 
 
 def _verified(directory: Path, request: Request) -> Installed:
-    statement, cluster_id = request.statement, request.cluster_id
-    # With a check's audience as the cluster's id, a dry run would pass for a push.
+    statement = request.statement
+    cluster_id = request.cluster_id
+    # A push is signed for the cluster's id, and a dry run for `check_audience` of that id. If the
+    # daemon could give that audience as the cluster's id, a dry run would pass for a push.
     if statement.kind != KIND or cluster_id.startswith(check_audience("")):
         raise Permission("the statement was not signed as a configuration")
     audience = check_audience(cluster_id) if request.is_check else cluster_id

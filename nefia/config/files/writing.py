@@ -33,7 +33,7 @@ from nefia.config.files.places import (
     opened,
     resolve,
 )
-from nefia.config.files.reading import current
+from nefia.config.files.reading import current, directories_within
 from nefia.config.files.sets import Entry, FileSet
 from nefia.config.files.validator import run_validator
 from nefia.config.schema.top_level import Config
@@ -117,7 +117,8 @@ def _writable_changes(config: Config, sets: Sequence[FileSet]) -> list[Change]:
 
 def _shown(files: Mapping[Path, File]) -> list[Change]:
     """Return changes that show a validator those of `files` that are not here yet."""
-    user, group = str(os.geteuid()), str(os.getegid())
+    user = str(os.geteuid())
+    group = str(os.getegid())
     new = {}
     for path, file in files.items():
         with suppress(OSError):
@@ -137,9 +138,13 @@ def _stage(change: Change) -> None:
 
 def _swap(change: Change, undo: ExitStack) -> None:
     """Make one change, and add its reversal to `undo`."""
-    path, old, new = Path(change.path), change.old, change.new
-    staged, replaced = hidden(path, STAGED), hidden(path, REPLACED)
-    # A second link keeps the name in use throughout. Among other users' files it would be suspect.
+    path = Path(change.path)
+    old = change.old
+    new = change.new
+    staged = hidden(path, STAGED)
+    replaced = hidden(path, REPLACED)
+    # Keep the old file by a hard link, so that its name is never missing. That will not do where
+    # other users can write, because `reading` refuses a file with a second link there.
     if old and new and old.kind == new.entry.kind and is_protected(path):
         with opened(path.parent) as parent:
             os.link(
@@ -171,13 +176,12 @@ def _rename(
 
 def _directories_of(sets: Sequence[FileSet]) -> set[Path]:
     """Return the directories in which a crash may have left hidden names."""
-    found = set()
+    found: set[Path] = set()
     for each in sets:
         for path in each.paths:
             with suppress(Permission, OSError):
                 real = resolve(path)
-                inside = [Path(name) for name, it in each.entries.items() if it.kind == "directory"]
-                found |= {real / it.relative_to(path) for it in inside if it.is_relative_to(path)}
+                found.update(directories_within(each, path, real))
                 found.add(real.parent)
     return found
 

@@ -55,10 +55,12 @@ def read_tokens(path: Path, warn: Callable[[str], None] = lambda _: None) -> dic
     `warn` gets a sentence for each line that may have been meant otherwise. The host `*` settles
     that a line is a token.
     """
-    lines, doubts = [], []
+    lines = []
+    doubts = []
     for where, line in _lines(path):
         first, *rest = line.split()
-        if rest == ["*"] or not is_comment(line):
+        is_marked_as_token = rest == ["*"]
+        if is_marked_as_token or not is_comment(line):
             lines.append((where, line))
         elif len(first) >= MIN_SECRET_CHARACTERS and not is_ruler(first):
             doubts.append(
@@ -99,7 +101,8 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
     hosts = _HOST.findall(" ".join(rest))
     if rest and not hosts:
         raise InvalidConfiguration(f"{where} has a comma and no host; remove the comma")
-    # The words of a comment must not become hosts, nor may a token without them get all hosts.
+    # In `TOKEN web-1 // old`, the comment's words must not become hosts. `TOKEN // web-1` is
+    # refused, because a token without hosts may send for all hosts.
     hosts = [*takewhile(lambda host: not host.startswith(("//", "/*", "--", "<!--")), hosts)]
     if (rest and not hosts) or any(host.startswith("#") for host in hosts):
         raise InvalidConfiguration(

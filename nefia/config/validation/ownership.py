@@ -33,19 +33,20 @@ def why_not_root_only(path: Path, *, is_made_by_us: bool = False) -> str | None:
     """
     if not path.is_absolute():
         return f"{path} depends on the daemon's working directory; write an absolute path"
-    directory = Path("/"), 0
+    last_directory = Path("/")
+    is_directory_shared = False
     try:
         for place, found, is_end in _walk(path):
             if why := _why_changeable(place, found, is_end=is_end):
                 return why
             if stat.S_ISDIR(found.st_mode):
-                directory = place, found.st_mode
+                last_directory = place
+                is_directory_shared = bool(found.st_mode & OTHERS_WRITE)
     except FileNotFoundError:
-        where, mode = directory
-        if mode & OTHERS_WRITE and not is_made_by_us:
+        if is_directory_shared and not is_made_by_us:
             return (
-                f"{path} does not exist, and other users could create it in {where}; keep it "
-                "elsewhere"
+                f"{path} does not exist, and other users could create it in {last_directory}; "
+                "keep it elsewhere"
             )
     except OSError:
         pass  # The code that opens the file reports this.
@@ -57,7 +58,8 @@ def _walk(path: Path) -> Iterator[tuple[Path, os.stat_result, bool]]:
 
     Raises OSError if a component is missing.
     """
-    place, links = Path("/"), 0
+    place = Path("/")
+    links = 0
     yield place, place.lstat(), False
     names = [*reversed(path.parts[1:])]
     while names:
@@ -67,7 +69,8 @@ def _walk(path: Path) -> Iterator[tuple[Path, os.stat_result, bool]]:
             continue
         found = (place / name).lstat()
         is_link = stat.S_ISLNK(found.st_mode)
-        yield place / name, found, not (names or is_link)
+        is_end = not names and not is_link
+        yield place / name, found, is_end
         if not is_link:
             place /= name
             continue
@@ -87,10 +90,12 @@ def _why_changeable(place: Path, found: os.stat_result, *, is_end: bool) -> str 
             return f"{whose}, who can replace its content; use a directory that root owns"
         return f"{whose}; chown root {place}"
     mode = stat.S_IMODE(found.st_mode)
-    # In a sticky directory such as /tmp, users cannot replace each other's files.
-    is_sticky = stat.S_ISDIR(found.st_mode) and mode & stat.S_ISVTX and not is_end
-    if not mode & OTHERS_WRITE or stat.S_ISLNK(found.st_mode) or is_sticky:
+    if not mode & OTHERS_WRITE:
         return None
+    if stat.S_ISLNK(found.st_mode):
+        return None  # The kernel ignores the mode of a symlink.
+    if stat.S_ISDIR(found.st_mode) and mode & stat.S_ISVTX and not is_end:
+        return None  # In a sticky directory such as /tmp, users cannot replace each other's files.
     return f"{place} may be written by others (mode {mode:04o}); chmod go-w {place}"
 
 
@@ -121,8 +126,9 @@ def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
 
 
 def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
-    """Yield the programs that a service runs as root. Those of another user gain no privilege."""
-    if service.account[0] not in (None, "root"):
+    """Yield the programs that a service runs as root."""
+    user, _ = service.account
+    if user not in (None, "root"):
         return
     for name, word in programs_run_by(service):
         found = word if "/" in word else shutil.which(word)
