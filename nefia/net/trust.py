@@ -24,9 +24,9 @@ class Trust:
 
     def refuse_key(self, shown: PeerCertificate | None) -> Rejection | None:
         """Return a rejection if the certificate's key is revoked. `shown` is None without TLS."""
-        revoked = next(
-            (revoked for revoked in self.revoked_keys if shown and revoked.key == shown.key), None
-        )
+        if shown is None:
+            return None
+        revoked = next((each for each in self.revoked_keys if each.key == shown.key), None)
         if revoked is None:
             return None
         message = (

@@ -72,7 +72,9 @@ from nefia.tls.keystore import CA_KEY, KEY, MODES, read_file, write_file
 from nefia.tls.openssl import ec, serialization
 from nefia.tls.own_ca import key_of, load_ca
 
-FILE_NAME, FORMAT_2_NAME, FORMAT_1_NAME = (f"invitations{n}.json" for n in (".3", ".2", ""))
+FILE_NAME = "invitations.3.json"
+FORMAT_2_NAME = "invitations.2.json"
+FORMAT_1_NAME = "invitations.json"
 """The name is the format's version. Format 2 lacks `index`, and format 1 also `witness`,
 `sealed_key` and `ca`."""
 PORTS_ABOVE = 50
@@ -123,8 +125,10 @@ class Invitation:
         return now >= self.until + (AWAITED_SECONDS if self.key else 0.0)
 
     def is_of(self, replaced_cas: Collection[str]) -> bool:
-        """Return whether its CA is replaced. An unknown one is older than any rotation."""
-        return self.ca in replaced_cas if self.ca else bool(replaced_cas)
+        """Return whether the token is from one of the CAs that a rotation replaces."""
+        if not self.ca:  # Format 1 has saved it, so it is older than any rotation.
+            return bool(replaced_cas)
+        return self.ca in replaced_cas
 
     def matches(self, proof: str, *said: bytes) -> bool:
         return is_proved(proof, bytes.fromhex(self.secret), JOIN, *said)
@@ -180,7 +184,8 @@ class Inviter:
         self._outside = outside
         self._replaced_cas = replaced_cas
         self._in_force = in_force
-        self._config = config = in_force()[0]
+        config, _ = in_force()
+        self._config = config
         """Only for the keys that no reload changes."""
         self._node = node
         self._files = tls_files(config.cluster)
@@ -217,11 +222,12 @@ class Inviter:
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         self._require_non_member(node_id)
-        self._first_second(node_id)
+        self._first_second(node_id)  # It refuses an id whose new certificate would be revoked.
         authority = await self._outside.in_thread(self._load_ca)
         self._require_room(node_id)
         [certificate] = parse_certificates(authority.certificate)
-        token, until = Token.make(certificate), self._now() + TOKEN_SECONDS
+        token = Token.make(certificate)
+        until = self._now() + TOKEN_SECONDS
         invitation = Invitation(node_id, token.secret.hex(), until, user=caller_user())
         invitation.ca = key_of(certificate)
         if invitation.is_of(self._replaced_cas()):
@@ -229,7 +235,9 @@ class Inviter:
                 "the CA is being replaced",
                 hint="when that has finished, run the command where nefia cert rotate-ca ran",
             )
-        invitation.witness, invitation.sealed_key = witness, "" if witness else sealed_key
+        invitation.witness = witness
+        if not witness:  # A witness never gets the operator key.
+            invitation.sealed_key = sealed_key
         step = InvitationStep(node_id, invitation.user, witness)
         invitation.index = await self._node().invitations.record(step)
         self._require_room(node_id)
@@ -253,7 +261,8 @@ class Inviter:
 
     def _require_room(self, node_id: str) -> None:
         others = (each for each in self._invitations if each.node_id != node_id)
-        if sum(not each.is_expired(self._now()) for each in others) >= MAX_INVITATIONS:
+        unexpired = [each for each in others if not each.is_expired(self._now())]
+        if len(unexpired) >= MAX_INVITATIONS:
             raise Overloaded(f"{MAX_INVITATIONS} nodes are invited already; let some of them join")
 
     def pending(self) -> list[str]:
@@ -284,7 +293,8 @@ class Inviter:
 
         Raises Permission if that is so far ahead that no member would accept the certificate.
         """
-        node, now = self._node(), self._now()
+        node = self._node()
+        now = self._now()
         first = first_unused_second(node.configuration, node.machine.history_after(0), node_id)
         if first > now + CERTIFICATE_CLOCK_SKEW.total_seconds():
             raise Permission(
@@ -339,7 +349,7 @@ class Inviter:
         replaced = self._replaced_cas()
         host, port = parse_address(self._config.cluster.bind_addr)
         try:
-            proof = await self._outside.in_thread(self._load_identity)
+            identity = await self._outside.in_thread(self._load_identity)
             listeners, port = await self._outside.listen(host, port + PORTS_ABOVE)
         except (NefiaError, OSError, ValueError) as error:
             await self._expire_all(str(error))
@@ -349,7 +359,8 @@ class Inviter:
         self._notify()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(trio.serve_listeners, partial(self._serve, proof), [*listeners])
+                serve = partial(self._serve, identity)
+                nursery.start_soon(trio.serve_listeners, serve, [*listeners])
                 while self._unexpired() and replaced == self._replaced_cas():
                     await self._wait_for_change()
                     await self._add_joined_nodes()
@@ -363,21 +374,22 @@ class Inviter:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.num_tickets = 0
         context.load_cert_chain(self._files.cert, self._files.key)
-        own, authority = read_file(self._files.cert), read_file(self._files.ca)
+        own = read_file(self._files.cert)
+        authority = read_file(self._files.ca)
         leaf = parse_certificates(own)[0].public_bytes(serialization.Encoding.DER)
         return ServerIdentity(context, leaf, (own.decode(), authority.decode()))
 
-    async def _serve(self, proof: ServerIdentity, stream: Stream) -> None:
+    async def _serve(self, identity: ServerIdentity, stream: Stream) -> None:
         """Serve one connection. No error that the client causes is raised."""
         remote = remote_name(stream)
-        tls = trio.SSLStream(stream, proof.context, server_side=True)
+        tls = trio.SSLStream(stream, identity.context, server_side=True)
         try:
             with (
                 self._outside.move_on_after(EXCHANGE_SECONDS) as scope,
                 self._handshakes.entering(scope),
             ):
                 try:
-                    answer = await self._answer(tls, proof, remote)
+                    answer = await self._answer(tls, identity, remote)
                 except NefiaError as error:
                     self._report("joining_refused", remote, error.message)
                     answer = {"error": error.to_json()}
@@ -393,13 +405,14 @@ class Inviter:
             _log.warning(event, remote=remote, reason=reason)
 
     async def _answer(
-        self, tls: Stream, proof: ServerIdentity, remote: str
+        self, tls: Stream, identity: ServerIdentity, remote: str
     ) -> Mapping[str, object]:
         """Redeem a token. Raises NefiaError for an invalid token, and ValueError for garbage."""
         port = parse_address(self._config.cluster.advertise_addr)[1]
-        await _send(tls, Greeting(version=EXCHANGE_VERSION, presented=proof.presented, port=port))
+        greeting = Greeting(version=EXCHANGE_VERSION, presented=identity.presented, port=port)
+        await _send(tls, greeting)
         question = Question.parse(await _receive_line(tls))
-        said = (proof.leaf, question.request.encode(), question.address.encode())
+        said = (identity.leaf, question.request.encode(), question.address.encode())
         invitation = next(
             (each for each in self._unexpired() if each.matches(question.proof, *said)), None
         )
@@ -426,13 +439,16 @@ class Inviter:
         self, invitation: Invitation, key: ec.EllipticCurvePublicKey, address: str, remote: str
     ) -> str:
         """Return everything that the new machine needs, as JSON. Raises NefiaError."""
-        node, node_id = self._node(), invitation.node_id
+        node = self._node()
+        node_id = invitation.node_id
         self._require_non_member(node_id)
         first = self._first_second(node_id)
         began = invitation.began or first
         use = Use(remote.rpartition(":")[0] or remote, address, began, invitation.index)
         # Bind the token to this key before the first checkpoint, so that no second key can use it.
-        invitation.key, invitation.address, invitation.began = fingerprint_of(key), address, began
+        invitation.key = fingerprint_of(key)
+        invitation.address = address
+        invitation.began = began
         await self._save()
         await node.invitations.record(
             InvitationStep(node_id, invitation.user, invitation.witness, use)
@@ -487,8 +503,10 @@ class Inviter:
                 _log.debug("not_added_yet", node_id=each.node_id, reason=error.message)
 
     def _has_ended(self, invitation: Invitation) -> bool:
-        node, node_id = self._node(), invitation.node_id
-        members, history = node.configuration, node.machine.history_after(0)
+        node = self._node()
+        node_id = invitation.node_id
+        members = node.configuration
+        history = node.machine.history_after(0)
         return (
             node_id not in self.pending()
             or node_id in members.ids

@@ -65,7 +65,8 @@ class LateRenewal:
     ) -> None:
         self.clock = WallClock(outside)
         self._outside = outside
-        self._files, self._node_id = reloader.files, reloader.node_id
+        self._files = reloader.files
+        self._node_id = reloader.node_id
         self._network = reloader.network
         self._node = node
         self._holder = holder
@@ -98,11 +99,15 @@ class LateRenewal:
             node = self._node()
         except NefiaError:
             return True
-        configuration, history = node.configuration, node.machine.history_after(0)
+        configuration = node.configuration
+        history = node.machine.history_after(0)
         if any(was_removed(node.replica.raft, history, name) for name in shown.node_ids):
             return True
-        named = (each for each in configuration.members if each.id in shown.node_ids)
-        return bool(_revoked(configuration, shown)) or any(shown.key in m.keys[:-1] for m in named)
+        if _revoked(configuration, shown):
+            return True
+        named = [member for member in configuration.members if member.id in shown.node_ids]
+        replaced_keys = [key for member in named for key in member.keys[:-1]]
+        return shown.key in replaced_keys
 
     # Asking the members.
 
@@ -149,7 +154,8 @@ class LateRenewal:
         """Return the members that have just answered with an expired certificate."""
         if self._outside.clock.now() > self._polled_at + 2 * POLL_PAUSE_SECONDS:
             return []
-        now, is_connected = self.clock.now(), self._node().certificate_of
+        now = self.clock.now()
+        is_connected = self._node().certificate_of
         return [n for n, it in self._shown.items() if it.not_after <= now and not is_connected(n)]
 
     # The member that needs a certificate.
@@ -162,9 +168,10 @@ class LateRenewal:
         errors: list[NefiaError] = [
             e for e in found.values() if isinstance(e, NotMember | TLSFailed)
         ]
+        question = Question(wants_certificate=True)
         for address in sorted({each.ca_key_at for each in answers} - {""}):
             try:
-                answered = await self._ask(printable(address), Question(True), RENEW_SECONDS)
+                answered = await self._ask(printable(address), question, RENEW_SECONDS)
                 return answered.answer.certificate.encode()
             except NefiaError as error:
                 errors.append(error)
@@ -180,7 +187,8 @@ class LateRenewal:
     # The members that it asks.
 
     async def _answer(self, certificate: x509.Certificate, question: Question) -> Answer:
-        configuration, peer = self._node().configuration, describe(certificate)
+        configuration = self._node().configuration
+        peer = describe(certificate)
         node_id = min(peer.node_ids, default="")
         # A member that has joined or changed its key unknown to this node may be the holder.
         is_valid = bool(node_id) and peer.is_valid_at(self.clock.now())
@@ -212,8 +220,10 @@ class LateRenewal:
 
     async def _issue(self, old: x509.Certificate, found: Poll) -> bytes:
         """Return a successor of a member's certificate, after a `poll`. Raises NefiaError."""
-        described, now = describe(old), self._signing_time()
-        node_id, key = min(described.node_ids, default=""), described.key_fingerprint
+        described = describe(old)
+        now = self._signing_time()
+        node_id = min(described.node_ids, default="")
+        key = described.key_fingerprint
         ca = await self._outside.in_thread(own_ca.load_ca, self._files)
         self._require_member(node_id, described.shown)
         there = found.get(node_id)
@@ -256,7 +266,8 @@ class LateRenewal:
     async def _is_confirmed(self, node_id: str, key: str) -> bool:
         """Return whether a leader knows the member by this key. Raises if one says otherwise."""
         node = self._node()
-        leader, term = node.leader_id, node.term
+        leader = node.leader_id
+        term = node.term
         if leader is None:
             return False
         shown = node.certificate_of(leader)
@@ -290,19 +301,23 @@ def _require_provisional_is_safe(old: Description, now: datetime, found: Poll) -
             f"there is no leader, and {', '.join(older)} must be upgraded to accept provisional "
             "certificates"
         )
-    if old.is_valid_at(now) and not (old.is_provisional and own_ca.is_half_over(old, now)):
+    needs_extension = old.is_provisional and own_ca.is_half_over(old, now)
+    if old.is_valid_at(now) and not needs_extension:
         raise NoLeader("no leader has confirmed that the node is a member")
 
 
 def _newest_key(member: Member) -> str:
-    return "".join(member.keys[-1:])
+    return member.keys[-1] if member.keys else ""
 
 
 def _revoked(configuration: Configuration, shown: PeerCertificate) -> str:
     """Return why the certificate is revoked, or "". Even an uncommitted revocation counts."""
-    trust = Trust(configuration.revoked_keys, False, configuration.revoked_names)
-    refusals = (trust.refuse(name, shown) for name in sorted(shown.node_ids) or [""])
-    return next((each.message for each in refusals if each), "")
+    trust = Trust(configuration.revoked_keys, revoked_names=configuration.revoked_names)
+    names = sorted(shown.node_ids) or [""]  # Without a name, the key may still be revoked.
+    for name in names:
+        if rejection := trust.refuse(name, shown):
+            return rejection.message
+    return ""
 
 
 def _member_with(configuration: Configuration, shown: PeerCertificate) -> Member | None:

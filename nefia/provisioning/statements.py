@@ -101,7 +101,8 @@ class Statements:
     async def run(self) -> None:
         """Follow the log until cancelled. It must run in the nursery of the node."""
         replica = self._node().replica
-        seen, woken = replica.applier.machine.statements.records, trio.Event()
+        seen = replica.applier.machine.statements.records
+        woken = trio.Event()
 
         def observe() -> None:
             if replica.applier.machine.statements.records is not seen:
@@ -109,21 +110,26 @@ class Statements:
 
         replica.observers.append(observe)
         while True:
-            seen, woken = replica.applier.machine.statements.records, trio.Event()
+            seen = replica.applier.machine.statements.records
+            woken = trio.Event()
             is_settled = await self._reconcile(seen)
             with self._outside.move_on_after(math.inf if is_settled else RETRY_SECONDS):
                 await woken.wait()
 
     async def _reconcile(self, committed: Mapping[str, Statement]) -> bool:
         """Accept or submit what is newer, and return whether the log and this node agreed."""
-        problems, is_settled = {}, True
+        problems = {}
+        is_settled = True
         for kind in sorted({*committed, *self._accepted}):
             try:
-                theirs, ours = committed.get(kind), self.accepted(kind)
-                is_settled = is_settled and theirs == ours
-                if theirs and theirs != ours and (not ours or theirs.version >= ours.version):
+                theirs = committed.get(kind)
+                ours = self.accepted(kind)
+                if theirs == ours:
+                    continue
+                is_settled = False
+                if theirs and (not ours or theirs.version >= ours.version):
                     await self._accept(theirs)
-                elif ours and theirs != ours:
+                elif ours:
                     await self._submit_again(ours, theirs)
             except NefiaError as error:
                 problems[kind] = StatementRefused(kind, error.message)
@@ -138,7 +144,8 @@ class Statements:
         earlier = self._accepted if cluster_id == self._cluster_id else {}
         accepted = earlier | {statement.kind: statement}
         await self._outside.in_thread(_write, self.directory, cluster_id, accepted)
-        self._cluster_id, self._accepted = cluster_id, accepted
+        self._cluster_id = cluster_id
+        self._accepted = accepted
         _log.info("statement_accepted", kind=statement.kind, version=statement.version)
         self._changed.set()
         self._changed = trio.Event()

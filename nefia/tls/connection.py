@@ -122,7 +122,12 @@ def verify_certificate(
 
 
 def _waives_dates(verdict: Verdict, certificate: Description, error: int) -> bool:
-    """The start of a certificate keeps nobody out for good, so a known member may be early."""
+    """Return whether to go on with a certificate whose dates this machine's clock rejects.
+
+    That is so on a renewal connection, and if the voters' clocks accept the dates. A certificate
+    from the future would become valid anyway, so it passes too, provided that `_refusal_by_key`
+    then finds a member's newest key.
+    """
     if verdict.is_renewal or (verdict.judge and verdict.judge.is_valid(certificate)):
         return True
     if verdict.judge and error == _CODES.ERR_CERT_NOT_YET_VALID and not certificate.is_provisional:
@@ -154,10 +159,12 @@ def _refusal(certificate: Description, error: int, depth: int) -> str:
     """Return why a certificate is rejected, or "". Depth 0 is the peer's own, and others are
     CAs.
     """
-    is_early = error == _CODES.ERR_CERT_NOT_YET_VALID and (
+    is_within_skew = error == _CODES.ERR_CERT_NOT_YET_VALID and (
         certificate.not_before <= datetime.now(UTC) + CERTIFICATE_CLOCK_SKEW
     )
-    if not (error == _CODES.OK or is_early or (depth, error) == (0, _CODES.ERR_INVALID_PURPOSE)):
+    # `why_not_node_certificate` replaces OpenSSL's check of the peer's key usage.
+    is_about_usage = depth == 0 and error == _CODES.ERR_INVALID_PURPOSE
+    if error != _CODES.OK and not is_within_skew and not is_about_usage:
         why = _WHY_UNTRUSTED.get(error, f"is refused by OpenSSL (verification error {error})")
         whose = "its certificate" if depth == 0 else "its CA certificate"
         return f"{whose} {certificate.subject} {why}"
@@ -206,7 +213,8 @@ class TlsObject:
         server_side: bool,
         server_hostname: str | None,
     ) -> TlsObject:
-        self.incoming, self.outgoing = incoming, outgoing
+        self.incoming = incoming
+        self.outgoing = outgoing
         self.server_side = server_side
         if server_side:
             self._connection.set_accept_state()

@@ -52,7 +52,8 @@ EXCHANGE_SECONDS = 15.0
 EXCHANGE_VERSION = 1
 """The version in the member's greeting. nefia 0.1.0 sends none, which means 1."""
 
-JOIN, WELCOME = b"join", b"welcome"
+JOIN = b"join"
+WELCOME = b"welcome"
 """The purposes of the two HMACs: the request and the answer."""
 
 

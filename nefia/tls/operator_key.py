@@ -101,7 +101,8 @@ def require_pin(directory: Path) -> ed25519.Ed25519PublicKey:
             hint="run `nefia cert operator-key` on one member, and the line that it prints on all "
             "others",
         )
-    content, found = read_file(path), path.stat()
+    content = read_file(path)
+    found = path.stat()
     if found.st_uid not in (0, os.geteuid()) or found.st_mode & _OTHERS_WRITE:
         raise Permission(
             f"{path} may be changed by another user", hint="give it to root, with the mode 0644"

@@ -64,7 +64,9 @@ class InvitationRecorder:
     def __init__(
         self, history: EventRecorder, calls: Calls, met: Callable[[str], Welcome | None]
     ) -> None:
-        self._history, self._replica, self._clock = history, history.replica, history.clock
+        self._history = history
+        self._replica = history.replica
+        self._clock = history.clock
         self._calls = calls
         self._met = met
         calls.serve(RECORD_INVITATION, self._record_here)

@@ -49,7 +49,11 @@ def revoke_certificates(
 
 
 def was_revoked(configuration: Configuration, history: Iterable[Event], node_id: str) -> bool:
-    """Return whether the node's last removal revoked it. An invitation revokes certificates too."""
+    """Return whether the node's certificates were revoked at its last removal, or after it.
+
+    An earlier revocation does not count, since adding an invited node revokes its older
+    certificates too.
+    """
     removals = [each.index for each in history if (each.kind, each.node_id) == (REMOVED, node_id)]
     revoked = [each.index for each in configuration.revoked_names if each.node_id == node_id]
     return bool(removals and revoked) and revoked[-1] >= removals[-1]
@@ -82,7 +86,9 @@ def after_last_certificate(history: Iterable[Event], node_id: str, now_s: int) -
     """Return the first second in which no certificate from the node's invitations has begun."""
     said = (what_happened(each) for each in history if each.node_id == node_id)
     seconds = [each.first_second for each in said if isinstance(each, InvitationUsed)]
-    return 1 + min(max([now_s, *seconds]), now_s + MAX_CLOCK_LEAD_SECONDS)
+    latest = max([now_s, *seconds])
+    latest_believable = now_s + MAX_CLOCK_LEAD_SECONDS
+    return min(latest, latest_believable) + 1
 
 
 def first_unused_second(
@@ -90,11 +96,19 @@ def first_unused_second(
 ) -> int:
     """Return the earliest start of a certificate with which an invitation can add the node.
 
-    An addition revokes what began before its certificate. That one stays valid, but is used up.
+    Adding a node with a certificate from second 100 revokes the certificates from before 100. The
+    certificate from 100 stays valid, but must not add the node again, so the result is 101.
     """
     additions = {each.index for each in history if (each.kind, each.node_id) == (ADDED, node_id)}
-    revoked = (each for each in configuration.revoked_names if each.node_id == node_id)
-    return max((each.began_s + (each.index in additions) for each in revoked), default=0)
+    seconds = []
+    for revoked in configuration.revoked_names:
+        if revoked.node_id != node_id:
+            continue
+        if revoked.index in additions:
+            seconds.append(revoked.began_s + 1)
+        else:
+            seconds.append(revoked.began_s)
+    return max(seconds, default=0)
 
 
 def has_changed_since(
