@@ -82,7 +82,8 @@ class Checked:
                     headers.setdefault(name, value)
             await send(message)
 
-        request, app = Request(scope), self._app
+        request = Request(scope)
+        app = self._app
         try:
             self._check(request)
         except Problem as problem:
@@ -90,7 +91,8 @@ class Checked:
         await app(scope, receive, send_with_headers)
 
     def _check(self, request: Request) -> None:
-        settings, scope = self._site.settings, request.scope
+        settings = self._site.settings
+        scope = request.scope
         reads = request.method in ("GET", "HEAD")
         price = 1 if reads and not scope["path"].startswith("/openid/") else CHANGE_TOKENS
         if not self._limit.allows(visitor(request), price):

@@ -45,10 +45,22 @@ CLOCK_SKEW_SECONDS = 60
 MAX_NAME_CHARACTERS = 100
 MAX_CAUSE_CHARACTERS = 300
 
-ALGORITHMS = (*(f"{kind}S{bits}" for kind in "RPE" for bits in (256, 384, 512)), "EdDSA")
+ALGORITHMS = (
+    "RS256",
+    "RS384",
+    "RS512",
+    "PS256",
+    "PS384",
+    "PS512",
+    "ES256",
+    "ES384",
+    "ES512",
+    "EdDSA",
+)
 """Only signatures by a public key count. That excludes `none` and the HMACs."""
 NAME_CLAIMS = ("preferred_username", "email", "name")
-GOOGLE, ENTRA_ID = "https://accounts.google.com", "https://login.microsoftonline."
+GOOGLE = "https://accounts.google.com"
+ENTRA_ID = "https://login.microsoftonline."
 FORMER_ISSUERS = {GOOGLE: ("accounts.google.com",)}
 """Google documents that its ID tokens may carry either spelling."""
 TOKEN_REFUSALS = ("invalid_grant", "invalid_request", "access_denied", "interaction_required")
@@ -93,7 +105,7 @@ class Person(Struct, frozen=True):
     name: str
     values: tuple[str, ...]
     admin_values: tuple[str, ...] = ()
-    """Those of `admins_claim`."""
+    """The values of `admins_claim`."""
     refresh_token: str = ""
 
 
@@ -156,7 +168,8 @@ class Provider:
     """The configured provider. `begin` and `finish` raise SignInFailed."""
 
     def __init__(self, settings: OpenIdSettings, redirect_uri: str) -> None:
-        self._settings, self._redirect_uri = settings, redirect_uri
+        self._settings = settings
+        self._redirect_uri = redirect_uri
         self._endpoints = _Cached(self._discover)
         self._keys = _Cached(self._fetch_keys)
         self._is_local = settings.issuer.startswith("http:")
@@ -260,7 +273,8 @@ class Provider:
     async def _person(self, claims: Claims, userinfo: str | None, tokens: _Tokens) -> Person:
         """Read the ID token's claims, and ask the `userinfo` endpoint for those that it lacks."""
         wanted = self._settings.claim, self._settings.admins_claim
-        found, name = {each: _values(claims, each) for each in wanted if each}, _name(claims)
+        found = {each: _values(claims, each) for each in wanted if each}
+        name = _name(claims)
         if userinfo and None in (*found.values(), name):
             # An outage here fails the sign-in. Going on would take the person's groups away.
             bearer = {"Authorization": f"Bearer {tokens.access_token}"}
@@ -302,8 +316,10 @@ class Provider:
         return await self._ask(_KeySet, "the key set", endpoints.jwks_uri)
 
     async def _redeem(self, endpoints: _Endpoints, **form: str) -> _Tokens:
-        client, secret = self._settings.client_id, self._settings.client_secret
-        methods, auth = endpoints.token_endpoint_auth_methods_supported, None
+        client = self._settings.client_id
+        secret = self._settings.client_secret
+        methods = endpoints.token_endpoint_auth_methods_supported
+        auth = None
         if secret is None:
             form["client_id"] = client
         elif not methods or "client_secret_basic" in methods:
@@ -331,7 +347,8 @@ class Provider:
 
     async def _verify(self, token: str) -> Claims:
         """Return the claims of an ID token that the provider issued for this client."""
-        issuer, client = self._settings.issuer, self._settings.client_id
+        issuer = self._settings.issuer
+        client = self._settings.client_id
         try:
             algorithm = jwt.get_unverified_header(token).get("alg")
             if algorithm not in ALGORITHMS:
@@ -340,7 +357,8 @@ class Provider:
                     "sign with a key pair, such as by RS256"
                 )
             key = _signer(token, algorithm, await self._keys.get(KEEP_SECONDS))
-            key = key or _signer(token, algorithm, await self._keys.get(REFETCH_SECONDS))
+            if key is None:  # The provider may have a new key.
+                key = _signer(token, algorithm, await self._keys.get(REFETCH_SECONDS))
             if key is None:
                 raise Refused("the ID token's signature is by none of the provider's keys")
             claims = jwt.decode(
@@ -359,8 +377,7 @@ class Provider:
             ) from error
         except jwt.PyJWTError as error:
             raise Refused(f"the ID token is invalid: {printable(str(error))}") from error
-        only_audience = client if claims["aud"] in (client, [client]) else None
-        if claims.get("azp", only_audience) != client:
+        if not _is_issued_to(client, claims):
             raise Refused("the ID token was issued to another client (azp)")
         if not claims["sub"]:
             raise Refused("the ID token's subject is empty")
@@ -393,7 +410,8 @@ class Provider:
             if response.status_code == 200:
                 return msgspec.json.decode(body, type=kind)
             if response.status_code in (400, 401, 403):
-                code = said = msgspec.json.decode(body, type=_Error).error
+                said = msgspec.json.decode(body, type=_Error).error
+                code = said
                 # 401 concerns the client (RFC 6749, section 5.2). Auth0 calls it access_denied.
                 if response.status_code == 401 and method == "POST" and said != "invalid_grant":
                     code = "invalid_client"
@@ -408,7 +426,8 @@ class Provider:
 
 def access_parameters(settings: OpenIdSettings, supported: object = None) -> dict[str, str]:
     """Return what a sign-in asks for. `supported` is the provider's list of scopes, if any."""
-    scopes, more = ["openid", *settings.scopes], {}
+    scopes = ["openid", *settings.scopes]
+    more = {}
     if settings.recheck:
         if settings.issuer == GOOGLE:
             more["access_type"] = "offline"  # It does not know the scope.
@@ -431,7 +450,8 @@ def _may_know_offline_access(supported: object) -> bool:
 
 def _describe(error: BaseException) -> str:
     """Return the words of the system or of TLS. Other errors may quote what was sent."""
-    found, cause = type(error).__name__, error.__cause__ or error.__context__
+    found = type(error).__name__
+    cause = error.__cause__ or error.__context__
     while cause is not None:
         if isinstance(cause, OSError):
             found = str(cause)
@@ -449,6 +469,13 @@ def _derive(purpose: str, cookie: str) -> str:
 
 def _equal(theirs: object, ours: str) -> bool:
     return isinstance(theirs, str) and theirs.isascii() and secrets.compare_digest(theirs, ours)
+
+
+def _is_issued_to(client: str, claims: Claims) -> bool:
+    """A token with several audiences has to name the client as its authorized party (`azp`)."""
+    if "azp" in claims:
+        return bool(claims["azp"] == client)
+    return claims["aud"] in (client, [client])
 
 
 def _signer(token: str, algorithm: str, published: _KeySet) -> jwt.PyJWK | None:

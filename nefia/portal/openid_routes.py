@@ -39,7 +39,11 @@ def routes(site: Site, settings: OpenIdSettings) -> list[Route]:
         with _explained():
             person = await provider.finish(request.query_params, site.cookie(request, ATTEMPT))
         asked = PortalSignIn(
-            *(person.issuer, person.subject, person.name, person.values, person.admin_values),
+            person.issuer,
+            person.subject,
+            person.name,
+            person.values,
+            person.admin_values,
             refresh_token=person.refresh_token,
         )
         try:

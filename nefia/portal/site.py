@@ -47,7 +47,9 @@ class Problem(Exception):
 
     def __init__(self, status: int, title: str, text: str) -> None:
         super().__init__(title)
-        self.status, self.title, self.text = status, title, text
+        self.status = status
+        self.title = title
+        self.text = text
 
 
 class Form(dict[str, str]):

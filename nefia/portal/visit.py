@@ -61,8 +61,13 @@ class Visit:
 
     def editor(self, **stored: str | None) -> Form:
         """Return the fields of a form that edits these values, and remembers them for `edits`."""
-        fields = {old + name: it or "" for name, it in stored.items() for old in ("", "old_")}
-        return self.form or Form(fields)
+        if self.form:  # It was submitted, and is shown again with what the visitor has typed.
+            return self.form
+        form = Form()
+        for name, value in stored.items():
+            form[name] = value or ""
+            form[f"old_{name}"] = value or ""
+        return form
 
     def edits(self, *names: str) -> tuple[Form, tuple[Any, ...]]:
         """Return the edited fields, and the names of those that were emptied.
@@ -133,7 +138,8 @@ def signed(
         if not is_secret(secret):
             raise api.refusal("signed_out")
         form = await site.signed_form(request) if request.method == "POST" else Form()
-        me = request.state.me = await site.ask(api.PortalMe(secret))
+        me = await site.ask(api.PortalMe(secret))
+        request.state.me = me
         return await handler(Visit(site, request, secret, me, form))
 
     return endpoint

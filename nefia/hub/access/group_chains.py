@@ -154,6 +154,11 @@ def _addresses(rule: FlatRule) -> Spans:
 
 
 def _accept_unless_unnamed(rule: FlatRule) -> bytes:
+    """Return the verdict for a packet that matches a rule.
+
+    A rule for `any` must open neither the members' ports nor link-local addresses. So a rule
+    accepts through a chain that leaves out whichever of the two the rule does not name.
+    """
     names_port = targets.named_port(rule) is not None
     if targets.names_link_local(rule):
         return nft.accept() if names_port else decide(JUMP, UNLESS_MEMBER_PORT)

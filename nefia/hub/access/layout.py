@@ -106,7 +106,8 @@ HOOKS = {"input": nft.INPUT, "forward": nft.FORWARD, "postrouting": nft.POSTROUT
 FIRST_CLIENT_PORT = 32_768
 """Linux, Windows and macOS open connections from this port upwards."""
 
-_FROM_PEER, _REPLIES = "from_peer", "replies"
+_FROM_PEER = "from_peer"
+_REPLIES = "replies"
 _WITHOUT_RULES = "without_rules"
 """The chain for the peers of a group that no rule mentions. They may still answer."""
 _REPLY = b"\1"
@@ -160,7 +161,7 @@ def _layout_of_groups(restriction: Restriction, link: str) -> Layout:
     verdicts: dict[str | None, bytes] = {
         group: verdict(GOTO, chain_of(group)) for group in ("", *access.groups)
     }
-    verdicts[None] = verdict(DROP)
+    verdicts[None] = verdict(DROP)  # The network is blocked while it changes hands.
     targets = {rule.to for rule in access.rules if is_of_peers(rule.to)}
     sets: dict[AddressSet, dict[bytes, bytes]] = {
         addresses_of(to, version): {} for to in targets for version in (IPV4, IPV6)
@@ -169,9 +170,11 @@ def _layout_of_groups(restriction: Restriction, link: str) -> Layout:
     only_answers = verdict(GOTO, _WITHOUT_RULES)
     for network, group in restriction.groups.items():
         text, _, prefix = network.partition("/")
-        address, version = packed(text), IPV6 if ":" in text else IPV4
+        address = packed(text)
+        version = IPV6 if ":" in text else IPV4
         sources[int(prefix), version][address] = verdicts.get(group, only_answers)
-        if targets and group is not None and int(prefix) == 8 * version.size:
+        is_single_address = int(prefix) == 8 * version.size
+        if targets and is_single_address and group is not None:
             for to in targets & {api.PEERS, api.OF_GROUP + group}:
                 sets[addresses_of(to, version)][address] = b""
     lookups = []

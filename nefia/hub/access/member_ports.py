@@ -24,4 +24,6 @@ def member_ports(addresses: Iterable[str], resolver: Resolver) -> MemberPorts:
 
 
 def is_member_port(ports: MemberPorts, ip: str, port: int, *, is_hub: bool) -> bool:
-    return any((each, port) in ports for each in (ip, *(WILDCARDS if is_hub else ())))
+    if (ip, port) in ports:
+        return True
+    return is_hub and any((wildcard, port) in ports for wildcard in WILDCARDS)

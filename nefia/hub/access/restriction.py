@@ -6,7 +6,7 @@ that prefix tells whose packet it is, and no peer can send as another.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
 
@@ -51,13 +51,27 @@ class Restriction:
         """
         held = {ip: key for key in present.keys() & wanted.keys() for ip in present[key].networks}
         holders = {ip: key for key, peer in wanted.items() for ip in peer.networks}
-        wide = {span_of(ip) for ip in held if not is_host(ip)}
-        masks = {last - first for first, last in wide}
-
-        def is_within_held(ip: str) -> bool:
-            first, last = span_of(ip)
-            return any((first & ~mask, last | mask) in wide for mask in masks)
-
         lost = [ip for ip, key in held.items() if holders.get(ip) != key]
-        lost += filter(is_within_held, holders.keys() - held.keys() if wide else ())
-        return evolve(self, groups={**self.groups, **dict.fromkeys(lost)}) if lost else self
+        # A peer with 10.1.0.0/16 also loses 10.1.2.3 when another peer gets that address.
+        new_networks = holders.keys() - held.keys()
+        lost += _within(new_networks, [ip for ip in held if not is_host(ip)])
+        if not lost:
+            return self
+        blocked = dict.fromkeys(lost, None)
+        return evolve(self, groups={**self.groups, **blocked})
+
+
+def _within(networks: Iterable[str], wider: Iterable[str]) -> Iterator[str]:
+    """Yield each of `networks` that lies within one of the `wider` networks.
+
+    There may be thousands of both, but only a few prefix lengths. So each network is widened to
+    each of those lengths, and looked up.
+    """
+    spans = {span_of(network) for network in wider}
+    if not spans:
+        return
+    host_masks = {last - first for first, last in spans}
+    for network in networks:
+        first, last = span_of(network)
+        if any((first & ~mask, last | mask) in spans for mask in host_masks):
+            yield network

@@ -25,7 +25,7 @@ def violations(terrain: Terrain, policy: AccessPolicy, expected: Expectation) ->
     opened = terrain.opened(rules)
     if not expected.reaches:
         return within(opened, [wanted])
-    if not expected.ports:
+    if not expected.ports:  # An address counts as reached if any of its ports is open.
         return without([wanted], [Block(each.addresses, ALL_PORTS) for each in opened])
     # Like a rule, an expectation asks for a protected port only if it names that port.
     as_rules = [FlatRule(to, expected.ports) for to in policy.resolved(expected.to)]
@@ -72,7 +72,11 @@ def _require(
 
 
 def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> None:
-    """Raises Permission."""
+    """Raise Permission for a change that only an operator may make.
+
+    The portal may not switch the rules off, weaken an expectation, or open a port of the members or
+    a link-local address that was closed to the group.
+    """
     if before.is_restricted and not after.is_restricted:
         raise Permission("the portal cannot switch the rules off", hint=_ASK_OPERATOR)
     for expected in before.expectations:
@@ -90,7 +94,11 @@ def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: Acc
 
 
 def _is_weakened(before: AccessPolicy, after: AccessPolicy, expected: Expectation) -> bool:
-    """Each network of its name must stay as it is. A wider one may name no link-local address."""
+    """Tell whether an expectation is deleted, or the name that it is about loses a network.
+
+    Even a wider network is no substitute, because a wide network does not name a link-local
+    address.
+    """
     if expected not in after.expectations:
         return True
     old_networks = set(before.resolved(expected.to))
@@ -109,6 +117,7 @@ def _protected_in(rule: FlatRule, terrain: Terrain) -> str:
 
 
 def _is_part_of(new: FlatRule, old: FlatRule) -> bool:
+    """Tell whether `new` is the rule `old` with the same exceptions, or with more."""
     if new.to != old.to or new.ports != old.ports:
         return False
     no_longer_excluded = Spans.of_networks(old.excluded) - Spans.of_networks(new.excluded)

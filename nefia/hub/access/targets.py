@@ -8,7 +8,7 @@ from nefia.state.records import FlatRule
 
 DNS_PORT = 53
 LINK_LOCAL = "169.254.0.0/16"
-"""That of IPv6 needs no rule, since the kernel does not forward to it."""
+"""IPv6's link-local range needs no rule, since the kernel does not forward to it."""
 _NOT_PUBLIC = (
     *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", LINK_LOCAL, "172.16.0.0/12"),
     *("192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3"),
@@ -32,4 +32,7 @@ def names_link_local(rule: FlatRule) -> bool:
 
     The exceptions do not count: a wide rule names nothing, however little they leave of it.
     """
-    return api.is_network(rule.to) and not Spans.of_networks([rule.to]) - LINK_LOCAL_ADDRESSES
+    if not api.is_network(rule.to):
+        return False
+    outside = Spans.of_networks([rule.to]) - LINK_LOCAL_ADDRESSES
+    return not outside

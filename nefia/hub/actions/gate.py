@@ -39,12 +39,18 @@ class Gate:
     request thus waits for at most one of them."""
 
     def __init__(self, hubs: Hubs, grants: GrantActions) -> None:
-        self._node, self.hubs, self.grants = hubs.node, hubs, grants
+        self._node = hubs.node
+        self.hubs = hubs
+        self.grants = grants
         self.provider = Provider(hubs, grants)
-        self._changing, self.reading = trio.Lock(), trio.Lock()
+        self._changing = trio.Lock()
+        self.reading = trio.Lock()
 
     async def holder(self, secret: str, *kinds: GrantKind) -> tuple[Grant, PortalConfig]:
-        """Return the grant of a secret, by default a sign-in, and make its holder the caller."""
+        """Return the grant of a secret, and make its holder the caller. Raises a `refusal`.
+
+        The grant has to be of one of these `kinds`. Without any, it has to be a sign-in.
+        """
         known = (await self._node.replica.read()).tunnels.grants
         portal, service = self.grants.portal()
         grant = known.get(hash_of(secret), self.hubs.now(), *(kinds or [GrantKind.SIGN_IN]))
@@ -54,6 +60,7 @@ class Gate:
         return grant, portal
 
     async def admin(self, secret: str) -> Grant:
+        """Return the sign-in of a secret, which has to be an administrator's."""
         grant, portal = await self.holder(secret)
         if not is_admin(grant, portal.openid):
             raise refusal("not_allowed")
@@ -67,7 +74,7 @@ class Gate:
                 scope.shield = not request.reads_only
                 yield
             if scope.cancelled_caught:
-                changed: Any = not request.reads_only and "unknown"
+                changed: Any = False if request.reads_only else "unknown"
                 raise OutcomeUnknown(f"{request.action} has taken too long", changed=changed)
 
     @asynccontextmanager
@@ -76,7 +83,9 @@ class Gate:
     ) -> AsyncIterator[Visit]:
         await self.holder(request.secret, *kinds)  # A stranger takes nobody's turn.
         async with self.turn(request):
-            visit = await self.visit_of(*await self.holder(request.secret, *kinds))
+            # The grant may have ended during the wait, so it is checked again.
+            grant, portal = await self.holder(request.secret, *kinds)
+            visit = await self.visit_of(grant, portal)
             if admin and visit.is_staff:
                 raise refusal("not_allowed")
             yield visit

@@ -51,6 +51,11 @@ def hash_of(secret: str) -> str:
 
 
 def is_admin(grant: Grant, openid: OpenIdConfig | None) -> bool:
+    """Tell whether a sign-in is an administrator's.
+
+    Only administrators get links and passkeys. After OpenID Connect, the person's claims decide.
+    The result is also True for an invitation, so the caller must have checked the grant's kind.
+    """
     if grant.identity is None:
         return True
     return openid is not None and claims.administer(grant.claims, openid)
@@ -66,7 +71,9 @@ class GrantActions:
     """`by` is the hash of the sign-in that asks, or "" on the admin socket."""
 
     def __init__(self, hubs: Hubs) -> None:
-        self._context, self._node, self._hubs = hubs.context, hubs.node, hubs
+        self._context = hubs.context
+        self._node = hubs.node
+        self._hubs = hubs
 
     @performs(api.TunnelInvite)
     async def tunnel_invite(self, request: api.TunnelInvite) -> api.Invited:
@@ -91,7 +98,8 @@ class GrantActions:
     @performs(api.SignInLink)
     async def sign_in_link(self, request: api.SignInLink) -> api.LoginLink:
         await self._node.replica.read()
-        (portal, service), secret = self.portal(), new_secret()
+        portal, service = self.portal()
+        secret = new_secret()
         if request.passkey and ip_of(portal.host):
             raise InvalidConfiguration(
                 f"browsers make passkeys only for a host name, and the portal is at {portal.url}",
@@ -126,12 +134,17 @@ class GrantActions:
         return portal, self._hubs.tunnel(portal.tunnel).config.name
 
     def counts(self, grant: Grant) -> bool:
-        """Judge a secret by its people, and a sign-in by the present configuration too."""
+        """Tell whether a stored grant is still honoured.
+
+        Its people have to be active. After OpenID Connect, the present configuration also has to
+        name the same provider, and to admit the person's claims.
+        """
         if not rule.counts(grant, self._node.machine.tunnels.people.records, self._hubs.now()):
             return False
         if grant.identity is None:
             return True
-        openid = portal.openid if (portal := self.configured()) else None
+        portal = self.configured()
+        openid = portal.openid if portal else None
         if openid is None or grant.identity.issuer != openid.issuer:
             return False
         return claims.admit(grant.claims, openid)
@@ -195,7 +208,8 @@ class GrantActions:
         lifetime_ms = peer_settings.duration_ms("expires", request.expires)
         now = self._hubs.now()
         opened = self._node.machine.tunnels.grants.invitations(service, now)
-        waiting = sum(not it.replaces and it.name != as_stored(request.name) for it in opened)
+        name = as_stored(request.name)
+        waiting = len([each for each in opened if not each.replaces and each.name != name])
 
         def prepare() -> tuple[tuple[str, ...], Grant]:
             hub = hub_of(tunnel, directory, peer_settings.LEVEL)
@@ -214,7 +228,10 @@ class GrantActions:
                     f"({free}), so the links that are used last will fail"
                 )
             return tuple(warnings), Grant(
-                *(hash_of(secret), GrantKind.INVITATION, service, as_stored(request.name)),
+                hash=hash_of(secret),
+                kind=GrantKind.INVITATION,
+                service=service,
+                name=name,
                 owner=composed(request.owner),
                 group=as_stored(request.group),
                 client=peer_settings.client_settings(request.client),
@@ -269,7 +286,8 @@ class GrantActions:
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a grant, and return it with its times."""
         if self._hubs.records_origins:
-            # The daemon believes a provider's claims from whoever is root on this node.
+            # Root on this node could have made up a provider's claims. So a sign-in by OpenID
+            # Connect has this node as its origin, and any other grant has its maker's origin.
             here = self._node.node_id
             grant = replace(grant, origin=here if grant.identity else caller_origin(here))
         await self.commit(AddGrant(grant, valid_ms, by))
@@ -309,11 +327,9 @@ class GrantActions:
         return api.SignInPage([self.sign_in(each, portal) for each in page], following)
 
     def sign_in(self, grant: Grant, portal: PortalConfig | None) -> api.SignIn:
-        is_unused = grant.kind is GrantKind.LINK
-        local: Literal["passkey", "link"] = "passkey" if grant.passkey else "link"
         return api.SignIn(
             id=grant.id,
-            kind="openid" if grant.identity else "unused_link" if is_unused else local,
+            kind=_kind_of_sign_in(grant),
             may_enrol=grant.may_enrol,
             passkey=grant.passkey or None,
             name=grant.name,
@@ -342,7 +358,7 @@ class GrantActions:
             expires_at=self.instant(grant.expires_ms),
             invited_by=grant.invited_by,
             person=person.id if has_person else None,
-            person_name=person.name or person.subject if has_person else None,
+            person_name=(person.name or person.subject) if has_person else None,
             group_in_force=group or None,
             replaces=grant.replaces or None,
         )
@@ -351,8 +367,18 @@ class GrantActions:
         return format_instant(cluster_ms + self._node.wall_offset_ms())
 
 
+def _kind_of_sign_in(grant: Grant) -> Literal["openid", "unused_link", "passkey", "link"]:
+    if grant.identity:
+        return "openid"
+    if grant.kind is GrantKind.LINK:
+        return "unused_link"
+    return "passkey" if grant.passkey else "link"
+
+
 def _displaces(new: Grant, old: Grant) -> bool:
-    return new.name == old.name or (bool(new.replaces) and new.replaces == old.replaces)
+    """A tunnel has one open invitation for each name, and one for each key to be replaced."""
+    replaces_same_key = bool(new.replaces) and new.replaces == old.replaces
+    return new.name == old.name or replaces_same_key
 
 
 def _for_operator(error: NefiaError, name: str) -> NefiaError:

@@ -33,19 +33,26 @@ from nefia.state.tunnels import validation
 
 class HelpDesk:
     def __init__(self, gate: Gate, lookup: PeerLookup) -> None:
-        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
-        self._node, self._lookup = gate.hubs.node, lookup
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._grants = gate.grants
+        self._node = gate.hubs.node
+        self._lookup = lookup
 
     @performs(api.PortalOverview)
     async def portal_overview(self, request: api.PortalOverview) -> api.Overview:
         async with self._gate.visit(request, admin=True) as visit:
-            tunnel, directory, level = visit.tunnel, visit.directory, peer_settings.LEVEL
+            tunnel = visit.tunnel
+            directory = visit.directory
+            level = peer_settings.LEVEL
             hub, counts, connected = await self._hubs.in_thread(
                 lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
             )
             warnings = await self._hubs.in_thread(lambda: tuple(ClientFile.of(hub).warnings()))
-            status, known = self._node.status(), visit.rules.tunnels.grants
-            public_status, drained = redacted(status), self._node.placement_requests.drains()
+            status = self._node.status()
+            known = visit.rules.tunnels.grants
+            public_status = redacted(status)
+            drained = self._node.placement_requests.drains()
             return api.Overview(
                 tunnel=hub.service,
                 node_id=status.node_id,
@@ -141,7 +148,9 @@ class HelpDesk:
     async def portal_rename(self, request: api.PortalRename) -> api.Changed:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
-            changer, suffix = visit.changer(peer), peer.name.removeprefix(visit.device(peer).label)
+            changer = visit.changer(peer)
+            # A person's own device is named LABEL@PERSON, and keeps that suffix.
+            suffix = peer.name.removeprefix(visit.device(peer).label)
             if visit.directory.only_in_file(peer.public_key):
                 raise refusal("in_file")
             name = as_stored(request.new_name).removesuffix(suffix) + suffix

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
@@ -58,6 +60,11 @@ class Inviting:
             )
 
     async def _invitee(self, request: PortalInvitePerson) -> Person:
+        """Return the known person whom the administrator has chosen, or else a new guest.
+
+        A new guest must not get the group or the devices of a stranger with the same name. A guest
+        who is only invited so far can be entered again, for example to correct their group.
+        """
         if not request.new_person:
             return await find_person(self._hubs, request.person)
         subject = composed(request.new_person)
@@ -66,27 +73,31 @@ class Inviting:
         check_settings(name, "")
         tunnels = self._hubs.node.machine.tunnels
         person = tunnels.person(Identity.local(subject))
-        roster = Roster.of(self._hubs)
-        alike = await self._hubs.in_thread(lambda: roster.alike(subject))
-        # A guest who is only invited so far can be invited again, as to correct a group. Anybody
-        # else might be a stranger of the same name.
-        guests = {each.subject for each in alike if each.identity.is_local}
-        is_misspelled = any(it != subject and it.casefold() == subject.casefold() for it in guests)
-        # A list identifies a person by the device's name, and the form by the name as it is typed.
-        by_name = await self._hubs.in_thread(lambda: roster.alike(name)) if name != subject else []
-        is_entered_by_name = any(
-            each.identity.is_local and each.subject.casefold() == name.casefold()
-            for each in by_name
-            if each.subject != subject
-        )
+        has_namesake = await self._has_namesake(subject, name)
         inherits_group = person.group and not request.person_group
-        is_somebody_else = is_misspelled or is_entered_by_name
-        if is_somebody_else or inherits_group or People(tunnels).devices(person.identity):
+        if has_namesake or inherits_group or People(tunnels).devices(person.identity):
             raise refusal("known_person")
         return replace(person, name=person.name or name)
 
+    async def _has_namesake(self, subject: str, name: str) -> bool:
+        """Tell whether another guest is identified by this subject or name, ignoring case.
+
+        A pasted list identifies a guest by the device's name, and the form by the name as it is
+        typed. So one human may be known under either.
+        """
+        roster = Roster.of(self._hubs)
+        for text in dict.fromkeys((subject, name)):
+            for other in await self._hubs.in_thread(partial(roster.alike, text)):
+                is_another_guest = other.identity.is_local and other.subject != subject
+                if is_another_guest and other.subject.casefold() == text.casefold():
+                    return True
+        return False
+
     async def _require_free_name(self, visit: Visit, name: str, person: Person) -> None:
-        """A new invitation would end another person's of that name. Propose a name that is free."""
+        """Refuse a name that a peer or another person's invitation has, and propose a free name.
+
+        A second invitation for a name would end the first.
+        """
         opened = visit.rules.tunnels.grants.invitations(visit.grant.service, self._hubs.now())
         of_others = {each.name for each in opened if each.invitee != person.identity}
 

@@ -108,7 +108,7 @@ async def _commit_for(gate: Gate, devices: list[TunnelPeer], command: StartLifet
 async def _devices(
     gate: Gate, service: str, is_wanted: Callable[[TunnelPeer, PeerProfile], bool]
 ) -> list[TunnelPeer]:
-    """No sign-in renews a device that the portal may not touch, so such a one is left out."""
+    """Return the wanted devices, except for locked devices, which no sign-in could renew."""
     tunnels = gate.hubs.node.machine.tunnels
     peers = tunnels.table.records
     profiles = tunnels.profiles.table.records
@@ -120,6 +120,7 @@ async def _devices(
     found = await gate.hubs.in_thread(find)
     if not found:
         return []
+    # Locks do not depend on who asks, so an empty grant will do.
     nobody = Grant("", GrantKind.SIGN_IN, service, "")
     visit = await gate.visit_of(nobody, gate.grants.portal()[0])
     return await gate.hubs.in_thread(

@@ -33,7 +33,9 @@ T = TypeVar("T")
 
 class PasskeyActions:
     def __init__(self, gate: Gate) -> None:
-        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._grants = gate.grants
         self._node = gate.hubs.node
         self._challenge_key = secrets.token_bytes(KEY_BYTES)
         self._working = trio.Lock()
@@ -41,9 +43,11 @@ class PasskeyActions:
 
     @performs(api.PortalChallenge)
     async def portal_challenge(self, request: api.PortalChallenge) -> api.Challenge:
-        link, own = await self._link(request.secret), []
+        link = await self._link(request.secret)
+        own = []
         if link:
-            tunnels, holder = self._node.machine.tunnels, Identity.local(link.name)
+            tunnels = self._node.machine.tunnels
+            holder = Identity.local(link.name)
             if not Passkeys(tunnels).has_room(holder):  # Say so before a device makes one.
                 raise refusal("passkeys_full")
             own = People(tunnels).passkeys(holder)
@@ -51,7 +55,9 @@ class PasskeyActions:
 
     @performs(api.PortalUsePasskey)
     async def portal_use_passkey(self, request: api.PortalUsePasskey) -> api.PasskeySignIn:
-        link, secret, answer = await self._link(request.secret), new_secret(), request.answer
+        link = await self._link(request.secret)
+        secret = new_secret()
+        answer = request.answer
         command: AddPasskey | UsePasskey
         if link:
             passkey = await self._as_party(lambda it: it.enrolled(answer, link))
@@ -69,7 +75,11 @@ class PasskeyActions:
         return api.PasskeySignIn(secret)
 
     async def _link(self, secret: str) -> Grant | None:
-        """Return the link of an enrolment, or None for a sign-in, if either is possible at all."""
+        """Return the link with which a visitor enrols a passkey. Raises a `refusal`.
+
+        A visitor without a secret wants to sign in. Return None then, provided that any passkey
+        exists.
+        """
         if secret:
             link, _ = await self._gate.holder(secret, GrantKind.LINK)
             if not link.may_enrol:
@@ -81,7 +91,8 @@ class PasskeyActions:
 
     async def _as_party(self, work: Callable[[RelyingParty], T]) -> T:
         """Work in a thread, since the first call has to import the library."""
-        url, now = self._grants.portal()[0].url, self._hubs.now()
+        url = self._grants.portal()[0].url
+        now = self._hubs.now()
 
         def run() -> T:
             import nefia.tls.openssl  # noqa: F401  It must configure OpenSSL before fido2 loads it.
@@ -93,7 +104,8 @@ class PasskeyActions:
             return await self._hubs.in_thread(run)
 
     def _sign_in(self, passkey: Passkey, secret: str, by: str = "") -> AddGrant:
-        (_, service), name = self._grants.portal(), passkey.holder.subject
+        _, service = self._grants.portal()
+        name = passkey.holder.subject
         grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, passkey=passkey.id)
         return AddGrant(replace(grant, origin=passkey.origin), SIGN_IN_MS, by)
 

@@ -27,7 +27,9 @@ Verb: TypeAlias = Literal["added", "changed", "suspended", "resumed", "removed"]
 
 class PersonAdmin:
     def __init__(self, gate: Gate) -> None:
-        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._grants = gate.grants
         self._node = gate.hubs.node
 
     @performs(api.PersonList)
@@ -132,9 +134,11 @@ class PersonAdmin:
         self, asked: api.PortalOnPerson | api.PortalSetPerson, verb: Verb
     ) -> api.PersonDetail:
         async with self._gate.visit(asked, admin=True) as visit:
-            person, grant = await find_person(self._hubs, asked.who), visit.grant
+            person = await find_person(self._hubs, asked.who)
+            grant = visit.grant
             # A suspension opens nothing and destroys nothing, so it may reach locked peers too.
-            if verb != "suspended" or person.identity == grant.holder:
+            suspends_another = verb == "suspended" and person.identity != grant.holder
+            if not suspends_another:
                 self.require_changeable(visit, person)
             command = replace(_command(person, asked, verb), by=grant.hash)
             return _within(grant.service, await self.change(command, verb))
@@ -164,7 +168,8 @@ class PersonAdmin:
         before = stored()
         old_groups = self._groups_of_devices(command.identity)
         await self._grants.commit(command, request_id)
-        person, _ = after = stored()
+        after = stored()
+        person, _ = after
         new_groups = self._groups_of_devices(command.identity)
         regrouped = [
             it.name for it, group in new_groups.items() if old_groups.get(it, group) != group
@@ -192,7 +197,8 @@ class PersonAdmin:
         hubs.require_people()
         peer = await hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
         identity = (await find_person(hubs, asked.who)).identity if asked.who else None
-        service, key = directory.service, peer.public_key
+        service = directory.service
+        key = peer.public_key
         copies_nothing = self._node.replica.feature_level >= SOURCES_LEVEL
         command = AssignDevice(service, key, identity, by, copies_nothing)
         await self._grants.commit(command, asked.request_id)
@@ -209,7 +215,8 @@ class PersonAdmin:
         return await self._hubs.in_thread(lambda: roster.page(asked))
 
     async def _detail(self, person: Person) -> api.PersonDetail:
-        roster, who = Roster.of(self._hubs), person.identity
+        roster = Roster.of(self._hubs)
+        who = person.identity
         devices = [self._device(each, roster) for each in self._people.devices(who)]
         grants = self._people.grants(who, roster.now)
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
@@ -225,7 +232,8 @@ class PersonAdmin:
         )
 
     def _device(self, peer: TunnelPeer, roster: Roster) -> api.PersonDevice:
-        tunnels, key = self._node.machine.tunnels, peer.public_key
+        tunnels = self._node.machine.tunnels
+        key = peer.public_key
         profile = roster.profiles[peer.service, key]
         terms = rule.terms(peer, profile, roster.records, roster.now)
         access = tunnels.access.table.records.get(peer.service)

@@ -33,8 +33,11 @@ _log = structlog.get_logger()
 
 class PortalActions:
     def __init__(self, gate: Gate, rechecks: Rechecks) -> None:
-        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
-        self._node, self._rechecks = gate.hubs.node, rechecks
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._grants = gate.grants
+        self._node = gate.hubs.node
+        self._rechecks = rechecks
 
     # Invitations.
 
@@ -51,7 +54,11 @@ class PortalActions:
         return api.InvitationStatus("connected" if heard.latest_handshake else "used")
 
     async def _invited_key(self, used: Grant) -> str:
-        """Return the key that the invited peer has now. Only a rotation takes a key's addresses."""
+        """Return the key that the invited peer has now.
+
+        If the record of its first key has no addresses left, that key was rotated. The peer is then
+        found by its name.
+        """
         first = self._node.machine.tunnels.table.records.get((used.service, used.public_key))
         if first is None or first.allowed_ips:
             return used.public_key
@@ -78,8 +85,11 @@ class PortalActions:
     async def portal_use_link(self, request: api.PortalUseLink) -> api.SignedIn:
         secret = request.new_secret or new_secret()
         async with self._gate.turn(request):
-            if hash_of(secret) in (await self._node.replica.read()).tunnels.grants.table.records:
-                return self._signed_in(secret, *await self._gate.holder(secret))  # It is a retry.
+            state = await self._node.replica.read()
+            is_retry = hash_of(secret) in state.tunnels.grants.table.records
+            if is_retry:
+                grant, portal = await self._gate.holder(secret)
+                return self._signed_in(secret, grant, portal)
             link, portal = await self._gate.holder(request.secret, GrantKind.LINK)
             grant = Grant(hash_of(secret), GrantKind.SIGN_IN, link.service, link.name)
             grant = await self._grants.add(grant, SIGN_IN_MS, by=link.hash)
@@ -91,14 +101,15 @@ class PortalActions:
     async def portal_sign_in(self, request: api.PortalSignIn) -> api.SignedIn:
         async with self._gate.turn(request):
             await self._node.replica.read()
-            (portal, service), secret = self._grants.portal(), new_secret()
+            portal, service = self._grants.portal()
+            secret = new_secret()
             check("not_admitted", validation.check_person, request.issuer, request.subject)
             who = Identity(request.issuer, request.subject)
             name = name_of(request.name) or name_of(request.subject) or who.id
             grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, identity=who)
             act_as(grant)
-            said = await self._rechecks.sign_in(who, name, request)
-            grant = replace(grant, claims=said)
+            claims = await self._rechecks.sign_in(who, name, request)
+            grant = replace(grant, claims=claims)
             if portal.openid is None or not self._grants.counts(grant):
                 raise refusal("not_admitted")
             grant = await self._grants.add(grant, SIGN_IN_MS)
@@ -110,11 +121,14 @@ class PortalActions:
         devices = [each for each in visit.own_devices() if not visit.lock_of(each)]
         if not devices:
             return
-        grant, keys = visit.grant, tuple([each.public_key for each in devices])
+        grant = visit.grant
+        keys = tuple([each.public_key for each in devices])
         lifetime_ms = round(openid.lifetime * 1000)
         group = self._for_device(self._group_of(grant, openid))
         await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, group))
-        for each in () if self._hubs.has_people else devices:  # Otherwise the person has an event.
+        if self._hubs.has_people:
+            return  # The history has a change of group as an event of the person.
+        for each in devices:
             if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
                 moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
                 await self._hubs.record(moved)
@@ -159,7 +173,8 @@ class PortalActions:
     async def portal_devices(self, request: api.PortalDevices) -> api.OwnDevices:
         async with self._gate.visit(request) as visit:
             me = self._me(visit.grant, visit.portal)
-            limit, access = me.device_limit, visit.directory.registry.access.get(me.tunnel)
+            limit = me.device_limit
+            access = visit.directory.registry.access.get(me.tunnel)
             reason = visit.rules.cannot_add(visit.grant, limit, self._hubs.now())
             devices = [visit.device(each) for each in visit.own_devices()]
             is_unmatched = bool(me.group == UNMATCHED and access and not access.rules_of(UNMATCHED))
@@ -168,7 +183,8 @@ class PortalActions:
     @performs(api.PortalAddDevice)
     async def portal_add_device(self, request: api.PortalAddDevice) -> api.Handout:
         async with self._gate.visit(request) as visit:
-            grant, openid = visit.grant, visit.portal.openid
+            grant = visit.grant
+            openid = visit.portal.openid
             if grant.identity is None or openid is None:
                 raise refusal("not_allowed")
             group = await self._gate.provider.apply(grant.identity, grant.claims, openid)

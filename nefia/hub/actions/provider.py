@@ -44,7 +44,9 @@ class Provider:
     """Call its coroutines within `Gate.turn`, so that the provider's last word is stored last."""
 
     def __init__(self, hubs: Hubs, grants: GrantActions) -> None:
-        self._hubs, self._node, self._grants = hubs, hubs.node, grants
+        self._hubs = hubs
+        self._node = hubs.node
+        self._grants = grants
 
     async def vouch(
         self, who: Identity, name: str, claims: Collection[str], admin_claims: Collection[str]
@@ -110,9 +112,10 @@ class Provider:
             await self.refuse(who)
 
     async def apply_to_sign_ins(self, who: Identity, loss: Loss) -> tuple[str, ...]:
-        """Only the devices wait for a loss to be judged. An administrator's role does not.
+        """Apply a loss to the person's sign-ins, and leave their devices as they are.
 
-        Return the values that the configuration names.
+        A doubtful loss reaches the devices only after a grace (`Tally.holds_loss`), but an
+        administrator loses the role at once. Return the claim values that the configuration names.
         """
         openid = self._grants.portal()[0].openid
         person = self._node.machine.tunnels.person(who)
@@ -145,7 +148,8 @@ class Provider:
 
     async def refuse(self, who: Identity) -> None:
         """End the person's sign-ins, and keep their devices out until the next `vouch`."""
-        people, now = People((await self._node.replica.read()).tunnels), self._hubs.now()
+        people = People((await self._node.replica.read()).tunnels)
+        now = self._hubs.now()
         if not self._hubs.has_people:
             if people.tunnels.grants.signed_in_as(who, now):
                 await self._grants.revoke(RevokeGrants(who.id))
@@ -180,16 +184,15 @@ class Provider:
         sign_ins = tunnels.grants.signed_in_as(command.identity, self._hubs.now())
         if new == old and all(each.claims == command.claims for each in sign_ins):
             return
-        had = (
-            {each.group for each in self._devices(old.identity)}
-            if old.claimed_group is None
-            else {old.claimed_group}
-        )
+        if old.claimed_group is None:  # Only the devices know the former group.
+            old_groups = {each.group for each in self._devices(old.identity)}
+        else:
+            old_groups = {old.claimed_group}
         await self._grants.commit(command)
         what: Literal["refused", "readmitted", "changed"] = "changed"
         if new.is_refused != old.is_refused:
             what = "refused" if new.is_refused else "readmitted"
-        elif had <= {new.claimed_group}:
+        elif all(group == new.claimed_group for group in old_groups):
             return
         await self._hubs.record(PersonChanged(new.name, new.id, what))
 

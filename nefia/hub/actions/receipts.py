@@ -23,7 +23,7 @@ MAX_REPLACEMENTS = 5
 
 @frozen
 class Receipts:
-    """Those for the peer `name`, which the holder of a grant adds with one browser."""
+    """The receipts for the peer `name`, which the holder of a grant adds with one browser."""
 
     holder: Grant
     name: str
@@ -41,7 +41,11 @@ class Receipts:
         return None
 
     def _receipt(self, key: str, number: int) -> Grant:
-        """Its hash is no SHA-256, so that no link leads to it."""
+        """Return the receipt for a key. `number` counts the keys that were replaced before it.
+
+        The portal's secrets are looked up by SHA-256. A receipt has another hash, so that no secret
+        finds it.
+        """
         subject = msgspec.json.encode((self.holder.hash, self.name, self.retry_secret, key, number))
         hashed = blake2b(subject, digest_size=32).hexdigest()
         return Grant(hashed, GrantKind.USED_INVITATION, self.holder.service, self.name)

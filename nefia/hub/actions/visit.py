@@ -70,6 +70,11 @@ class Visit:
 
     @property
     def is_staff(self) -> bool:
+        """The visitor has signed in by OpenID Connect, and is no administrator.
+
+        The holder of an invitation is not staff either. What limits that holder is the kind of the
+        grant.
+        """
         return not is_admin(self.grant, self.portal.openid)
 
     def own_devices(self) -> list[KnownPeer]:
@@ -99,7 +104,8 @@ class Visit:
     def device(self, peer: Peer | KnownPeer) -> Device:
         shown = self.hubs.view(self.tunnel, peer) if isinstance(peer, KnownPeer) else peer
         profile = self.rules.tunnels.profiles.of(self.directory.service, peer.public_key)
-        person, lock = profile.identity.id if profile.identity else None, self.lock_of(peer)
+        person = profile.identity.id if profile.identity else None
+        lock = self.lock_of(peer)
         is_disabled = shown.state == PeerState.DISABLED
         openid = self.portal.openid
         is_of_provider = bool(
@@ -137,7 +143,9 @@ class Visit:
 
     async def add(self, asked: TunnelAdd, retry_secret: str, device_limit: int = 0) -> Handout:
         """Add a peer. With a `device_limit`, it is the person's own device."""
-        name, key, file = as_stored(asked.name), asked.public_key, await self.file()
+        name = as_stored(asked.name)
+        key = asked.public_key
+        file = await self.file()
         check("bad_name", validation.check_name, name)
         check_settings(asked.owner, asked.group)
         if first := self.rules.added_before(self.grant, name, key, is_own=bool(device_limit)):
@@ -145,7 +153,7 @@ class Visit:
         receipts = Receipts(self.grant, name, retry_secret) if retry_secret else None
         if receipts and (replaced := await self._replace_lost(receipts, key)):
             return replaced
-        if self.grant.public_key:
+        if self.grant.public_key:  # The invitation was used, and this request is no retry.
             raise refusal("used")
         if device_limit:
             if reason := self.rules.cannot_add(self.grant, device_limit, self.hubs.now()):
@@ -207,7 +215,8 @@ class Visit:
     async def _rotate(
         self, peer: KnownPeer, key: str, receipt: commands.AddGrant | None = None
     ) -> Handout:
-        file, changer = await self.file(), self.changer(peer)
+        file = await self.file()
+        changer = self.changer(peer)
         if self.is_staff and (reason := self.rules.cannot_make_key(self.grant, self.hubs.now())):
             raise refusal(reason)
         await self._require_unknown(key)
@@ -222,8 +231,10 @@ class Visit:
 
     async def _rotated_before(self, wanted: str, key: str) -> KnownPeer | None:
         """Return the peer if an earlier attempt has given it `key`. `wanted` may be its old key."""
-        service, records = self.directory.service, self.directory.registry.peers
-        old, new = records.get((service, wanted)), records.get((service, key))
+        service = self.directory.service
+        records = self.directory.registry.peers
+        old = records.get((service, wanted))
+        new = records.get((service, key))
         name = old.name if old and old.is_removed else wanted
         if new is None or new.is_removed or new.name not in (name, as_stored(name)):
             return None
@@ -233,7 +244,8 @@ class Visit:
 
     async def _again(self, peer: KnownPeer) -> Handout:
         """Repeat the answer to a change that was made already."""
-        shown, preshared_key = self.hubs.view(self.tunnel, peer), ""
+        shown = self.hubs.view(self.tunnel, peer)
+        preshared_key = ""
         if peer.has_preshared_key:
             derived = self._preshared_key(peer.public_key)
             record = self.directory.registry.peers[self.directory.service, peer.public_key]
@@ -243,13 +255,19 @@ class Visit:
         return _handout(shown, (await self.file())(shown, preshared_key), in_effect=in_effect)
 
     def _preshared_key(self, public_key: str) -> str:
-        """Derive a new one, so that a retry by this sign-in gets it again and no other is read."""
-        secret, purpose = self.directory.hub.private_key, f"portal {self.grant.hash} {public_key}"
+        """Derive the preshared key that goes with a peer's new public key.
+
+        A retry with the same grant derives the same key, so the portal never has to hand out a
+        stored preshared key.
+        """
+        secret = self.directory.hub.private_key
+        purpose = f"portal {self.grant.hash} {public_key}"
         return b64encode(hmac.digest(secret.encode(), purpose.encode(), "sha256")).decode()
 
     async def _require_unknown(self, key: str) -> None:
         check("bad_key", validation.check_public_key, key)
-        if not any(b64decode(key)):  # No private key has it, so it would only use up a link.
+        is_all_zeros = not any(b64decode(key))
+        if is_all_zeros:  # No private key belongs to it, so it would only use up a link.
             raise refusal("bad_key")
         everywhere = self.directory, *await self.hubs.other_directories(self.tunnel, strict=True)
         in_files = await self.hubs.in_thread(lambda: any(d.file_has(key) for d in everywhere))
@@ -268,10 +286,13 @@ class Visit:
                 # The state lets only sign-ins change peers. This fails if the old key is gone.
                 assert isinstance(command, commands.RotateTunnelKey)
                 return await self.grants.commit(command)
-            seen = record.allowed_ips if record else ()
-            admits = self.hubs.has_people and peer.identity != self.grant.holder
+            is_own_device = peer.identity == self.grant.holder
             by_grant = commands.ChangePeerByGrant(
-                self.grant.hash, command, seen, self.is_staff, admits
+                by=self.grant.hash,
+                change=command,
+                allowed_ips=record.allowed_ips if record else (),
+                is_staff=self.is_staff,
+                names_people=self.hubs.has_people and not is_own_device,
             )
             return await self.grants.commit(by_grant)
 

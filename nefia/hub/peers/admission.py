@@ -66,8 +66,10 @@ class PeerRegistry:
         """The keys that no tunnel admits: disabled ones, and those of people without access."""
         now = self.time_ms
         out = {it.identity for it in self.people.values() if rule.standing(it, now) != "active"}
-        profiles = self.profiles.values() if out else ()
-        return frozenset({*self.disabled, *(p.public_key for p in profiles if p.identity in out)})
+        keys = set(self.disabled)
+        if out:  # Usually everybody is active, which spares a look at each device.
+            keys.update(p.public_key for p in self.profiles.values() if p.identity in out)
+        return frozenset(keys)
 
     def may_reach(self, service: str, group: str) -> tuple[Rule, ...] | UnsetType:
         """Return the rules for a peer of this group, or UNSET if the tunnel is not restricted."""
@@ -115,7 +117,8 @@ class Admission:
     restriction: Restriction | None = None
     """What the admitted peers may reach, or None without access rules."""
     ungrouped_people: tuple[str, ...] = ()
-    """Those with an expired device count too, since a sign-in renews it."""
+    """The staff who have a device without a group. An expired device counts too, since a sign-in
+    renews it."""
     review: Review = field(factory=Review)
     """The admitted devices whose rights deserve a look. Without access rules there are none."""
 
@@ -137,15 +140,19 @@ def admit(
     valid = {k: p for k, p in records.items() if p.state(registry.time_ms) is PeerState.ACTIVE}
     active = {key: peer for key, peer in valid.items() if key not in registry.barred}
     peers, problems = _of_records(active.values(), hub, registry)
+
+    # The file decides only about the keys of which the replicated state says nothing.
+    only_in_file = [
+        peer for key, peer in in_file.items() if key not in records and key not in registry.barred
+    ]
+    problems += _mistakes(only_in_file)
+    faulty = [peer for peer in only_in_file if peer.error]
+    usable = [peer for peer in only_in_file if not peer.error]
+    # A network belongs to one peer. As in wg, the last peer that claims it wins, so a record wins
+    # over the file.
+    owners = {network: peer for peer in (*usable, *peers.values()) for network in peer.networks}
     unresolved = set()
-    own = [peer for key, peer in in_file.items() if key not in records]
-    own = [peer for peer in own if peer.public_key not in registry.barred]
-    faulty = [peer for peer in own if peer.error]
-    problems += _mistakes(own)
-    own = [peer for peer in own if not peer.error]
-    # A network belongs to one peer. As in wg, the last one that claims it wins.
-    owners = {network: peer for peer in (*own, *peers.values()) for network in peer.networks}
-    for peer in own:
+    for peer in usable:
         given = peer
         if lost := {network for network in peer.networks if owners[network] is not peer}:
             kept = [ip for ip in peer.allowed_ips if network_text(ip) not in lost]
@@ -161,6 +168,7 @@ def admit(
             given = evolve(given, endpoint="")
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
+
     locked_out = [records[key].name for key in in_file if key in records and key not in valid]
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
     admitted = hooks.apply(peers, registry.blocked_keys(service) if hooks.added else ())

@@ -19,18 +19,28 @@ from nefia.state.records import PeerProfile, Person, TunnelAccess
 def named(
     claims: Collection[str], admin_claims: Collection[str], openid: OpenIdConfig
 ) -> tuple[str, ...]:
-    """Return the values that matter to the configuration."""
-    wanted = {*openid.staff, *[value for value, _ in openid.groups]}
+    """Return the person's claim values that `staff`, `groups` or `admins` names.
+
+    `admin_claims` are the values of `admins_claim`. If that is set, only they count for `admins`.
+    The result can mix both claims, because the configuration may use a value for only one of them.
+    """
+    in_staff = set(claims) & set(openid.staff)
+    in_groups = set(claims) & {value for value, _ in openid.groups}
     for_admins = admin_claims if openid.admins_claim else claims
-    return tuple(sorted(wanted.intersection(claims) | {*openid.admins}.intersection(for_admins)))
+    in_admins = set(for_admins) & set(openid.admins)
+    return tuple(sorted(in_staff | in_groups | in_admins))
 
 
 def administer(claims: Collection[str], openid: OpenIdConfig) -> bool:
-    return not {*claims}.isdisjoint(openid.admins)
+    """Tell whether these claim values make a person an administrator."""
+    return any(value in openid.admins for value in claims)
 
 
 def admit(claims: Collection[str], openid: OpenIdConfig) -> bool:
-    return administer(claims, openid) or not {EVERYBODY, *claims}.isdisjoint(openid.staff)
+    """Tell whether these claim values let a person sign in."""
+    if administer(claims, openid) or EVERYBODY in openid.staff:
+        return True
+    return any(value in openid.staff for value in claims)
 
 
 def group_of(
@@ -40,7 +50,9 @@ def group_of(
     matches = (group for value, group in openid.groups if value in claims)
     if group := next(matches, openid.fallback_group):
         return as_stored(group)
-    return UNMATCHED if openid.groups and not _was_left_ungrouped(person, devices) else ""
+    if openid.groups and not _was_left_ungrouped(person, devices):
+        return UNMATCHED
+    return ""
 
 
 def _was_left_ungrouped(person: Person, devices: Iterable[PeerProfile]) -> bool:
@@ -51,7 +63,8 @@ def _was_left_ungrouped(person: Person, devices: Iterable[PeerProfile]) -> bool:
     following = [each for each in devices if not each.is_group_fixed]
     if not following or any(each.has_lost_group for each in following):
         return False
-    if person.name:
+    has_record = bool(person.name)
+    if has_record:
         return person.claimed_group == "" and not person.is_unmapped
     return not any(each.group for each in following)  # Only the devices of 0.3.0 know.
 

@@ -16,13 +16,21 @@ Lock: TypeAlias = Literal["routed", "shared"]
 def lock_of(
     peer: Peer | KnownPeer, directory: PeerDirectory, others: Iterable[PeerDirectory]
 ) -> Lock | None:
-    """`others` are the directories of the other tunnels."""
+    """Return why only an operator may change this peer, or None.
+
+    A peer is `routed` if it has more than single addresses of the tunnel, as a branch office's
+    router does. It is `shared` if one of the `others`, which are the other tunnels, has its key
+    too.
+    """
     key = peer.public_key
     records = directory.registry.peers
     record = records.get((directory.service, key))
     in_file = directory.file.by_key.get(key)
-    networks = {*peer.allowed_ips, *(record.allowed_ips if record else ())}
-    networks.update([str(ip.network) for ip in in_file.allowed_ips] if in_file else ())
+    networks = set(peer.allowed_ips)
+    if record:
+        networks.update(record.allowed_ips)
+    if in_file:
+        networks.update(str(ip.network) for ip in in_file.allowed_ips)
     if not all(_is_tunnel_address(each, directory) for each in networks):
         return "routed"
     # Disabling or removing a key keeps it out of all tunnels.

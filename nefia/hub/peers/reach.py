@@ -43,13 +43,14 @@ class Reach:
     _access: TunnelAccess | None = field()
     """By default the rules that are in force."""
     files: IssuedFiles | None = field(default=None, kw_only=True)
-    """Without them, only the devices' next files are judged."""
+    """The files that the devices have. With None, only the files they would get next are judged."""
 
     @_access.default
     def _stored(self) -> TunnelAccess | None:
         return self.directory.registry.access.get(self.directory.service)
 
     def is_nothing(self, group: str) -> bool:
+        """Tell whether the group reaches nothing at all."""
         return self._access is not None and not self._access.rules_of(group)
 
     def allows(self, group: str, address: str, ports: str) -> bool:
@@ -90,7 +91,7 @@ class Reach:
         return f"To allow it, run: {shlex.join(['nefia', 'tunnel', 'access', 'allow', *words])}"
 
     def name_servers_in_use(self, peer: KnownPeer) -> tuple[str, ...] | None:
-        """Return those of the file that the peer has, or None if they are not known."""
+        """Return the name servers in the file that the peer has, or None if they are not known."""
         return self.files.name_servers(peer) if self.files else None
 
     def dropped_name_servers(self, peers: Iterable[KnownPeer]) -> Iterator[str]:
@@ -131,7 +132,7 @@ class Reach:
                 yield group
 
     def closed_hub_dns(self) -> Iterator[str]:
-        """Warn of those groups, as far as `dropped_name_servers` has no reason to."""
+        """Warn of the `groups_without_hub_dns` that `dropped_name_servers` does not report."""
         dns = self.directory.dns
         if dns is None:
             return

@@ -45,7 +45,7 @@ class Leases:
         return any(not person(who).is_refused for who in waiting)
 
     async def start(self, people: Iterable[Identity]) -> None:
-        """Those that run already go on."""
+        """Start the time to sign in for each of these people, unless it runs already."""
         new = [who for who in people if self.are_stored and not self._of(who)]
         for some in _batches(new):
             await self._hubs.context.commit(MarkUnchecked(some), "")

@@ -24,11 +24,12 @@ class Token(Struct, frozen=True):
 
     secret: str
     rotates: bool = True
-    """A refresh replaces it. That is assumed until one has not."""
+    """The provider replaces the token at each refresh. That is assumed until a refresh keeps it."""
     may_be_spent: bool = False
     """It rotates, and was handed out for a refresh whose outcome is not stored."""
     refused_ms: float = 0.0
-    """The cluster time of the first loss since the provider last took nothing away, or 0."""
+    """The cluster time at which the provider's answers began to take access from the person, or
+    0. It starts over after an answer that takes nothing away."""
 
 
 @frozen

@@ -42,4 +42,7 @@ class Tally:
         return not (self.is_provider_down or self.failures or self._are_many(self.losses))
 
     def _are_many(self, people: int) -> bool:
-        return people >= min(MANY, max(2, self.vouched))
+        """In a small company, two people are many unless more people than that lose nothing."""
+        if people >= MANY:
+            return True
+        return people >= 2 and people >= self.vouched

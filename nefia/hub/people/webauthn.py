@@ -25,7 +25,10 @@ from nefia.base.text import printable
 from nefia.state.records import Grant, Identity, Passkey
 
 CHALLENGE_MS = 5 * 60_000
-TIME_BYTES, NONCE_BYTES, ID_CHARACTERS, MAX_CAUSE_CHARACTERS = 8, 16, 16, 200
+TIME_BYTES = 8
+NONCE_BYTES = 16
+ID_CHARACTERS = 16
+MAX_CAUSE_CHARACTERS = 200
 HANDLE_BYTES = 64
 VERIFIED = webauthn.UserVerificationRequirement.REQUIRED
 """A passkey is the only factor, so the authenticator must ask for a PIN or a fingerprint."""
@@ -37,7 +40,9 @@ class RelyingParty:
     """The portal at `url`, at the cluster time `now`. `key` authenticates its challenges."""
 
     def __init__(self, url: str, key: bytes, now: int) -> None:
-        self._host, self._key, self._now = urlsplit(url).hostname or "", key, now
+        self._host = urlsplit(url).hostname or ""
+        self._key = key
+        self._now = now
         self._server = Fido2Server(
             webauthn.PublicKeyCredentialRpEntity(name=self._host, id=self._host),
             verify_origin=lambda origin: origin == url,
@@ -57,7 +62,8 @@ class RelyingParty:
             given = webauthn.RegistrationResponse.from_dict(json.loads(answer))
             _, state = self._resume(given.response.client_data.challenge, link)
             data = self._server.register_complete(state, given)
-        made, holder = data.credential_data, Identity.local(link.name)
+        made = data.credential_data
+        holder = Identity.local(link.name)
         assert made is not None
         return Passkey(_id_of(made.credential_id), holder, self._host, bytes(made), data.counter)
 
@@ -90,7 +96,9 @@ class RelyingParty:
         )
 
     def _signed(self, fresh: bytes, link: Grant | None) -> bytes:
-        return fresh + hmac.digest(self._key, fresh + (link.hash if link else "").encode(), sha256)
+        """Append the MAC to a time and a nonce. An enrolment's MAC covers its link too."""
+        link_hash = link.hash.encode() if link else b""
+        return fresh + hmac.digest(self._key, fresh + link_hash, sha256)
 
     def _resume(self, challenge: bytes, link: Grant | None) -> tuple[int, object]:
         """Return when the challenge was issued, and the library's state for its ceremony."""

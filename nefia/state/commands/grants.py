@@ -72,7 +72,7 @@ class AddPeerByGrant(Command, frozen=True, tag=92):
     device_limit: int = 0
     """If not 0, the peer is the person's own device, of which there may be this many."""
     names_people: Annotated[bool, Since(5)] = False
-    """Record whose an invited peer is, and who has admitted it."""
+    """Record to whom an invited peer belongs, and who has admitted the peer."""
 
     def check(self) -> None:
         printable("by", self.by)
@@ -92,9 +92,9 @@ class ChangePeerByGrant(Command, frozen=True, tag=93):
     by: str
     change: PeerChange
     allowed_ips: tuple[str, ...]
-    """Those of the peer's record, as the leader saw it. Empty if there was none."""
+    """The peer's networks as the leader saw them, or empty if the peer had no record."""
     is_staff: bool
-    """The person may change only own devices that are not disabled."""
+    """The person is no administrator, and may change only their own devices, unless disabled."""
     names_people: Annotated[bool, Since(5)] = False
     """Record the administrator who makes a peer's new key, and so has seen it."""
 

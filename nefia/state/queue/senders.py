@@ -56,6 +56,7 @@ class Senders:
         self._count(task, -1)
 
     def _count(self, task: Task, sign: int) -> None:
+        """`sign` is 1 for a task that is added, and -1 for a task that is removed."""
         found = _sender_in(task.key)
         if found is None:
             return
@@ -66,10 +67,12 @@ class Senders:
         if task.host and not task.queue.startswith(OWN_QUEUE_PREFIX):
             place = sender, task.queue, task.host
             before = self._tasks_of_hosts[place]
-            self._tasks_of_hosts[place] = before + sign
-            if before + sign == 0:
+            after = before + sign
+            self._tasks_of_hosts[place] = after
+            if after == 0:
                 del self._tasks_of_hosts[place]
-            if before == 0 or before + sign == 0:
+            # A host's index comes with its first task, and goes with its last.
+            if before == 0 or after == 0:
                 size_bytes += HOST_BYTES
         self.total_bytes += sign * size_bytes
         self._bytes[sender] += sign * size_bytes

@@ -96,6 +96,7 @@ class FlatPolicy(NamedTuple):
     by_group: Mapping[str, tuple[FlatRule, ...]]
     """The rules of each group that has some. The peers without a group are under ""."""
     of_others: tuple[FlatRule, ...] = ()
+    """The rules of any other group. It reaches nothing, unless the tunnel's rules are off."""
 
     def rules_of(self, group: str) -> tuple[FlatRule, ...]:
         return self.by_group.get(group, self.of_others)
@@ -167,8 +168,8 @@ def flatten(policy: AccessPolicy) -> FlatPolicy:
     by_group = {group: tuple(rules) for group, rules in found.items()}
     if policy.default == access.ANY:
         by_group[""] = everything
-    elif (like := access.named_group(policy.default)) in by_group:
-        by_group[""] = by_group[like]
+    elif (default_group := access.named_group(policy.default)) in by_group:
+        by_group[""] = by_group[default_group]
     return FlatPolicy(by_group)
 
 

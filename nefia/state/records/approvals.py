@@ -34,9 +34,11 @@ class UncheckedPerson(TunnelRecord, frozen=True):
 
 
 class DeviceLifetime(TunnelRecord, frozen=True):
-    """The portal's `lifetime` as a leader saw it last, by which a later one notices a cut.
+    """The portal's `lifetime` as a leader saw it last.
 
-    A restore brings it back with the expiries that it has given, so that those are cut again.
+    If the configuration has 7 days and this record has 30, the leader shortens the devices'
+    expiries. A restore brings back the old record together with the old expiries, so the leader
+    shortens them again.
     """
 
     stored = Stored(

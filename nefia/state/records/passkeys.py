@@ -31,7 +31,7 @@ class Passkey(TunnelRecord, frozen=True):
     created_ms: int = 0
     used_ms: int = 0
     origin: Annotated[str, Since(6)] = ""
-    """That of the link which has enrolled it."""
+    """The `Grant.origin` of the link with which the passkey was enrolled."""
 
     def check(self) -> None:
         printable("origin", self.origin)

@@ -27,18 +27,18 @@ class Person(TunnelRecord, frozen=True):
     name: str = ""
     """It is empty only while the person has no stored record."""
     group: str = ""
-    """This and the next three are an administrator's."""
+    """An administrator sets `group`, `expires_ms`, `device_limit` and `is_suspended`."""
     expires_ms: int = 0
     device_limit: int | None = None
     is_suspended: bool = False
     is_refused: bool = False
-    """This and `claimed_group` are the provider's last word."""
+    """`is_refused` and `claimed_group` follow from the provider's last answer about the person."""
     claimed_group: str | None = None
     """None until the provider has vouched for the person. "" means no group."""
     is_unmapped: Annotated[bool, Since(6)] = False
     """`claimed_group` is empty only because the portal mapped no claims to groups at the time."""
     has_moved: Annotated[bool, Since(6)] = False
-    """The person has another identity now. This one stays suspended, and is not listed."""
+    """The person has another identity now. This record stays suspended, and is not listed."""
 
     def check(self) -> None:
         tunnel_validation.check_person(self.issuer, self.subject, self.name)

@@ -16,7 +16,6 @@ from nefia.state.records import (
     AccessPolicy,
     AccessRule,
     Denial,
-    GrantKind,
     Outcome,
     Refusal,
     TimeOutcome,
@@ -41,7 +40,7 @@ class Access:
         return record.policy if record else AccessPolicy()
 
     def set(self, command: SetAccess, now: int) -> Outcome:
-        if command.by and not self._grants.get(command.by, now, GrantKind.SIGN_IN):
+        if self._grants.is_signed_out(command.by, now):
             return Denial("signed_out")
         try:
             command.check()
@@ -70,7 +69,8 @@ class Access:
 
     def change(self, command: AllowAccess | RevokeAccess | EndAccess, _: int) -> Outcome:
         """Apply a command of feature levels 4 to 7."""
-        service, stored = command.service, self.table.records
+        service = command.service
+        stored = self.table.records
         old = stored.get(service) or TunnelAccess(service)
         try:
             command.check()

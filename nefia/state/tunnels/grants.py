@@ -35,22 +35,38 @@ MAX_SIGN_INS = 2_000
 MAX_PER_PERSON = 10
 """The most links, and the most sign-ins, of one person."""
 EXPIRED_AT_ONCE = 100
+_OPENID_POOL = "openid"
 
 
 def _pools(grant: Grant) -> list[tuple[Hashable, int]]:
-    """Return the sets in which a grant counts, each with its limit. The narrowest comes first.
+    """Return the key and the limit of each pool in which a grant counts, the narrowest first.
 
-    A new grant displaces the oldest of a full set, so a person displaces only their own.
+    A *pool* is a set of grants with a limit, and also the index by which they are found. A new
+    grant displaces the oldest grant of a full pool. A person's eleventh sign-in thus ends that
+    person's first, which also makes room in the pool of all sign-ins.
     """
     kind = grant.kind
     if kind is GrantKind.INVITATION:
-        of_key = [(("replaces", grant.service, grant.replaces), 1)] if grant.replaces else []
-        return [((kind, grant.service, grant.name), 1), *of_key, (kind, MAX_INVITATIONS)]
+        pools = [(_pool_of_name(grant.service, grant.name), 1)]
+        if grant.replaces:
+            pools.append((_pool_of_key(grant.service, grant.replaces), 1))
+        pools.append((kind, MAX_INVITATIONS))
+        return pools
     if kind is GrantKind.USED_INVITATION:
         return [(kind, MAX_INVITATIONS)]
     if grant.identity:
-        return [(grant.identity, MAX_PER_PERSON), ("openid", MAX_SIGN_INS)]
+        return [(grant.identity, MAX_PER_PERSON), (_OPENID_POOL, MAX_SIGN_INS)]
     return [((kind, grant.name), MAX_PER_PERSON), (kind, MAX_LINKS)]
+
+
+def _pool_of_name(service: str, name: str) -> Hashable:
+    """The pool for the one open invitation of a peer with this name."""
+    return GrantKind.INVITATION, service, name
+
+
+def _pool_of_key(service: str, public_key: str) -> Hashable:
+    """The pool for the one open invitation that replaces this key."""
+    return "replaces", service, public_key
 
 
 class Grants:
@@ -68,13 +84,20 @@ class Grants:
         grant = self.table.records.get(hashed)
         return grant if grant and grant.kind in kinds and now < grant.expires_ms else None
 
+    def is_signed_out(self, by: str, now: int) -> bool:
+        """Tell whether the sign-in that has asked for a command has ended since.
+
+        `by` is the hash of that sign-in. It is "" in an operator's command, which needs no sign-in.
+        """
+        return bool(by) and self.get(by, now, GrantKind.SIGN_IN) is None
+
     def invitations(self, service: str, now: int) -> list[Grant]:
         """Return a tunnel's open invitations, in no order."""
         return [each for each in self._in(GrantKind.INVITATION, now) if each.service == service]
 
     def sign_ins(self, now: int, who: str = "") -> list[Grant]:
         """Return the sign-ins and links with this id, person or name, or all, in no order."""
-        pools = GrantKind.LINK, GrantKind.SIGN_IN, "openid"
+        pools = GrantKind.LINK, GrantKind.SIGN_IN, _OPENID_POOL
         found = [each for pool in pools for each in self._in(pool, now)]
         return [each for each in found if not who or who in (each.id, each.name, each.person)]
 
@@ -89,45 +112,55 @@ class Grants:
     def add(self, command: AddGrant, now: int) -> Outcome:
         grant = replace(command.grant, created_ms=now, expires_ms=now + command.valid_ms)
         is_invitation = grant.kind is GrantKind.INVITATION
-        by = self.get(command.by, now, GrantKind.SIGN_IN if is_invitation else GrantKind.LINK)
-        if is_invitation and command.by and by is None:
+        if is_invitation and self.is_signed_out(command.by, now):
             return Denial("signed_out")
         if grant.hash in self.table.records:
-            first = self.get(grant.hash, now, grant.kind)
-            is_retry = first and replace(first, created_ms=0, expires_ms=0) == command.grant
-            return TimeOutcome() if is_retry else Denial("used")
-        if command.by and by is None:
-            return Denial("bad_link")
+            return TimeOutcome() if self._is_retry(command, now) else Denial("used")
         if is_invitation:
-            *displaced, everyone = (self._pools.get(pool, ()) for pool, _ in _pools(grant))
-            if not any(displaced) and len(everyone) >= MAX_INVITATIONS:
+            if not self._has_room_for(grant):
                 return Denial("full")
-        elif by:
-            self.remove(by.hash)
-        for other in self._in(grant.identity, now) if grant.identity else ():
-            self.replace(replace(other, claims=grant.claims))  # The newest token counts.
+        elif command.by:  # A sign-in uses up the link from which it comes.
+            if self.get(command.by, now, GrantKind.LINK) is None:
+                return Denial("bad_link")
+            self.remove(command.by)
+        if grant.identity:  # The newest claims count for all of the person's sign-ins.
+            for other in self.signed_in_as(grant.identity, now):
+                self.replace(replace(other, claims=grant.claims))
         self.replace(grant)
         return TimeOutcome()
 
+    def _is_retry(self, command: AddGrant, now: int) -> bool:
+        stored = self.get(command.grant.hash, now, command.grant.kind)
+        return stored is not None and replace(stored, created_ms=0, expires_ms=0) == command.grant
+
+    def _has_room_for(self, invitation: Grant) -> bool:
+        """An invitation may displace another for the same name or key, but no unrelated one."""
+        *own_pools, pool_of_all = (pool for pool, _ in _pools(invitation))
+        if any(self._pools.get(pool) for pool in own_pools):
+            return True
+        return len(self._pools.get(pool_of_all, ())) < MAX_INVITATIONS
+
     def replace(self, grant: Grant) -> None:
-        """Store a grant in place of that with its hash, or else of the oldest of a full pool."""
+        """Store a grant. It displaces a grant with its hash, and the oldest of each full pool."""
         if grant.hash in self.table.records:
             self.remove(grant.hash)
-        for pool, most in _pools(grant):
-            if len(hashes := self._pools.get(pool, ())) >= most:
-                self.remove(min((self.table.records[h].created_ms, h) for h in hashes)[1])
+        for pool, limit in _pools(grant):
+            hashes = self._pools.get(pool, ())
+            if len(hashes) >= limit:
+                _, oldest = min((self.table.records[each].created_ms, each) for each in hashes)
+                self.remove(oldest)
         self.put(grant)
 
     def end_replacement(self, service: str, public_key: str) -> None:
         """Delete the open invitation that would replace this key, if there is one."""
-        for hashed in tuple(self._pools.get(("replaces", service, public_key), ())):
+        for hashed in tuple(self._pools.get(_pool_of_key(service, public_key), ())):
             self.remove(hashed)
 
     def revoke(self, command: RevokeGrants, now: int) -> Outcome:
-        if command.by and self.get(command.by, now, GrantKind.SIGN_IN) is None:
+        if self.is_signed_out(command.by, now):
             return Denial("signed_out")
         if command.service:
-            found = self._in((GrantKind.INVITATION, command.service, command.who), now)
+            found = self._in(_pool_of_name(command.service, command.who), now)
         else:
             found = self.sign_ins(now, command.who)
         for grant in found:

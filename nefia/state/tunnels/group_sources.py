@@ -22,7 +22,10 @@ def has_copy(profile: PeerProfile) -> bool:
 
 
 def is_pinned(profile: PeerProfile) -> bool:
-    """Tell whether an older version took the deletion of a device's group for a setting."""
+    """Tell whether a device is fixed to having no group, so that claims give it none.
+
+    An older version stored that when an administrator deleted the device's group.
+    """
     return profile.is_group_fixed and not profile.group
 
 
@@ -30,7 +33,9 @@ def own_group(profile: PeerProfile) -> str | None:
     """Return the group that an administrator gave a device, or None. It is empty if pinned."""
     if profile.identity and not profile.is_group_fixed:
         return None
-    return "" if is_pinned(profile) else profile.group or None
+    if is_pinned(profile):
+        return ""
+    return profile.group or None
 
 
 def without_copy(peer: TunnelPeer, profile: PeerProfile, people: rule.PersonRecords) -> PeerProfile:

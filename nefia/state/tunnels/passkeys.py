@@ -13,7 +13,8 @@ from nefia.state.tunnels.people import People
 
 class Passkeys:
     def __init__(self, tunnels: Tunnels) -> None:
-        self.table, self._grants = tunnels.of(Passkey), tunnels.grants
+        self.table = tunnels.of(Passkey)
+        self._grants = tunnels.grants
         self._people = People(tunnels)
 
     def has_room(self, holder: Identity) -> bool:
@@ -21,7 +22,8 @@ class Passkeys:
         return len(own) < MAX_PASSKEYS_PER_PERSON and len(self.table.records) < MAX_PASSKEYS
 
     def add(self, command: AddPasskey, now: int) -> Outcome:
-        passkey, link = command.enrolled, self._grants.get(command.sign_in.by, now, GrantKind.LINK)
+        passkey = command.enrolled
+        link = self._grants.get(command.sign_in.by, now, GrantKind.LINK)
         if link is None or not link.may_enrol:
             return Denial("bad_link")
         if passkey.id in self.table.records:  # Otherwise one person could replace another's.
@@ -53,7 +55,7 @@ class Passkeys:
         return outcome
 
     def revoke(self, command: RevokePasskeys, now: int) -> Outcome:
-        if command.by and self._grants.get(command.by, now, GrantKind.SIGN_IN) is None:
+        if self._grants.is_signed_out(command.by, now):
             return Denial("signed_out")
         stored = self.table.records.values()
         ids = {it.id for it in stored if command.who in (it.id, it.holder.id, it.holder.subject)}

@@ -47,13 +47,18 @@ class People:
 
     def grants(self, identity: Identity, now: int) -> list[Grant]:
         """Return a person's sign-ins and links, and the invitations to and by them, in no order."""
-        # Below feature level 5, only this text tells who has made an invitation.
-        own = f"{identity.subject} (portal " if identity.is_local else ""
-        mark = f" (portal {identity.id}) on "
+        person_id = identity.id
 
         def is_theirs(grant: Grant) -> bool:
-            by = "" if grant.sponsor else grant.invited_by
-            return identity in grant.people or (by.startswith(own) if own else mark in by)
+            if identity in grant.people:
+                return True
+            if grant.sponsor:
+                return False
+            # Below feature level 5, only the text "NAME (portal ID) on NODE" tells who has made an
+            # invitation. ID is the person's id after OpenID Connect, and else the sign-in's id.
+            if identity.is_local:
+                return grant.invited_by.startswith(f"{identity.subject} (portal ")
+            return f" (portal {person_id}) on " in grant.invited_by
 
         grants = self.tunnels.grants.table.records.values()
         return [each for each in grants if now < each.expires_ms and is_theirs(each)]
@@ -81,14 +86,16 @@ class People:
         return not is_removed and self.tunnels.profiles.of(*place).identity == link.invitee
 
     def change(self, command: ChangePerson, now: int) -> Outcome:
-        if command.by and not self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN):
+        if self.tunnels.grants.is_signed_out(command.by, now):
             return Denial("signed_out")
         if refusal := self._store(changed(self.tunnels.person(command.identity), command, now)):
             return refusal
         if command.is_suspended:
             self._end_grants(command.identity, now)
-        for peer in self.devices(command.identity) if command.removes_devices else ():
-            self.tunnels.remove(RemoveTunnelPeerV4(peer.service, peer.name, peer.public_key), now)
+        if command.removes_devices:
+            for peer in self.devices(command.identity):
+                removal = RemoveTunnelPeerV4(peer.service, peer.name, peer.public_key)
+                self.tunnels.remove(removal, now)
         return TimeOutcome()
 
     def _end_grants(self, identity: Identity, now: int) -> None:
@@ -98,6 +105,7 @@ class People:
             self.tunnels.of(Passkey).remove(passkey.id)
 
     def vouch(self, command: VouchForPerson, now: int) -> Outcome:
+        """Store the provider's answer about a person. A `group` of None refuses the person."""
         grants = self.tunnels.grants
         for sign_in in grants.signed_in_as(command.identity, now):
             if command.group is None:
@@ -116,8 +124,12 @@ class People:
         return None
 
     def assign(self, command: AssignDevice, now: int) -> Outcome:
-        """The device keeps its own group and expiry. What it lacks follows the person."""
-        tunnels, identity = self.tunnels, command.identity
+        """Give a device to a person, or to nobody.
+
+        The device keeps its own group and expiry. If it has none, it follows the new person's.
+        """
+        tunnels = self.tunnels
+        identity = command.identity
         by = tunnels.grants.get(command.by, now, GrantKind.SIGN_IN)
         if command.by and by is None:
             return Denial("signed_out")
@@ -132,8 +144,11 @@ class People:
         hand_over = handed_over if command.copies_nothing else handed_over_with_copy
         new = hand_over(peer, old, identity, tunnels.people.records)
         admitted_by = old.admitted_by
-        if not command.is_same_human:
-            admitted_by = admitted_by or old.identity or (by.holder if by else None)
+        if admitted_by is None and not command.is_same_human:
+            if old.identity:  # The former owner may still have the device's key.
+                admitted_by = old.identity
+            elif by:
+                admitted_by = by.holder
         tunnels.profiles.put(replace(new, admitted_by=admitted_by))
         tunnels.grants.end_replacement(peer.service, peer.public_key)
         return TimeOutcome()
@@ -147,13 +162,20 @@ def vouched(old: Person, command: VouchForPerson) -> Person:
 
 
 def changed(old: Person, command: ChangePerson, now: int) -> Person:
-    expires_ms = now + command.lifetime_ms if command.lifetime_ms else old.expires_ms
-    limit = old.device_limit if command.device_limit is None else command.device_limit
-    return replace(
-        old,
-        name=old.name or command.name,
-        group="" if "group" in command.unset else command.group or old.group,
-        expires_ms=0 if "expires" in command.unset else expires_ms,
-        device_limit=None if "device_limit" in command.unset else limit,
-        is_suspended=old.is_suspended if command.is_suspended is None else command.is_suspended,
-    )
+    """Return the person after an administrator's change. What the command leaves out stays."""
+    new = replace(old, name=old.name or command.name)
+    if "group" in command.unset:
+        new = replace(new, group="")
+    elif command.group:
+        new = replace(new, group=command.group)
+    if "expires" in command.unset:
+        new = replace(new, expires_ms=0)
+    elif command.lifetime_ms:
+        new = replace(new, expires_ms=now + command.lifetime_ms)
+    if "device_limit" in command.unset:
+        new = replace(new, device_limit=None)
+    elif command.device_limit is not None:
+        new = replace(new, device_limit=command.device_limit)
+    if command.is_suspended is not None:
+        new = replace(new, is_suspended=command.is_suspended)
+    return new

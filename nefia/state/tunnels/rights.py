@@ -84,6 +84,9 @@ def with_rights(
 ) -> list[TunnelRecord]:
     """Return a snapshot's records with the present rules, people and groups, and earlier expiries.
 
+    A laptop was in the group admins at the snapshot (`then`), and is in guests today (`now`). The
+    restore leaves it in guests.
+
     `saved_ms` is the snapshot's time. Merging the same rights into the result changes nothing.
     """
     kept = _without_outdated(saved, present)
@@ -92,19 +95,23 @@ def with_rights(
     known = (it.person for it in present if isinstance(it, PersonRights))
     people = {(it.issuer, it.subject): it for it in known}
     staying = []
-    for now in (it for it in present if isinstance(it, PeerRights) and not it.peer.is_removed):
+    for now in present:
+        if not isinstance(now, PeerRights) or now.peer.is_removed:
+            continue
         place = now.place
-        if (then := peers.get(place)) and not then.is_undone:
+        then = peers.get(place)
+        if then is not None and not then.is_undone:
             earlier_ms = earlier(then.expires_ms, now.peer.expires_ms)
             peers[place] = replace(then, expires_ms=earlier_ms)
-            names = *_RIGHTS_IN_PROFILE, *_SET_IN_PROFILE
-            rights = {name: getattr(now.profile, name) for name in names}
-            profile = replace(profiles.get(place) or PeerProfile(*place), **rights)
-            # The snapshot may route a network to the device, which ends the claims' say.
+            profile = _with_rights_of(now.profile, profiles.get(place) or PeerProfile(*place))
+            # The snapshot may route a network to the device, which then gets no group by claims.
             reroute = rerouted if now.copies_nothing else rerouted_with_copy
             profiles[place] = reroute(now.peer, then, profile, people)
         elif now.restricts_file:
-            peers[place], profiles[place] = replace(now.peer, expires_ms=LONG_AGO_MS), now.profile
+            # The snapshot lacks the peer, but its records have to stay. A restored peer may have
+            # its name or address, so it counts as expired until `_readmitted` has checked that.
+            peers[place] = replace(now.peer, expires_ms=LONG_AGO_MS)
+            profiles[place] = now.profile
             staying.append(now.peer)
     return [
         *(_readmitted(staying, peers.values(), saved_ms) if staying else peers.values()),
@@ -113,12 +120,17 @@ def with_rights(
     ]
 
 
+def _with_rights_of(present: PeerProfile, saved: PeerProfile) -> PeerProfile:
+    rights = {name: getattr(present, name) for name in (*_RIGHTS_IN_PROFILE, *_SET_IN_PROFILE)}
+    return replace(saved, **rights)
+
+
 def _without_outdated(
     saved: Iterable[TunnelRecord], present: Sequence[Rights]
 ) -> list[TunnelRecord]:
     """Leave out the rules, people and disabled keys that differ now.
 
-    A restore keeps the present ones that it is not sent.
+    If a restore is sent no such record, it keeps what the cluster has now.
     """
 
     def place(record: TunnelRecord) -> object:
@@ -128,13 +140,19 @@ def _without_outdated(
     people = [it.person for it in present if isinstance(it, PersonRights)]
     now: dict[object, TunnelRecord] = {place(it): it for some in (rules, people) for it in some}
     lifted = {place(DisabledKey(it.public_key)) for it in present if isinstance(it, EnabledKey)}
-    return [it for it in saved if now.get(place(it), it) == it and place(it) not in lifted]
+
+    def is_outdated(record: TunnelRecord) -> bool:
+        key = place(record)
+        has_changed = key in now and now[key] != record
+        return has_changed or key in lifted
+
+    return [record for record in saved if not is_outdated(record)]
 
 
 def _readmitted(
     staying: Iterable[TunnelPeer], peers: Iterable[TunnelPeer], now: int
 ) -> Iterable[TunnelPeer]:
-    """Return `peers` with the expiry of each `staying` one whose name and addresses are free."""
+    """Return `peers`. A `staying` peer gets its expiry back if its name and addresses are free."""
     tunnels = Tunnels(peers)
     # The longest-lived come first, so that an expired peer does not displace its successor.
     for peer in sorted(staying, key=lambda it: (it.expires_ms > 0, -it.expires_ms)):

@@ -48,6 +48,18 @@ def counts(grant: Grant, people: PersonRecords, now: int) -> bool:
 
 
 def terms(peer: TunnelPeer, profile: PeerProfile | None, people: PersonRecords, now: int) -> Terms:
+    """Combine what is decided about a device with what is decided about its person.
+
+    The device works only while both are active. Its group is the first of these:
+
+    1. the group that an administrator gave the person;
+    2. the group that an administrator gave the device;
+    3. the group for the person's claims at the provider;
+    4. the group that the device's profile stores.
+
+    A device that has lost the source of its group gets `LOST` instead of no group, because the
+    tunnel's default for devices without a group may allow more.
+    """
     state = peer.state(now)
     if profile is None or peer.is_removed:
         return Terms(state, peer.expires_ms, profile.group if profile else "", "device")
@@ -72,6 +84,7 @@ def _stored_group(profile: PeerProfile) -> str:
 
 
 def is_routed(peer: TunnelPeer) -> bool:
+    """Tell whether a peer has a whole network behind it, as the router of a branch office does."""
     return not all(map(is_host, peer.allowed_ips))
 
 

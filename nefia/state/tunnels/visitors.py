@@ -56,20 +56,29 @@ class Visitors:
         return [self.tunnels.table.records[at] for at in places if at in self.tunnels.table.records]
 
     def cannot_add(self, grant: Grant, limit: int, now: int) -> Reason | None:
+        """Return why a person who has signed in may not add a device of their own, or None.
+
+        `limit` is the portal's limit for this tunnel. A limit that an administrator gave the person
+        replaces it, and counts the devices in all tunnels.
+        """
         devices = self.devices(grant)
         if any(each.public_key in self.tunnels.disabled.records for each in devices):
-            return "disabled"  # Otherwise a new device would take the place of that one.
-        has_room = len(devices) < limit
-        if self.tunnels.person(grant.holder).device_limit is not None:
+            return "disabled"  # Otherwise a new device could stand in for the disabled device.
+        if self.tunnels.person(grant.holder).device_limit is None:
+            has_room = len(devices) < limit
+        else:
             has_room = People(self.tunnels).has_room(grant.holder)
-        return self.cannot_make_key(grant, now) if has_room else "limit"
+        if not has_room:
+            return "limit"
+        return self.cannot_make_key(grant, now)
 
     def cannot_make_key(self, grant: Grant, now: int) -> Reason | None:
-        retired = (each for each in self._ever_made(grant) if each.is_removed)
-        times = (self.tunnels.profiles.of(p.service, p.public_key).removed_ms for p in retired)
-        return (
-            "too_often" if sum(now - at < DAY_MS for at in times) >= MAX_RETIRED_PER_DAY else None
-        )
+        retired = [peer for peer in self._ever_made(grant) if peer.is_removed]
+        profiles = [self.tunnels.profiles.of(peer.service, peer.public_key) for peer in retired]
+        within_a_day = [profile for profile in profiles if now - profile.removed_ms < DAY_MS]
+        if len(within_a_day) >= MAX_RETIRED_PER_DAY:
+            return "too_often"
+        return None
 
     def added_before(self, grant: Grant, name: str, key: str, *, is_own: bool) -> TunnelPeer | None:
         """Return the peer that an earlier attempt of this addition has made."""
@@ -78,21 +87,29 @@ class Visitors:
             return None
         if grant.kind is not GrantKind.SIGN_IN:
             return peer if grant.public_key == key else None
-        return peer if peer.name == name and (not is_own or peer in self.devices(grant)) else None
+        if peer.name != name:
+            return None
+        if is_own:
+            return peer if peer in self.devices(grant) else None
+        return peer
 
     def add(self, command: AddPeerByGrant, now: int) -> Outcome:
-        tunnels, addition, limit = self.tunnels, command.addition, command.device_limit
+        """Add a person's own device, an invited device, or a peer that an administrator enters."""
+        tunnels = self.tunnels
+        addition = command.addition
+        is_own = command.device_limit != 0
         kinds = GrantKind.INVITATION, GrantKind.USED_INVITATION, GrantKind.SIGN_IN
-        grant, key = tunnels.grants.get(command.by, now, *kinds), addition.public_key
+        grant = tunnels.grants.get(command.by, now, *kinds)
+        key = addition.public_key
         if grant is None or grant.service != addition.service or grant.replaces:
             return Denial("signed_out")
-        if peer := self.added_before(grant, addition.name, key, is_own=bool(limit)):
+        if peer := self.added_before(grant, addition.name, key, is_own=is_own):
             return TunnelOutcome(peer, changed=False)
         if grant.kind is GrantKind.USED_INVITATION:
             return Denial("used")
         if tunnels.knows(key):
             return Denial("key_known")
-        if limit and (reason := self.cannot_add(grant, limit, now)):
+        if is_own and (reason := self.cannot_add(grant, command.device_limit, now)):
             return Denial(reason)
         is_invited = grant.kind is GrantKind.INVITATION
         if is_invited and command.names_people and not People(tunnels).has_room(grant.holder):
@@ -103,7 +120,7 @@ class Visitors:
         if isinstance(outcome, Refusal):
             return _explained(outcome, "no_address")
         profile = tunnels.profiles.of(grant.service, key)
-        if limit:
+        if is_own:
             tunnels.profiles.put(replace(profile, identity=grant.identity))
         elif command.names_people:
             tunnels.profiles.put(_admitted(profile, grant))
@@ -113,7 +130,10 @@ class Visitors:
 
     def _use_up(self, invitation: Grant, key: str, now: int) -> None:
         used = Grant(
-            *(invitation.hash, GrantKind.USED_INVITATION, invitation.service, invitation.name),
+            hash=invitation.hash,
+            kind=GrantKind.USED_INVITATION,
+            service=invitation.service,
+            name=invitation.name,
             created_ms=now,
             expires_ms=now + USED_INVITATION_MS,
             public_key=key,
@@ -147,7 +167,8 @@ class Visitors:
         link = self.tunnels.grants.get(command.by, now, GrantKind.INVITATION)
         if link and link.replaces:
             return self._replace_key(link, command, now)
-        grant, change = self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN), command.change
+        grant = self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN)
+        change = command.change
         if grant is None:
             return Denial("signed_out")
         if reason := self._objection(grant, command, now):
@@ -156,7 +177,8 @@ class Visitors:
             case AddTunnelPeerV4():
                 return _explained(self.tunnels.add(change, now), "name_taken")
             case RotateTunnelKey():
-                outcome, profiles = self.tunnels.rotate(change, now), self.tunnels.profiles
+                outcome = self.tunnels.rotate(change, now)
+                profiles = self.tunnels.profiles
                 if command.names_people and isinstance(outcome, TunnelOutcome):
                     profiles.put(_admitted(profiles.of(change.service, change.public_key), grant))
                 return _explained(outcome, "name_taken")
@@ -166,13 +188,16 @@ class Visitors:
                 return self.tunnels.set_disabled(change, now)
 
     def _objection(self, grant: Grant, command: ChangePeerByGrant, now: int) -> Reason | None:
+        """Return why the holder of `grant` may not make this change to a peer, or None."""
         change = command.change
         key = change.old_key if isinstance(change, RotateTunnelKey) else change.public_key
         peer = self.tunnels.table.records.get((grant.service, key))
-        if (peer and peer.is_removed) or (command.is_staff and peer not in self.devices(grant)):
+        if peer and peer.is_removed:
             return "no_such_peer"
+        if command.is_staff and peer not in self.devices(grant):
+            return "no_such_peer"  # Staff must not learn which other peers exist.
         if (peer.allowed_ips if peer else ()) != command.allowed_ips:
-            return "routed"
+            return "routed"  # The peer may have got a network since the leader's check.
         if command.is_staff and key in self.tunnels.disabled.records:
             return "disabled"
         if not isinstance(change, RotateTunnelKey):
@@ -211,7 +236,10 @@ def _admitted(profile: PeerProfile, grant: Grant) -> PeerProfile:
 
 
 def _explained(outcome: Outcome, conflict: Reason) -> Outcome:
-    """Replace a refusal, whose text may name other people's peers. `conflict` is what is left."""
+    """Turn a refusal into a bare reason, since its text may name other people's peers.
+
+    `conflict` is the reason for the only conflict that the caller has not ruled out.
+    """
     if isinstance(outcome, Refusal) and outcome.code in ("conflict", "too_large"):
         return Denial(conflict if outcome.code == "conflict" else "full")
     return outcome
