@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from nefia.api.services import PeopleUngrouped
+from nefia.api.remarks.access import PeopleUngrouped
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import EVERYBODY, UNMATCHED, OpenIdConfig, PortalConfig
