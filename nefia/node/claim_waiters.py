@@ -1,4 +1,13 @@
-"""Parks the claims that found no task, and wakes them when a task is ready."""
+"""Parks the claims that found no task, and wakes them when a task is ready.
+
+A *claim* is a worker's request for a task. Suppose that ten claims wait on one queue, and a client
+pushes two tasks. The two oldest claims are woken, and each is proposed once more. Waking a
+claim reserves nothing: only the state machine hands out tasks.
+
+Claims for the same queue and host share a *wait list*. A list is checked when a change concerns
+it. It is also checked by a timer if its next task is delayed, or if a woken claim may have left its
+task behind.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +35,8 @@ MAX_LISTS_PER_TICK = 1024
 
 Filter: TypeAlias = tuple[str, str]
 """A queue and a host. Either may be "" to match any."""
+_LAST_FILTER: Filter = ("\U0010ffff", "")
+"""Sorts after every real filter."""
 
 
 @define(eq=False)
@@ -49,6 +60,7 @@ class Waiters:
         self._lists: dict[Filter, _WaitList] = {}
         """No list is empty."""
         self._dues: SortedList[tuple[float, Filter]] = SortedList()
+        """The time and the filter of each scheduled check, the earliest first."""
         self._woken: deque[trio.Event] = deque()
         """The claims that have left their lists and are woken in the next ticks."""
         self._wakeup = trio.Event()
@@ -61,7 +73,8 @@ class Waiters:
         """
         if self._replica.raft.leader is None:
             return
-        keys, event = [(queue, host) for host in hosts], trio.Event()
+        keys = [(queue, host) for host in hosts]
+        event = trio.Event()
         for key in keys:
             self._lists.setdefault(key, _WaitList()).events[event] = None
         try:
@@ -78,15 +91,17 @@ class Waiters:
                 await self._wakeup.wait()
             self._wakeup = trio.Event()
             now = self._clock.now()
-            due = list(
-                islice(self._dues.irange(maximum=(now, ("\U0010ffff", ""))), MAX_LISTS_PER_TICK)
-            )
+            due_by_now = self._dues.irange(maximum=(now, _LAST_FILTER))
+            due = list(islice(due_by_now, MAX_LISTS_PER_TICK))
             for _, key in due:
                 self._schedule(key, math.inf)
             self._serve([key for _, key in due])
 
     def _on_change(self) -> None:
-        """Wake the claims that the latest changes concern."""
+        """Wake the claims that the latest changes concern.
+
+        An offer is the queue and the host of a task that has become ready or delayed.
+        """
         offers = self._replica.applier.machine.take_offers()
         if not self._lists:
             return

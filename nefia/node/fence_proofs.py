@@ -1,9 +1,13 @@
 """Receives a guard's proof that the previous leader's tenure is over (docs/design/fencing.md).
 
-The newest `AcquireTenure` in the state holds a commitment, which is the hash of a secret that only
-that leader's guard knows. The secret, from any sender, proves that nothing of that tenure runs any
-more. The leader also sends the public commitment every few seconds as a greeting, which shows that
-its datagrams arrive.
+Suppose that the leader's daemon crashes. Its guard stops the services at once, but the next leader
+cannot know that, and would have to wait out the old lease. So the guard sends a proof by UDP.
+
+The proof is a secret that only this guard knows. The hash of the secret, its *commitment*, is in
+the newest `AcquireTenure` in the state. So the secret is valid from any sender.
+
+Every few seconds the leader also sends the public commitment, as a *greeting*. Greetings show that
+a proof from that machine would arrive.
 """
 
 from __future__ import annotations
@@ -63,12 +67,15 @@ class FenceProofs:
     @property
     def warning(self) -> UdpUnavailable | None:
         """The warning if the current leader's proof could not reach this node."""
-        raft, service_lease = self._replica.raft, self._replica.applier.machine.service_lease
-        may_succeed = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
-        if not (may_succeed and service_lease.commitment and service_lease.term == raft.term):
+        raft = self._replica.raft
+        service_lease = self._replica.applier.machine.service_lease
+        could_take_over = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
+        if not (could_take_over and service_lease.commitment and service_lease.term == raft.term):
             return None
-        now, problem = self._clock.now(), self._port.problem
+        now = self._clock.now()
+        problem = self._port.problem
         tenure_seconds = (self._replica.cluster_ms(now) - service_lease.acquired_ms) / 1000
-        if not problem and min(now - self._greeted_at, tenure_seconds) <= SILENCE_SECONDS:
+        silent_seconds = min(now - self._greeted_at, tenure_seconds)
+        if not problem and silent_seconds <= SILENCE_SECONDS:
             return None
         return UdpUnavailable(raft.leader_id or "", problem, raft.options.heartbeat_timeout)

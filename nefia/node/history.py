@@ -36,7 +36,8 @@ class EventRecorder:
     async def record_election(self) -> None:
         """Record that this node was elected, and why."""
         raft = self.replica.raft
-        cause, log = raft.campaign_cause or causes.NoLeaderKnown(), raft.log
+        cause = raft.campaign_cause or causes.NoLeaderKnown()
+        log = raft.log
         if raft.leader and raft.leader.term_start == log.configuration_index + 1:
             # No other leader has written an entry since this configuration.
             firsts = {BOOTSTRAPPED: causes.FirstLeader(), RECOVERED: causes.AfterRecovery()}
@@ -56,7 +57,8 @@ class EventRecorder:
 
     async def record_repairs(self) -> None:
         """Record the start and the end of each member's log repair, while this node leads."""
-        raft, known = self.replica.raft, frozenset[str]()
+        raft = self.replica.raft
+        known = frozenset[str]()
         while raft.leader is not None:
             noticed = self.replica.noticed
             repairing = raft.leader.repairs.repairing
@@ -68,9 +70,9 @@ class EventRecorder:
             await noticed.wait()
 
     async def record(self, what: Happening, node_id: str | None = None, reason: str = "") -> bool:
-        """Propose an event, by default about this node. `reason` is that of an operator.
+        """Propose an event, by default about this node. `reason` is what an operator has given.
 
-        Return True if it is committed; otherwise it may still be.
+        Return True if the event is committed. After False, it may still be committed later.
         """
         raft = self.replica.raft
         # The newest configuration counts, since this entry cannot be committed without it.

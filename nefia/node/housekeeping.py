@@ -1,4 +1,10 @@
-"""The leader's periodic changes: it advances cluster time and sets the retention."""
+"""The leader's periodic changes: it advances cluster time and sets the retention.
+
+The state machine reads no clock, and learns the time only from entries. In an idle cluster, the
+lease on a task would therefore never expire. So the leader commits a *time entry* when one is due.
+
+The *retention* says when finished tasks and expired sessions are deleted.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +54,8 @@ class Housekeeping:
 
     async def _until_due(self) -> None:
         """Wait until something is due to expire, or the last time entry is too old."""
-        applier, machine = self.replica.applier, self.replica.applier.machine
+        applier = self.replica.applier
+        machine = self.replica.applier.machine
         while True:
             now = self.clock.now()
             due_ms = machine.next_expiry_ms()

@@ -1,4 +1,4 @@
-"""The state of a running tenure that comes before a planned stop: it waits for the workers' jobs.
+"""Lets the queue workers finish their jobs before a planned stop of the services.
 
 A job may need ten more minutes, and anything can happen in that time. So the wait decides nothing.
 The workers take no new task, and all other services are supervised and reported as usual. Whoever

@@ -1,9 +1,9 @@
 """Notices the members that a leader hears late in its term.
 
-Such a member may be an earlier leader that has woken from a pause, and has served for a moment. It
-may have captured clients with frames that this node never saw, such as a unicast ARP reply. So the
-services announce themselves again when the member is first heard, and once more when it has reached
-this term, since it has fenced its own services by then.
+Suppose that an earlier leader wakes from a pause, and serves for a moment. It may draw clients to
+itself with frames that this node never sees, such as a unicast ARP reply. So this leader's services
+announce themselves again when that member is first heard. They do so once more when the member has
+reached this term, since it has fenced its own services by then.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ class ReturningMembers:
         if raft.leader is None or term > raft.term:
             return
         if self._own_term != raft.term:
-            self._own_term, self._shown = raft.term, {}
+            self._own_term = raft.term
+            self._shown = {}
         if term > self._shown.get(node_id, -1):
             self._shown[node_id] = term
             for observe in self.observers:

@@ -1,4 +1,8 @@
-"""The part of the configuration that a node needs, and its digests for detecting drift."""
+"""The part of the configuration that a node needs, and its digests for detecting drift.
+
+There is one digest for each key of nefia.yaml that should be equal on all nodes, and one for each
+file that the services use. `monitors.config_drift` compares them with the other members' digests.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +37,9 @@ from nefia.state.commands import DEFAULT_RETENTION, SetRetention
 from nefia.tls.keystore import OPERATOR_PIN, write_file
 
 DIGEST_BYTES = 8
-KEY_NAME, KEY_BYTES = "settings.key", 32
+KEY_NAME = "settings.key"
 """The file in the state directory with `Settings.digest_key`."""
+KEY_BYTES = 32
 PIN = "operator key"
 """The name under which the pinned operator key is among the digests."""
 MAX_LOG_BYTES = 64 * 1024 * 1024
@@ -55,6 +60,7 @@ class FileDigest(SecretDigest):
     """The digest of a file, whose key is its absolute path."""
 
     is_pushed = True
+    """`nefia config push` copies this file."""
     is_in_level_3 = False
     """Members of feature level 3 compare this file too."""
 
@@ -111,7 +117,8 @@ class Settings:
     @classmethod
     def of(cls, config: Config) -> Settings:
         """Blocks, since it reads the services' files and may write `KEY_NAME`."""
-        cluster, raft = config.cluster, config.cluster.raft
+        cluster = config.cluster
+        raft = config.cluster.raft
         return cls(
             address=cluster.advertise_addr,
             peers=cluster.peers if cluster.enabled else (),
@@ -157,13 +164,16 @@ def config_digests(config: Config) -> dict[str, str]:
     """
     values = dict(values_of(config.cluster.raft, "cluster.raft."))
     for number, service in enumerate(config.services):
-        found = values_of(service, f"services[{number}].")
+        prefix = f"services[{number}]."
+        found = values_of(service, prefix)
         per_node = tuple(f"].{key}" for key in service.per_node)
         values |= {key: value for key, value in found if not key.endswith(per_node)}
-        # Earlier versions have the default `retry`, and a rolling upgrade must show no drift.
-        is_auto = values[f"services[{number}].on_failure is auto"] = service.on_failure == AUTO
+        # Earlier versions have the default `retry`, and a rolling upgrade must show no drift. So
+        # `auto` is compared as `retry`, and under a key of its own.
+        is_auto = service.on_failure == AUTO
+        values[f"{prefix}on_failure is auto"] = is_auto
         if is_auto:
-            values[f"services[{number}].on_failure"] = RETRY
+            values[f"{prefix}on_failure"] = RETRY
     digests = {
         key: SecretDigest(digest_of(value)) if _may_be_secret(value) else digest_of(value)
         for key, value in values.items()
@@ -192,10 +202,11 @@ def file_digests(config: Config) -> dict[str, str]:
     trees = {path: it.hex() for each in config.services for path, it in tree_digests(each).items()}
     digests: dict[str, str] = {}
     for path, text in (copied | scripts | trees).items():
-        digests[path] = digest = FileDigest(text)
-        is_listed = any(map(Path(path).is_relative_to, trees))
+        digest = FileDigest(text)
+        is_listed = any(Path(path).is_relative_to(tree) for tree in trees)
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
         digest.is_in_level_3 = path in scripts
+        digests[path] = digest
     if config.path is not None and config.cluster.tls_enabled:
         pin = _content(directory_of(config) / OPERATOR_PIN)
         digests[PIN] = digest_of(clean_pem(pin).split()) if pin else ""
@@ -203,7 +214,10 @@ def file_digests(config: Config) -> dict[str, str]:
 
 
 def _copied_files(config: Config) -> list[Path]:
-    """Return the files that `join` copies. A certificate that no push writes may be one node's."""
+    """Return the files that `join` copies.
+
+    A TLS certificate or key that no push writes is left out, since each node may have its own.
+    """
     if config.path is None:
         return files_in_keys(config.services)
     values = (pair for service in config.services for pair in values_of(service))
@@ -223,6 +237,7 @@ def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -
 
 
 def _content(path: Path) -> bytes | None:
+    """Return the bytes to compare, or None if unreadable. All compiled binaries count as equal."""
     with suppress(OSError):  # The service that needs the file reports the error.
         if path.is_file():
             with path.open("rb") as file:

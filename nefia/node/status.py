@@ -76,8 +76,11 @@ def lowered_priorities(raft: Raft, reachable: AbstractSet[str]) -> Iterator[Weig
 def slow_voters_warning(raft: Raft) -> SlowVoters | None:
     """Return a warning if this node leads and some voters always answer late."""
     slow = raft.leader.slow_voters if raft.leader else {}
-    took = {voter: round(seconds * 1000) for voter, seconds in slow.items()}
-    return SlowVoters(took, round(800 * raft.options.leader_lease)) if slow else None
+    if not slow:
+        return None
+    took_ms = {voter: round(seconds * 1000) for voter, seconds in slow.items()}
+    limit_ms = round(800 * raft.options.leader_lease)  # A renewal has 0.8 of the lease to arrive.
+    return SlowVoters(took_ms, limit_ms)
 
 
 def _evidence(

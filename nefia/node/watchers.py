@@ -49,7 +49,7 @@ class Watcher:
         self._ended = False
 
     def publish(self, topic: str, events: Sequence[WatchedEvent], sizes: Sequence[int]) -> None:
-        """Queue `events`, whose sizes are `sizes`. No Python code runs for each single event."""
+        """Queue as many of `events` as fit. There may be thousands, so it has no Python loop."""
         if topic not in self._topics:
             return
         # After a miss, drop everything until the miss is reported, so that events stay in order.
@@ -90,9 +90,7 @@ class Watchers:
         self._replica = replica
         self._watchers: list[Watcher] = []
         self._changes: list[WatchEvent] = []
-        """The changes of the batch being applied. There may be thousands, each for every
-        watcher.
-        """
+        """The changes of the batch being applied. They are published together, for speed."""
         self._machine = replica.applier.machine
         self._replaced = self._machine.replaced
         replica.observers.append(self._follow)
@@ -126,15 +124,14 @@ class Watchers:
                 watcher.end()
 
     def _attach(self) -> None:
+        """Collect the changes of the current state machine, but only while anybody watches."""
         self._machine.watch(None)
         self._machine = self._replica.applier.machine
         self._replaced = self._machine.replaced
         self._machine.watch(self._changes.append if self._watchers else None)
 
     def _follow(self) -> None:
-        """Publish the applied changes. If the state was replaced, report an unknown number
-        missed.
-        """
+        """Publish the applied changes. A replaced state is reported as missed events."""
         self._publish_changes()
         machine = self._replica.applier.machine
         if self._machine is machine and self._replaced == machine.replaced:

@@ -1,4 +1,4 @@
-"""Decides which nodes the mesh keeps links to."""
+"""Decides which nodes this node's mesh of connections (`net.mesh`) keeps links to."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ MAX_GUESTS = 16
 class AddressBook:
     """Tracks the members, and the guests: non-members that have contacted this node.
 
-    Non-members have to be answered too (4.1). A candidate may have a newer configuration than this
-    node, a new learner has no configuration at all, and a removed node has to be told of its
-    removal. `set_peers` is called after every change.
+    Non-members have to be answered too (Raft dissertation, 4.1). A candidate may have a newer
+    configuration than this node, a new learner has no configuration at all, and a removed node has
+    to be told of its removal. `set_peers` is called after every change.
     """
 
     def __init__(
@@ -43,9 +43,14 @@ class AddressBook:
             for member in configuration.members
             if member.id != self._node_id
         }
-        former = {p: evolve(t, is_guest=True) for p, t in self._members.items() if p not in members}
+        former_members = {
+            peer: evolve(target, is_guest=True)
+            for peer, target in self._members.items()
+            if peer not in members
+        }
+        guests = self._guests | former_members
         self._members = members
-        self._guests = {p: t for p, t in (self._guests | former).items() if p not in members}
+        self._guests = {peer: target for peer, target in guests.items() if peer not in members}
         self._tell()
 
     def add_guest(self, peer: str, address: str) -> None:
@@ -54,7 +59,8 @@ class AddressBook:
         self._guests.pop(peer, None)
         self._guests[peer] = PeerTarget(address, is_guest=True)
         while len(self._guests) > MAX_GUESTS:
-            self._guests.pop(next(iter(self._guests)))
+            oldest = next(iter(self._guests))
+            del self._guests[oldest]
         self._tell()
 
     def drop_guest(self, peer: str) -> None:

@@ -1,7 +1,10 @@
 """Records the new addresses of members that were found through `peers` in nefia.yaml.
 
-An address is recorded on the evidence of a node that has dialled it (`Link.new_address`). The
-leader has that for its followers. It cannot tell how others reach it, so its followers report that.
+Suppose that node-2 moves, and the operator writes its new address into `peers`. The leader fails to
+reach the recorded address, but reaches the new address (`Link.new_address`), and so records it.
+
+If the leader itself has moved, it cannot tell whether others reach its new address. So a follower
+that has reached it there tells the leader. In a cluster of one, `peers` alone decides.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ class AddressRecorder:
                 await self.mesh.calls.ask(leader, REACHED_AT, address.encode(), CHECK_SECONDS)
 
     def _answer(self, peer: str, request: bytes) -> bytes:
-        """Record this node's own address, if that is the one that `peer` reports."""
+        """Record this node's configured address, if `peer` has reached this node there."""
         address = self.settings.address
         if request == address.encode():
             self.replica.post(partial(self.record, self.replica.raft.node_id, address))

@@ -75,7 +75,7 @@ class Bootstrapper:
         return cluster_id
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
-        """Join a cluster whose member has opened a lane, which means that this node was added."""
+        """Join the cluster of a member that has connected, which means that this node was added."""
         async with self._initializing():
             if not self._store.identity.cluster_id:
                 await self._store.join(cluster_id, lineage)
@@ -102,7 +102,8 @@ class Bootstrapper:
             _log.info("waiting_to_be_added", hint=self.hint)
         while self.is_waiting:
             answers = await self._prober.ask()
-            previous, self.hint = self.hint, self._prober.hint(answers)
+            previous = self.hint
+            self.hint = self._prober.hint(answers)
             if self.hint != previous:
                 event = "cluster_found" if clustered_peers(answers) else "waiting_to_be_added"
                 _log.info(event, hint=self.hint)

@@ -1,4 +1,9 @@
-"""Probes the configured peers for their clusters, and tells the operator how this node can join."""
+"""Probes the configured peers for their clusters, and tells the operator how this node can join.
+
+A probe is a handshake, which the peer answers with a `Welcome`. The welcome has the peer's *view*
+of its cluster: the members and the leader. If TLS fails, the peer may still tell its *claim*, which
+is its cluster's id and rank (`ClusterClaim`). Such a claim is unverified.
+"""
 
 from __future__ import annotations
 
@@ -114,17 +119,7 @@ class PeerProber:
         """
         me = self.me()
         if found := clustered_peers(answers):
-            belongs = f"its peer {found[0].id} belongs to the cluster {found[0].cluster_id}"
-            if view := found[0].view:
-                members = ", ".join(each.id for each in view.members)
-                leads = f"{_leader(view)} leads" if view.leader_id else "no leader at the moment"
-                way = join_instructions(me, found[0])
-                if all(each.id != me.node_id for each in view.members):
-                    way = f"{UNLESS_JOINED}, {way}"
-                return f"{belongs} ({members}; {leads}): {way}"
-            [why] = [a.result for a in answers if a.peer.id == found[0].id]
-            way = join_instructions(me, found[0])
-            return f"{belongs} and does not accept this node ({why}): {way}"
+            return _hint_to_join(me, found[0], answers)
         for answer in answers:
             if isinstance(answer.result, TLSFailed):
                 return (
@@ -139,19 +134,36 @@ class PeerProber:
         return f"{waits}; or, for a new cluster, run nefia cluster init here"
 
 
+def _hint_to_join(me: LocalIdentity, peer: ClusteredPeer, answers: Sequence[PeerAnswer]) -> str:
+    """Describe the cluster that `peer` belongs to, and say how this node can join it."""
+    belongs = f"its peer {peer.id} belongs to the cluster {peer.cluster_id}"
+    instructions = join_instructions(me, peer)
+    view = peer.view
+    if view is None:
+        [refusal] = [answer.result for answer in answers if answer.peer.id == peer.id]
+        return f"{belongs} and does not accept this node ({refusal}): {instructions}"
+    members = ", ".join(member.id for member in view.members)
+    leads = f"{_leader(view)} leads" if view.leader_id else "no leader at the moment"
+    if all(member.id != me.node_id for member in view.members):
+        instructions = f"{UNLESS_JOINED}, {instructions}"
+    return f"{belongs} ({members}; {leads}): {instructions}"
+
+
 def clustered_peers(answers: Iterable[PeerAnswer]) -> list[ClusteredPeer]:
     """Return the peers that have a cluster, the verified ones first."""
-    found = [
-        ClusteredPeer(peer.id, claim, result.view if isinstance(result, Welcome) else None)
-        for peer, result, claim in ((each.peer, each.result, each.claim) for each in answers)
-        if claim and claim.cluster_id
-    ]
+    found = []
+    for answer in answers:
+        claim = answer.claim
+        if claim and claim.cluster_id:
+            view = answer.result.view if isinstance(answer.result, Welcome) else None
+            found.append(ClusteredPeer(answer.peer.id, claim, view))
     return sorted(found, key=lambda each: each.view is None)
 
 
 def join_instructions(me: LocalIdentity, cluster: ClusteredPeer) -> str:
     """Return a clause that says how this node can join the cluster of that peer."""
-    add, view = add_command(me), cluster.view
+    add = add_command(me)
+    view = cluster.view
     if view is None:
         return (
             f"to get a certificate of that cluster, run nefia cluster invite {me.node_id} there, "

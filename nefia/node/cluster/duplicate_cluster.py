@@ -49,10 +49,12 @@ ASK_SECONDS = 5.0
 RETRY_SECONDS = 0.5
 
 CLUSTERS = "nefia.clusters"
-"""The namespace of the replicated verdicts, which map another cluster's id to a value below."""
-AHEAD, SETTLED = "ahead", "settled"
-"""AHEAD: this cluster yields to that one. SETTLED: this cluster keeps running, because that one has
-yielded or an operator has said so."""
+"""The namespace of the replicated *verdicts*. A verdict is stored under another cluster's id, and
+is AHEAD, SETTLED or REPLACED. Storing "" deletes it."""
+AHEAD = "ahead"
+"""The other cluster has the greater claim, so this cluster yields."""
+SETTLED = "settled"
+"""This cluster keeps running, because the other cluster has yielded or an operator has said so."""
 REPLACED = "replaced"
 """The verdict on a cluster from whose backup this one was restored."""
 UNVERIFIED = "hearsay"
@@ -130,17 +132,21 @@ class DuplicateClusterResolver:
             await sleep(self._clock, ASK_SECONDS)
 
     async def confirm(self) -> str:
-        """Make this cluster stop yielding, permanently. Return its id, or "" if it did not
-        yield.
+        """Make this cluster stop yielding, permanently.
+
+        Return its id, or "" if it was not yielding.
         """
         ahead = self._ahead
-        for cluster_id in {*ahead, UNVERIFIED} if ahead else ():
-            await self._remember(cluster_id, SETTLED)
+        if ahead:
+            for cluster_id in {*ahead, UNVERIFIED}:
+                await self._remember(cluster_id, SETTLED)
         self._notify()
         return self._prober.me().cluster_id if ahead else ""
 
     async def _evaluate(self, answers: Sequence[PeerAnswer]) -> None:
-        own, known = self._prober.me().cluster_id, self._known
+        """Store a verdict on each other cluster, and stop the services if this cluster yields."""
+        own = self._prober.me().cluster_id
+        known = self._known
         self._uncertainty = next(
             (_uncertainty(each) for each in answers if self._is_uncertain(each)), None
         )
@@ -156,21 +162,23 @@ class DuplicateClusterResolver:
         elif all(answer.claim for answer in answers) and known.get(UNVERIFIED) == AHEAD:
             verdicts = {UNVERIFIED: ""} | verdicts
         ahead = [each for each in others if verdicts[_name(each)] == AHEAD]
-        begins = bool(ahead) and AHEAD not in known.values()
-        stopped = begins and await self._stop_services()
+        begins_to_yield = bool(ahead) and AHEAD not in known.values()
+        stopped = False
+        if begins_to_yield:
+            stopped = await self._stop_services()
         for cluster_id, verdict in verdicts.items():
             if verdict != known.get(cluster_id, ""):
                 await self._remember(cluster_id, verdict)
         if ahead:
             self._join_instructions = join_instructions(self._prober.me(), ahead[-1])
-        if begins:
+        if begins_to_yield:
             _log.error("gives_way", hint=str(self.warning))
         if stopped:
             # A planned stop lasts for the term. In the next one, the services wait in `serve`.
             self._replica.resign(YieldsToDuplicate())
 
     async def _stop_services(self) -> bool:
-        """The other cluster runs the same services, so no job may prolong that split brain."""
+        """Stop without waiting for jobs, since the other cluster runs the same services."""
         services = self._services()
         reason = str(YieldsToDuplicate())
         with services.job_wait.begun(reason):
@@ -179,15 +187,19 @@ class DuplicateClusterResolver:
 
     def _verdict(self, other: ClusteredPeer) -> str:
         """Return the verdict to store for another cluster: AHEAD, SETTLED or ""."""
-        known, is_verified = self._known.get(_name(other)), other.view is not None
+        known = self._known.get(_name(other))
+        is_verified = other.view is not None
         if known == SETTLED:
             return SETTLED
         if not (is_verified or self._accepts_unverified):
             return ""
-        own, entries = self._prober.me().cluster_id, self._replica.raft.log.last_index
-        if other.claim > ClusterClaim(
-            stands=known != AHEAD, members=1, entries=entries, cluster_id=own
-        ):
+        own_claim = ClusterClaim(
+            stands=known != AHEAD,
+            members=1,
+            entries=self._replica.raft.log.last_index,
+            cluster_id=self._prober.me().cluster_id,
+        )
+        if other.claim > own_claim:
             return AHEAD
         return SETTLED if is_verified and not other.claim.stands else ""
 

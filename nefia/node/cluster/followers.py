@@ -33,13 +33,17 @@ def silent(raft: Raft, now: float, seconds: float) -> Iterator[str]:
 
 
 def counting(raft: Raft, now: float) -> frozenset[str]:
-    """Return the answering members that count for a majority, which excludes amnesia."""
-    leader = raft.leader
-    return frozenset(filter(leader.repairs.counts, answering(raft, now)) if leader else ())
+    """Return the answering members that count for a majority.
+
+    A member does not count while corruption has made it forget its vote or the end of its log.
+    """
+    if raft.leader is None:
+        return frozenset()
+    return frozenset(filter(raft.leader.repairs.counts, answering(raft, now)))
 
 
 def standing_still(raft: Raft) -> frozenset[str]:
-    """Return the members that have long stored none of what they lack (`monitors.standstills`)."""
+    """Return the members that lag, and have long stored no entry (`monitors.standstills`)."""
     progress = raft.leader.progress if raft.leader else {}
     return frozenset(node_id for node_id, it in progress.items() if it.stuck_at == it.match_index)
 

@@ -1,7 +1,10 @@
 """The leader's automatic membership work.
 
-It records each member's instance, feature level and keys, removes dead members, estimates when
-learners will catch up, and begins a new epoch after a snapshot restore.
+* It records what each member shows when it connects: its *instance* (the id of its data
+  directory), its feature level, and the key of its certificate.
+* It removes dead members.
+* It estimates when learners will catch up.
+* It begins a new epoch after a snapshot restore.
 """
 
 from __future__ import annotations
@@ -43,7 +46,9 @@ class MemberReconciler:
     replica: Replica
     clock: NodeClock
     met: Callable[[str], Welcome | None]
+    """Returns a connected member's answer to the handshake."""
     shown_by: Callable[[str], PeerCertificate | None]
+    """Returns the certificate that a member has presented."""
     services: Callable[[], LeaderServices]
     stalled: Callable[[], frozenset[str]]
     """Returns the members whose disks have stalled. They may be silent, but are not dead."""
@@ -52,6 +57,7 @@ class MemberReconciler:
     dead_after_seconds: float | None
     """A member that is silent for this long is removed. None disables the removal."""
     _lags: dict[str, deque[tuple[float, int]]] = field(factory=dict)
+    """For each learner, some recent times with the number of entries that it lacked then."""
 
     async def run(self) -> None:
         """Check the members until cancelled. A change that is refused is retried next time."""
@@ -117,6 +123,7 @@ class MemberReconciler:
             )
 
     def _as_connected(self, member: Member) -> Member:
+        """Return the member's record, updated with what its connection shows."""
         shown = self.shown_by(member.id)
         in_force = self._configuration.features if member.voter else 0
         if member.id == self._raft.node_id:
@@ -124,8 +131,10 @@ class MemberReconciler:
             features = max(in_force, self.features)
         else:
             welcome = self.met(member.id)
-            if welcome is None or (member.instance or welcome.instance_id) != welcome.instance_id:
-                return member  # It is not connected, or has another data directory.
+            if welcome is None:
+                return member  # It is not connected.
+            if member.instance and member.instance != welcome.instance_id:
+                return member  # It has another data directory.
             instance = welcome.instance_id
             features = max(in_force, welcome.features)
         if (instance, features) != (member.instance, member.features):
@@ -172,19 +181,19 @@ class MemberReconciler:
         learners = self._configuration.ids - self._configuration.voters
         for gone in self._lags.keys() - learners:
             del self._lags[gone]
-        for node_id in learners & (leader.progress.keys() if leader else set()):
-            assert leader is not None
+        if leader is None:
+            return
+        for node_id in learners & leader.progress.keys():
             lag = self._raft.log.last_index - leader.progress[node_id].match_index
             self._lags.setdefault(node_id, deque(maxlen=LAG_SAMPLES)).append((now, lag))
 
     def estimate_ms(self, node_id: str) -> int | None:
-        """Estimate the time until a learner catches up, or return None if its lag is not
-        falling.
-        """
+        """Estimate the time until a learner catches up. Return None unless its lag is falling."""
         samples = self._lags.get(node_id)
         if not samples or len(samples) < 2:
             return None
-        (first_at, first_lag), (last_at, last_lag) = samples[0], samples[-1]
+        first_at, first_lag = samples[0]
+        last_at, last_lag = samples[-1]
         if last_lag >= first_lag or last_at <= first_at:
             return None
         return round(last_lag * (last_at - first_at) / (first_lag - last_lag) * 1000)

@@ -59,9 +59,10 @@ Probe = Callable[[str, str, float], Awaitable[Welcome]]
 
 @frozen
 class Membership:
-    """Its methods raise NotLeader or NoLeader unless this node leads.
+    """Changes the members. `add` and `remove` raise NotLeader or NoLeader unless this node leads.
 
-    `probe`, `met` and `shown_by` are those of `Mesh`. `utc_ms` reads the wall clock.
+    `probe`, `met` and `shown_by` are methods of `Mesh`. `met` returns a connected member's answer
+    to the handshake, and `shown_by` its certificate. `utc_ms` reads the wall clock.
     """
 
     replica: Replica
@@ -122,7 +123,8 @@ class Membership:
             if there is None:
                 new = self._configuration.with_member(learner, evolve(note, kind=ADDED))
                 return self._invited(new, node_id, first_second) if first_second else new
-            instance, features = learner.instance or there.instance, learner.features
+            instance = learner.instance or there.instance
+            features = learner.features
             moved = evolve(there, address=address, instance=instance, features=features)
             return self._configuration.with_member(moved, evolve(note, kind=MOVED))
 
@@ -130,11 +132,14 @@ class Membership:
             voter = learner if is_there() else evolve(learner, voter=True, promote=False)
             before, after = self._preview(self._configuration.with_member(voter))
             return PeerAdded(False, before=before, after=after)
-        changed = not is_there() and await self._change(with_member)
+        changed = False
+        if not is_there():
+            changed = await self._change(with_member)
         if wait and (changed or not old or old.promote):
             await self._await_promotion(node_id)
-        it = self._configuration.get(node_id)
-        return PeerAdded(changed, member=MemberAddress(it.id, it.address, it.voter) if it else None)
+        member = self._configuration.get(node_id)
+        shown = MemberAddress(member.id, member.address, member.voter) if member else None
+        return PeerAdded(changed, member=shown)
 
     def _invited(self, new: Configuration, node_id: str, first_second: int) -> Configuration:
         """Return `new` for an invited node. Raises Conflict if its invitation is used or revoked.
@@ -151,7 +156,8 @@ class Membership:
 
     async def _preflight(self, member: Member) -> Member:
         """Probe the node before anything changes. Return `member` with its instance and level."""
-        node_id, address = member.id, member.address
+        node_id = member.id
+        address = member.address
         welcome = await self._patient_probe(address, node_id)
         if welcome.cluster_id not in ("", self.cluster_id()):
             raise OtherCluster(
@@ -213,10 +219,10 @@ class Membership:
         dry_run: bool = False,
         if_needed: bool = False,
     ) -> PeerRemoved:
-        """Remove a member. With `if_needed`, it is no error if the node is none.
+        """Remove a member. With `if_needed`, it is no error if the node is not a member.
 
         `revoke` also revokes the keys that only this member has presented, and all certificates for
-        its id that are valid by now. It takes a node that was only invited too.
+        its id that are valid by now. That also works for a node that was invited, but never added.
 
         Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, NotLeader
         if the change was dropped, and InvalidArgument if `revoke` is impossible.
@@ -233,7 +239,8 @@ class Membership:
         if revoke:
             revocation.require_revocable(self._configuration, member, keys, has_tls=self._has_tls)
 
-        raft, note = self.replica.raft, evolve(self._note(node_id, reason), kind=REMOVED)
+        raft = self.replica.raft
+        note = evolve(self._note(node_id, reason), kind=REMOVED)
 
         def without_member(now: float) -> Configuration | None:
             if node_id not in self._configuration.ids:  # Another request has removed it.
@@ -255,8 +262,9 @@ class Membership:
             is_removed = await self._change(without_member)
         if not is_removed:
             return self._not_removed(node_id, if_needed=if_needed, revoke=revoke)
-        locked, shared = (len(keys), len(member.keys) - len(keys)) if revoke else (UNSET, UNSET)
-        return PeerRemoved(True, locked_keys=locked, shared_keys=shared)
+        if not revoke:
+            return PeerRemoved(True, locked_keys=UNSET, shared_keys=UNSET)
+        return PeerRemoved(True, locked_keys=len(keys), shared_keys=len(member.keys) - len(keys))
 
     def _require_removable(self, node_id: str, *, force: bool, dry_run: bool = False) -> None:
         raft = self.replica.raft
@@ -356,7 +364,8 @@ class Membership:
         """
         if self.replica.raft.leader is None:
             return
-        own, voters = self.replica.applier.machine.machine_name, self._configuration.voters
+        own = self.replica.applier.machine.machine_name
+        voters = self._configuration.voters
         if wanted != own:
             raise other_machine(wanted, own)
         welcomes = {voter: self.met(voter) for voter in voters}
@@ -387,8 +396,8 @@ class Membership:
         raft = self.replica.raft
         if raft.leader is None:
             return True
-        records = raft.leader.changing and self._configuration.note.kind in ("", MET)
-        return raft.commit_index >= raft.leader.term_start and not records
+        own_change_is_pending = raft.leader.changing and self._configuration.note.kind in ("", MET)
+        return raft.commit_index >= raft.leader.term_start and not own_change_is_pending
 
     async def _confirm_members(self) -> None:
         """Return once the newest configuration is applied, and this node is known to lead.
@@ -461,7 +470,8 @@ def require_quorum_without(raft: Raft, node_id: str, now: float, *, force: bool)
     if node_id not in old.voters:
         return
     answering = followers.storing(raft, now)
-    left, needed = len(answering & new.voters), majority(new.voters)
+    left = len(answering & new.voters)
+    needed = majority(new.voters)
     if left < needed:
         raise WouldLoseQuorum(
             f"without {node_id}, only {left} of {len(new.voters)} voters answer "

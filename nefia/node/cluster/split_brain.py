@@ -36,7 +36,8 @@ class SplitBrainDetector:
             outside = tuple(peer for peer in self._prober.peers if peer.id not in members)
             answers = await evolve(self._prober, peers=outside, met={}).ask()
             apart = [answer.peer.id for answer in answers if self._is_led_apart(answer)]
-            before, self.warning = self.warning, SplitBrain(tuple(apart)) if apart else None
+            before = self.warning
+            self.warning = SplitBrain(tuple(apart)) if apart else None
             if self.warning and not before:
                 _log.error("two_lineages_run", hint=str(self.warning))
             await sleep(self._clock, ASK_SECONDS)

@@ -1,7 +1,11 @@
 """Keeps the record of the cluster's backups, and notices when they stop.
 
-The record consists of remembered values, one for each backup. They outlive a restore, so a restored
-cluster asks for its backups again.
+An operator can set a *limit*, which is the greatest age that the newest complete backup may have.
+A backup is incomplete if it *lacks* something, such as the CA key or a confirmed copy.
+
+The limit and each backup are stored as JSON in the replicated key-value store that the command
+`Remember` writes to, and that `ServiceLease` holds. These values outlive a restore, so a restored
+cluster expects backups too.
 """
 
 from __future__ import annotations
@@ -42,9 +46,10 @@ class _Moment(Struct, frozen=True):
     utc_ms: Annotated[int, Meta(ge=0, le=LAST_UTC_MS)]
 
     def ms_since(self, earlier: _Moment) -> int:
-        """Cluster time stops while the cluster is down, and a wall clock may have been set back.
+        """Return the time since `earlier`, by the clock that has advanced more.
 
-        Either would hide a missing backup, so the longer time counts.
+        Cluster time stops while the cluster is down, and a wall clock may have been set back.
+        Either would hide a missing backup.
         """
         return max(self.cluster_ms - earlier.cluster_ms, self.utc_ms - earlier.utc_ms)
 
@@ -66,7 +71,7 @@ class _Limit(Struct, frozen=True):
 
 
 class _Record:
-    """What one state says."""
+    """The backups, oldest first, and the limit, decoded from the replicated state."""
 
     def __init__(self, lease: ServiceLease) -> None:
         self.made = sorted(_decoded(lease, MADE, _Made), key=lambda each: each.at.cluster_ms)
@@ -79,14 +84,17 @@ class _Record:
 
 
 def _decoded(lease: ServiceLease, name: str, kind: type[T]) -> Iterator[T]:
-    """A value that cannot be read is left out, since it would fail the status of every member."""
+    """Yield the values under `name`. A malformed value is skipped, or every status would fail."""
     for value in lease.remembered(name).values():
         with suppress(msgspec.DecodeError):
             yield msgspec.json.decode(value, type=kind)
 
 
 class Backups:
-    """The async methods are for the leader, and return whether they have changed anything."""
+    """Reads and changes the record.
+
+    The async methods are for the leader, and return whether they have changed anything.
+    """
 
     def __init__(self, replica: Replica, clock: NodeClock, utc_ms: Callable[[], int]) -> None:
         self._replica = replica

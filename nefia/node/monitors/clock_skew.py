@@ -1,4 +1,4 @@
-"""Compares the members' wall clocks, which their welcomes carry.
+"""Compares the members' wall clocks. Each member sends its time in its handshake, the `Welcome`.
 
 A WireGuard peer refuses a handshake whose timestamp is older than the last one that it has seen. So
 a new hub cannot call its clients until its clock has passed that of the hub before it.
@@ -18,10 +18,10 @@ from nefia.raft.core import Raft
 from nefia.raft.quorum import majority
 
 MAX_CLOCK_DIFFERENCE_MS = 100
-"""The skew that is not even logged."""
+"""A skew up to this is not logged."""
 NOTICE_MS = 1000
 HARMFUL_MS = 5000
-"""A handshake is repeated after this long, so a smaller skew costs a client at most one."""
+"""WireGuard retries a handshake after this long, so a smaller skew costs at most one retry."""
 WARN_AFTER = 2
 """The skew must show in this many welcomes in a row."""
 
@@ -46,11 +46,14 @@ class ClockSkewMonitor:
         """
         if not welcome.utc_ms:
             return
-        peer, by_ms = welcome.node_id, welcome.utc_ms - utc_ms
+        peer = welcome.node_id
+        by_ms = welcome.utc_ms - utc_ms
         if by_ms < 0:
             by_ms = min(0, by_ms + round(round_trip_seconds * 1000))
-        # A node that has just booted with a wrong clock must not take over meanwhile.
-        before_ms = self._last_ms.get(peer, by_ms if abs(by_ms) > HARMFUL_MS else 0)
+        # Skew usually needs two readings. A harmful first reading counts at once, because a node
+        # that has just booted with a wrong clock must not take over meanwhile.
+        assumed_ms = by_ms if abs(by_ms) > HARMFUL_MS else 0
+        before_ms = self._last_ms.get(peer, assumed_ms)
         self.ahead_ms[peer] = min(by_ms, before_ms, key=abs)
         self._last_ms[peer] = by_ms
         times = self._times_off.pop(peer, 0) + 1
@@ -65,7 +68,9 @@ class ClockJudge:
     """Draws the conclusions from the skew: for the status, and for this node's health report."""
 
     def __init__(self, skew: ClockSkewMonitor, raft: Raft, health: MemberHealth) -> None:
-        self._skew, self._raft, self._health = skew, raft, health
+        self._skew = skew
+        self._raft = raft
+        self._health = health
         self._is_needed = False
 
     def set_needed(self, *, is_needed: bool) -> None:
@@ -82,14 +87,31 @@ class ClockJudge:
         if error_ms is not None:
             # A clock near the limit must not make the node's rank flap.
             limit = HARMFUL_MS / 2 if self._health.own.clock_ahead_s else HARMFUL_MS
-            self._health.update(clock_ahead_s=round(error_ms / 1000) * (abs(error_ms) > limit))
+            ahead_s = round(error_ms / 1000) if abs(error_ms) > limit else 0
+            self._health.update(clock_ahead_s=ahead_s)
 
     def _own_error_ms(self) -> int | None:
+        """Return how far this node's clock is ahead of the nearest majority whose clocks agree.
+
+        If the two other voters are 8 s and 9 s ahead, the result is -8 s. It is None if no
+        majority agrees.
+        """
         voters = self._raft.log.configuration.voters
+        if not voters:
+            return None
         ordered = sorted(ms for node_id, ms in self._clocks().items() if node_id in voters)
-        groups = zip(ordered, ordered[majority(voters) - 1 :], strict=False) if voters else ()
-        agreeing = [(first, last) for first, last in groups if last - first <= HARMFUL_MS]
-        errors = [-min(max(first, 0), last) for first, last in agreeing]
+        # Each pair is the earliest and the latest clock of a majority.
+        majorities = zip(ordered, ordered[majority(voters) - 1 :], strict=False)
+        errors = []
+        for earliest, latest in majorities:
+            if latest - earliest > HARMFUL_MS:
+                continue
+            if earliest > 0:
+                errors.append(-earliest)
+            elif latest < 0:
+                errors.append(-latest)
+            else:
+                errors.append(0)
         return min(errors, key=abs, default=None)
 
     def _clocks(self) -> dict[str, int]:
@@ -99,9 +121,13 @@ class ClockJudge:
         return {self._health.node_id: 0} | others
 
     def remarks(self) -> Iterator[Remark]:
-        """Name the two clocks that are furthest apart. That of a witness strands no client."""
-        clocks, report_of = self._clocks(), self._health.report_of
-        servers = {it: ms for it, ms in clocks.items() if (has := report_of(it)) and has.may_lead}
+        """Name the two clocks that are furthest apart. A witness's clock affects no client."""
+        clocks = self._clocks()
+        servers = {}
+        for node_id, ahead_ms in clocks.items():
+            report = self._health.report_of(node_id)
+            if report and report.may_lead:
+                servers[node_id] = ahead_ms
         behind, ahead, by_ms = _extremes(servers)
         if self._is_needed and by_ms > HARMFUL_MS:
             yield ClocksStrandClients(behind, ahead, round(by_ms / 1000))
@@ -115,5 +141,6 @@ def _extremes(clocks: dict[str, int]) -> tuple[str, str, int]:
     """Return the node that is furthest behind, the one furthest ahead, and their distance in ms."""
     if not clocks:
         return "", "", 0
-    behind, ahead = min(clocks, key=clocks.__getitem__), max(clocks, key=clocks.__getitem__)
+    behind = min(clocks, key=clocks.__getitem__)
+    ahead = max(clocks, key=clocks.__getitem__)
     return behind, ahead, clocks[ahead] - clocks[behind]

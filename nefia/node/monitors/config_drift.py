@@ -1,15 +1,20 @@
 """Detects configuration drift: settings that differ between a member and the leader.
 
-Each health report carries one digest of all settings that should be equal, and so does each
-welcome, for members of earlier versions. Only if a member's differs from its own does a node ask
-that member, once, for the digest of each key. Every node judges all members, since drift also
-decides who campaigns first.
+Suppose that an operator edits a service on node-2 only. Each health report carries an *overall
+digest* of the settings that should be equal. (So does each handshake, for members of earlier
+versions.) The other nodes see a new digest that is not their own, and ask node-2 once for the
+digest of each key. From those digests they learn which keys differ. Every node judges all members,
+since drift also decides who campaigns first.
 
-A digest would let anyone test guesses of a secret. So the one digest has two parts. The first
-covers the public settings. The second, the *stamp*, covers the rest under a key that only its node
-has, and so shows only that they have changed. The digests of single secrets go only to servers,
-which may fetch the secrets themselves, and under the salt of the one that asks. A witness compares
-the public settings, and takes each server's word for the rest.
+A plain digest would let anyone test guesses of a secret. So the overall digest has two parts:
+
+* The first part covers the public settings.
+* The second part, the *stamp*, covers the secrets. It is made with a key that only its node has,
+  so it shows that a secret has changed, but cannot be compared with another node's stamp.
+
+The digests of single secrets are salted by the node that asks. They go only to servers, which may
+fetch the secrets themselves. A witness compares the public settings, and takes each server's word
+for the secrets.
 """
 
 from __future__ import annotations
@@ -74,7 +79,7 @@ class DriftMonitor:
     """Compares the members' settings with the leader's, once `attach` has been called.
 
     `machine` names an embedding program's state machine, or is "". Peers read it from `digest`
-    (`Welcome.machine`). `key` is that of the stamp.
+    (`Welcome.machine`). `key` is this node's key for its stamp.
     """
 
     _health: MemberHealth
@@ -99,7 +104,10 @@ class DriftMonitor:
         calls: Calls,
     ) -> None:
         """Take the parts that are built later, because the mesh needs `digest`."""
-        self._health, self._met, self._forwarder, self._calls = member_health, met, forwarder, calls
+        self._health = member_health
+        self._met = met
+        self._forwarder = forwarder
+        self._calls = calls
         calls.serve(ALL_DIGESTS, lambda _, asked: SaltedDigests(_salted(self._raw, asked.salt)))
         member_health.update(settings=self.digest)
 
@@ -109,11 +117,16 @@ class DriftMonitor:
         self._health.update(settings=self.digest)
 
     def _set(self, digests: Mapping[str, str]) -> None:
-        self._raw, self._own = dict(digests), _salted(digests, self._salt)
+        self._raw = dict(digests)
+        self._own = _salted(digests, self._salt)
         hidden = {key: it for key, it in digests.items() if isinstance(it, SecretDigest)}
         public = sorted((key, it) for key, it in digests.items() if key not in hidden)
-        stamp = _STAMP + _keyed(repr(sorted(hidden.items())), self._key) if hidden else ""
-        self.digest = digest_of(public) + stamp + (f"/{self._machine}" if self._machine else "")
+        overall = digest_of(public)
+        if hidden:
+            overall += _STAMP + _keyed(repr(sorted(hidden.items())), self._key)
+        if self._machine:
+            overall += f"/{self._machine}"
+        self.digest = overall
 
     @property
     def digests(self) -> dict[str, str]:
@@ -121,7 +134,7 @@ class DriftMonitor:
         shown = {}
         for key, digest in self._raw.items():
             if isinstance(digest, FileDigest) and digest.is_in_level_3:
-                # Those members overlook a missing key only if one with a like name is there.
+                # A member of level 3 overlooks a missing key only if a key has a similar name.
                 shown[f"{key} (hidden)"] = ""
             elif not isinstance(digest, SecretDigest) and key != PIN:
                 shown[key] = digest
@@ -138,7 +151,8 @@ class DriftMonitor:
 
     async def _follow_members(self) -> None:
         """Keep the members' settings known, until cancelled."""
-        health, pause = self._health, FIRST_RETRY_SECONDS
+        health = self._health
+        pause = FIRST_RETRY_SECONDS
         while True:
             changed = health.changed
             self._known = {peer: it for peer, it in self._known.items() if peer in health.members}
@@ -166,7 +180,7 @@ class DriftMonitor:
         while True:
             await sleep(self._clock, CHECK_SECONDS)
             keys = self._keys_of(self._health.node_id)
-            if keys == before != logged:
+            if keys == before and keys != logged:
                 logged = keys
                 if keys:
                     _log.warning("settings_differ", leader=self._health.leader_id, keys=keys)
@@ -190,9 +204,13 @@ class DriftMonitor:
         if report is not None and report.settings:
             return report.settings
         welcome = self._met(node_id)
-        return welcome.settings if welcome else self._known.get(node_id, ("",))[0]
+        if welcome:
+            return welcome.settings
+        last_digest, _ = self._known.get(node_id, ("", None))
+        return last_digest
 
     def _settings_of(self, node_id: str) -> Mapping[str, str] | None:
+        """Return the member's digest of each key, or None if they have yet to be fetched."""
         digest = self._digest_of(node_id)
         if digest == self.digest:
             return self._own
@@ -209,15 +227,17 @@ class DriftMonitor:
         own, leaders = map(self._settings_of, pair)
         if own is None or leaders is None:
             # Stamps always differ, so they are no sign of drift in a member that cannot be asked.
-            is_coming = all(self._met(each) for each in pair if self._settings_of(each) is None)
-            is_alike = len({digest.partition(_STAMP)[0] for digest in digests}) == 1
-            return [] if is_alike and not is_coming else None
+            can_ask = all(self._met(each) for each in pair if self._settings_of(each) is None)
+            public_parts = {digest.partition(_STAMP)[0] for digest in digests}
+            if len(public_parts) == 1 and not can_ask:
+                return []
+            return None
         if own == leaders:
             return []
         reports = map(health.report_of, pair)
         prefix = "" if all(each is None or each.may_lead for each in reports) else _OF_WITNESSES
-        # A file that only one side names is one that the other's version does not compare, or a
-        # flag of one node. If a service names another path, its key differs.
+        # A file that only one side names is no drift. Either the other side's version does not
+        # compare it, or it is a flag of one node. If a service names another path, its key differs.
         return [
             key
             for key in differing(own, leaders)
@@ -228,7 +248,8 @@ class DriftMonitor:
     def drift_of(self, node_id: str) -> str:
         """Return in words how the member's settings differ from the leader's, or ""."""
         health = self._health
-        keys, report = self._keys_of(node_id), health.report_of(node_id)
+        keys = self._keys_of(node_id)
+        report = health.report_of(node_id)
         if keys == [] and report and not health.own.may_lead and node_id != health.leader_id:
             return report.drift
         return NOT_COMPARED if keys is None else _in_words(keys)
@@ -241,13 +262,16 @@ class DriftMonitor:
             return self._keys_of(health.node_id) or []
         reports = {peer: health.report_of(peer) for peer in health.connected()}
         found = [self._keys_of(peer) or [] for peer, it in reports.items() if it and it.may_lead]
-        return [key for key in found[0] if all(key in each for each in found)] if found else []
+        if not found:
+            return []
+        return [key for key in found[0] if all(key in keys for keys in found)]
 
     @property
     def warning(self) -> ConfigDrift | None:
         """The warning for the status, if drift is known. A leader's is about the other members."""
         health = self._health
-        node_id, leader_id = health.node_id, health.leader_id
+        node_id = health.node_id
+        leader_id = health.leader_id
         if node_id == leader_id:
             judged = health.connected()
         else:
@@ -265,7 +289,8 @@ class DriftMonitor:
     @property
     def pin_warning(self) -> OperatorKeysDiffer | None:
         """The warning if a connected member pins another operator key than this node."""
-        health, none = self._health, _keyed("", self._salt)
+        health = self._health
+        digest_of_no_pin = _keyed("", self._salt)
         settings = {each: self._settings_of(each) for each in [health.node_id, *health.connected()]}
         pins = {node_id: it[PIN] for node_id, it in settings.items() if it and PIN in it}
         if len(set(pins.values())) <= 1:
@@ -273,7 +298,7 @@ class DriftMonitor:
         groups: dict[str, list[str]] = {}
         for node_id, pin in sorted(pins.items()):
             groups.setdefault(pin, []).append(node_id)
-        unpinned = tuple(groups.pop(none, ()))
+        unpinned = tuple(groups.pop(digest_of_no_pin, ()))
         return OperatorKeysDiffer(tuple(map(tuple, groups.values())), unpinned)
 
 

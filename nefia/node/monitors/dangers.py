@@ -16,7 +16,7 @@ REPAIR_NOTICE_SECONDS = 30.0
 
 
 def dangers_of_members(health: MemberHealth) -> Iterator[StatusWarning]:
-    """These problems of a member endanger the whole cluster, so every node warns of them."""
+    """Warn of other members that have lost entries or failed to fence. Both endanger all nodes."""
     for node_id in sorted(health.members - {health.node_id}):
         report = health.report_of(node_id)
         if report and EntriesLost.kind() in report.problems:
@@ -26,12 +26,16 @@ def dangers_of_members(health: MemberHealth) -> Iterator[StatusWarning]:
 
 
 class RepairNotice:
-    """A repair is often over before any leader has seen it, so the node reports it afterwards."""
+    """Reports for a while that this node's corrupt log has been repaired.
+
+    A repair is often over before any leader has seen it, so nobody else would report it.
+    """
 
     def __init__(self, raft: Raft, clock: NodeClock) -> None:
         self._raft = raft
         self._clock = clock
         self._until = math.inf if raft.hard_state.repair else -math.inf
+        """When the notice ends: infinity until it begins, and -infinity without a repair."""
 
     def current(self) -> LogWasRepaired | None:
         if self._raft.hard_state.repair is not None or self._raft.leader_id is None:

@@ -1,6 +1,9 @@
 """Reports the queues whose newest result for some host is a dead task.
 
-The tasks are replicated, so every node reports the same. nefia's own queues have own warnings.
+A task is *dead* once it has used up its attempts. If a later task of the same queue and host
+succeeds, the failure is *made good*, and is no longer reported.
+
+The tasks are replicated, so every node reports the same. nefia's own queues have other warnings.
 """
 
 from __future__ import annotations
@@ -25,7 +28,10 @@ class _Result(msgspec.Struct):
 
 
 def exit_code_of(done: Task) -> int:
-    """`queue work` with `--ssh` or `--retry-on` stores a command's failure as the result."""
+    """Return the exit code in a finished task's result, or 0 if the result has none.
+
+    With `--ssh` or `--retry-on`, `queue work` finishes a task even though its command has failed.
+    """
     try:
         return msgspec.json.decode(done.result, type=_Result).exit_code
     except msgspec.DecodeError:  # Other workers store what they like.
@@ -41,8 +47,8 @@ class DeadTasks:
         self._by_queue: dict[str, list[tuple[Task, int]]] = {}
         """Each host's newest dead task, and the cluster time at which it expires."""
         self._made_good: set[tuple[int, int]] = set()
-        """The number and the end of each dead task after which another has succeeded. That success
-        may expire first, which is no new failure."""
+        """The number and the finishing time of each dead task that was made good. The successful
+        task may expire before the dead task, and the notice must not return then."""
 
     def notices(self) -> Iterator[TasksDead]:
         applier = self._replica.applier

@@ -1,4 +1,4 @@
-"""Reports leases that ran out and came back, and a shortened lease that is too short.
+"""Reports how often the leader's lease has lapsed, and warns if `leader_lease` is set too short.
 
 A lease that comes back in the same term causes no election, and so would go unnoticed. It is only a
 notice, because a brief cut of the network is no fault of the cluster. Lapses that keep interrupting
@@ -18,7 +18,7 @@ from nefia.api.remarks.node import LeaseReturned, LeaseTooShort, ServicesInterru
 from nefia.raft.timing import Options
 
 CLOSE_FRACTION = 0.3
-"""A timely renewal finds 0.8 of the lease left. With less than this, it is half a lease late."""
+"""A renewal is late if less than this fraction of the lease is left. Normally 0.8 is left."""
 ONE_PAUSE_SECONDS = 1.0
 """Late renewals within this time count as one."""
 WARN_AFTER = 3
@@ -32,6 +32,7 @@ class LeaseMonitor:
     def __init__(self, lease_seconds: float) -> None:
         self._lease_seconds = lease_seconds
         self._times = deque([-math.inf] * WARN_AFTER, maxlen=WARN_AFTER)
+        """The times of the last late renewals, the oldest first."""
         self._term = 0
         """The last term in which this node has had a lease."""
         self._returns: deque[float] = deque(maxlen=MAX_RETURNS)
@@ -68,7 +69,10 @@ class LeaseMonitor:
         return LeaseTooShort(self._lease_seconds, WARN_AFTER, WINDOW_SECONDS)
 
     def notice(self, now: float, datagram_answered_at: float) -> LeaseReturned | None:
-        """A leader without a lease asks by datagram, so a recent answer shows that UDP works."""
+        """Return the notice if a lease has come back recently.
+
+        A leader without a lease asks the voters by datagram, so an answer shows that UDP works.
+        """
         count = sum(now <= each + WINDOW_SECONDS for each in self._returns)
         if not count:
             return None

@@ -1,7 +1,10 @@
 """Reports the scheduled jobs that no worker runs, and those whose last run has failed.
 
-Other tasks may wait on purpose, and their exit codes go to whoever has pushed them. Nobody looks at
-the tasks that a timer pushes.
+A *job* is a queue and a host for which a timer pushes one task each *period*, as with a nightly
+`nefia queue push --period`. Nobody looks at those tasks, so a failure would go unnoticed.
+
+Other tasks are not reported. They may wait on purpose, and their exit codes go to whoever has
+pushed them.
 """
 
 from __future__ import annotations
@@ -23,10 +26,10 @@ from nefia.state.queue.schedules import Backlog, Job
 NOTICE_LEVEL = 8
 """A leader below this feature level would miss the notice, and send a false all-clear."""
 OVERDUE_MS = 600_000
-"""A period may wait this long for its worker, as during a reboot."""
+"""A period's task may wait this long for its worker, as during a reboot."""
 MANY_PERIODS = 3
 MANY_OVERDUE_MS = 20_000
-"""The same once `MANY_PERIODS` have not run. That still leaves time for a failover."""
+"""The shorter limit once `MANY_PERIODS` have not run. It still leaves time for a failover."""
 
 
 class _Run(NamedTuple):
@@ -46,10 +49,10 @@ class ScheduledJobs:
         """By queue and host."""
         self._newest_line = 0
         self._failing: set[str] = set()
-        """The queues whose `job_failed` the history leaves open."""
+        """The queues for which the history has the beginning of a `job_failed`, but no end."""
         self._made_good: dict[str, tuple[int, int]] = {}
-        """For each queue, the task of the last `job_failed` that has ended, and the time of that
-        end. The success that has ended it may expire first."""
+        """For each queue, the failed task of the last `job_failed` that has ended, and when the
+        notice ended. The successful task may expire first, and the notice must not return then."""
 
     def notices(self) -> Iterator[JobNotRun | JobFailed]:
         if self._replica.feature_level < NOTICE_LEVEL:
@@ -80,9 +83,12 @@ class ScheduledJobs:
                 self._failing.add(failed.queue)
 
     def _last_run(self, job: Job, machine: Machine) -> _Run | None:
+        """Return the job's newest finished run, unless it is a failure that was made good."""
         task = job.last_done
-        number, ended_ms = self._made_good.get(job.queue, (0, 0))
-        if task is None or (task.number <= number and task.finished_ms <= ended_ms):
+        if task is None:
+            return None
+        made_good_task, made_good_ms = self._made_good.get(job.queue, (0, 0))
+        if task.number <= made_good_task and task.finished_ms <= made_good_ms:
             return None
         if not (is_scheduled(task) or job.queue in self._failing):
             return None  # A task that was pushed by hand counts only as an attempt to repair.

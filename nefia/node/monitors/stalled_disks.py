@@ -28,9 +28,13 @@ async def report_stalls(raft: Raft, health: MemberHealth, clock: NodeClock) -> N
 
 
 def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str]) -> DisksStalled | None:
-    """If changes fail only because other voters are cut off too, the survey says so."""
+    """Return the warning, which also says whether the stalled disks alone block all changes.
+
+    If changes fail only because other voters are cut off too, the members' survey reports that.
+    """
     if not stalled:
         return None
     voters = raft.log.configuration.voters
     lacks_majority = bool(voters) and len(voters - stalled) < majority(voters)
-    return DisksStalled(tuple(sorted(stalled)), raft.leader_id in stalled or lacks_majority)
+    blocks_changes = raft.leader_id in stalled or lacks_majority
+    return DisksStalled(tuple(sorted(stalled)), blocks_changes)

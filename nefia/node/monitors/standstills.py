@@ -1,4 +1,4 @@
-"""Finds the members that answer, but do not advance. Such a member is no standby.
+"""Finds the members that answer, but whose log or state does not advance.
 
 Only the result is judged, so the cause does not matter: a refused entry, a snapshot that never
 installs, or a bug.
@@ -25,7 +25,7 @@ from nefia.raft.progress import Mode
 STANDSTILL_SECONDS = 10.0
 """This is longer than the slowest working disk needs for a write."""
 SNAPSHOT_SECONDS = 60.0
-"""Replaces it for a member that is being sent a snapshot, which shows no progress until its end."""
+"""The limit for a member that is being sent a snapshot, which shows no progress until its end."""
 
 
 @define

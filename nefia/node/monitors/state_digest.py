@@ -64,9 +64,9 @@ def differing(own: Digests, others: Iterable[Digests], voters: int) -> int | Non
     """Return the first index at which at least `voters` others agree on another digest."""
     comparable = [other.by_index() for other in others if other.version == own.version]
     for mine in own.known:
-        held = Counter(other.get(mine.index) for other in comparable)
-        del held[None]
-        for digest, count in held.items():
+        counts = Counter(other.get(mine.index) for other in comparable)
+        del counts[None]  # These nodes have no digest at this index.
+        for digest, count in counts.items():
             if digest != mine.digest and count >= voters:
                 return mine.index
     return None
@@ -94,7 +94,8 @@ class DigestChecker:
 
     async def run(self) -> None:
         """Compare until this node's state proves wrong, and then make `Replica.run` fail."""
-        raft, compared_index = self._replica.raft, 0
+        raft = self._replica.raft
+        compared_index = 0
         while True:
             await sleep(self._clock, COMPARE_SECONDS)
             await self._record(self._others)

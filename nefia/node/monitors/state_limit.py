@@ -1,9 +1,11 @@
 """Sets the state limit, and checks that each member has the memory for it (docs/operate/memory.md).
 
-The limit is replicated state (`state.memory_limit`), and only a leader proposes another. It takes
-the value from its nefia.yaml; without one, the first leader of a new cluster derives a limit from
-its memory. An election alone never lowers the limit, or else a new member with a smaller value
-could lower it by accident.
+The *state limit* is the most memory that the replicated state may take. It is replicated itself
+(`state.memory_limit`), and only a leader changes it. The leader takes the value from its
+nefia.yaml. If that file has none, the first leader of a new cluster derives it from its memory.
+
+Suppose that a new member has a smaller value by accident, and is elected. It must not lower the
+limit. So a leader lowers it only after a reload, or if all voters are configured with that value.
 """
 
 from __future__ import annotations
@@ -52,7 +54,8 @@ def needed_bytes(limit_bytes: int) -> int:
 
 def derived_limit(memory_bytes: int) -> int:
     """Return the limit of a new cluster. It leaves half of the free memory to the services."""
-    limit_bytes = (memory_bytes - DAEMON_BYTES) // 4 // MIB * MIB
+    quarter_bytes = (memory_bytes - DAEMON_BYTES) // 4  # A member needs twice the limit.
+    limit_bytes = quarter_bytes // MIB * MIB
     return min(max(limit_bytes, MIN_DERIVED_BYTES), MAX_TASKS_BYTES)
 
 
@@ -85,7 +88,8 @@ class StateLimiter:
     def configure(self, limit_bytes: int | None) -> None:
         """Take the value of a reloaded nefia.yaml."""
         if limit_bytes != self._configured:
-            self._configured, self._was_reloaded = limit_bytes, True
+            self._configured = limit_bytes
+            self._was_reloaded = True
             self._member_health.notify()
 
     @property
@@ -96,7 +100,8 @@ class StateLimiter:
     def _memory_bytes(self) -> int | None:
         now = self._clock.now()
         if now >= self._memory_read_at + MEMORY_SECONDS:
-            self._memory, self._memory_read_at = self._read_memory(), now
+            self._memory = self._read_memory()
+            self._memory_read_at = now
         return self._memory
 
     def _bound_log(self) -> None:
@@ -122,7 +127,8 @@ class StateLimiter:
         if level < SetStateLimit.level or self._wanted() is None:
             return
         await self._replica.read()  # a new leader may not have applied the newest limit yet
-        former, wanted = self._in_force, self._wanted()
+        former = self._in_force
+        wanted = self._wanted()
         if wanted is None:
             return
         await self._replica.change(SetStateLimit(wanted))
@@ -132,10 +138,12 @@ class StateLimiter:
 
     def _wanted(self) -> int | None:
         """Return the limit to propose, or None to keep the one in force."""
-        configured, in_force = self._configured, self._in_force
+        configured = self._configured
+        in_force = self._in_force
         if configured is None:
-            is_due = in_force is None and self._is_new_cluster and self._memory_bytes
-            return derived_limit(self._memory_bytes or 0) if is_due else None
+            if in_force is None and self._is_new_cluster and (memory_bytes := self._memory_bytes):
+                return derived_limit(memory_bytes)
+            return None
         if in_force is None or configured > in_force:
             return configured
         may_lower = self._was_reloaded or self._voters_agree(configured)
@@ -148,7 +156,10 @@ class StateLimiter:
         The first entry shows that, and the cluster's first leader still has it.
         """
         log = self._replica.raft.log
-        return not log.base_index and log.configuration_at(1)[1].features >= SetStateLimit.level
+        if log.base_index:
+            return False
+        _, first_configuration = log.configuration_at(1)
+        return first_configuration.features >= SetStateLimit.level
 
     def _voters_agree(self, limit_bytes: int) -> bool:
         raft = self._replica.raft
@@ -167,7 +178,8 @@ class StateLimiter:
         return {LIMIT_DIFFERS: str(self._configured)} if differs else {}
 
     def lack_of_memory(self) -> LacksMemory | None:
-        memory_bytes, limit_bytes = self._memory_bytes, self._in_force
+        memory_bytes = self._memory_bytes
+        limit_bytes = self._in_force
         if not memory_bytes or not limit_bytes or memory_bytes >= needed_bytes(limit_bytes):
             return None
         return LacksMemory(memory_bytes, limit_bytes, needed_bytes(limit_bytes))
@@ -211,7 +223,8 @@ class StateLimiter:
         yield self._lack_of_limit()
 
     def _drift(self) -> StateLimitDiffers | None:
-        configured, in_force = self._configured, self._in_force
+        configured = self._configured
+        in_force = self._in_force
         if configured is None or configured == in_force or self._replica.raft.leader_id is None:
             return None
         awaits_upgrade = 0 < self._replica.feature_level < SetStateLimit.level
@@ -221,11 +234,11 @@ class StateLimiter:
 
     def _lack_of_limit(self) -> NoStateLimit | None:
         """Warn if an upgraded cluster has only the fixed bounds and is outgrowing this machine."""
-        usage, memory_bytes = self._usage(), self._memory_bytes
+        usage = self._usage()
+        memory_bytes = self._memory_bytes
         if usage is None or usage.limit_bytes or not memory_bytes:
             return None
-        if needed_bytes(round(usage.used_bytes / WARNING_RATIO)) <= max(
-            memory_bytes, needed_bytes(MIN_DERIVED_BYTES)
-        ):
+        fitting_limit = round(usage.used_bytes / WARNING_RATIO)
+        if fitting_limit <= MIN_DERIVED_BYTES or needed_bytes(fitting_limit) <= memory_bytes:
             return None
         return NoStateLimit(usage.used_bytes, memory_bytes)

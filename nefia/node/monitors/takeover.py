@@ -2,6 +2,9 @@
 
 A majority is not enough for that. With both standbys drained, the cluster survives its leader, but
 the services do not. The leader knows best, and a follower judges by what it has heard.
+
+A voter is *working* if it is not the leader, and would be of use in an election. A standby's
+*electors* are the working voters that it is connected to, including itself.
 """
 
 from __future__ import annotations
@@ -26,17 +29,19 @@ class Takeover:
         if self._raft.leader_id is None:
             return 0
         working = self._working()
-        # The leader's failure costs a standby no elector. Each further failure may cost one.
-        margins = sorted(
-            (
-                len(self._electors(each, working)) - self._quorum + 1
-                for each, obstacle in self.obstacles().items()
-                if obstacle is None
-            ),
-            reverse=True,
-        )
-        # To survive n failures takes n standbys, each of which can be elected after n failures.
-        return sum(margin >= count for count, margin in enumerate(margins, 1))
+        # A standby's margin is the number of failures after which it can still be elected. The
+        # first failure is the leader's, and costs no elector. Each further failure may cost one.
+        margins = []
+        for standby, obstacle in self.obstacles().items():
+            if obstacle is None:
+                spare_electors = len(self._electors(standby, working)) - self._quorum
+                margins.append(1 + spare_electors)
+        # To survive n failures takes n standbys, each with a margin of at least n.
+        survived = 0
+        for margin in sorted(margins, reverse=True):
+            if margin > survived:
+                survived += 1
+        return survived
 
     def is_majority_without(self, node_id: str) -> bool:
         """Tell whether enough voters work for that member to be switched off."""
@@ -53,9 +58,10 @@ class Takeover:
         working = others.difference(cannot_vote)
         found = {}
         for each in sorted(others):
-            found[each] = cannot_vote.get(each) or self._why_no_leader(each)
-            if len(others) > 1:  # One other voter is no majority by design.
-                found[each] = found[each] or self._why_no_majority(each, working)
+            obstacle = cannot_vote.get(each) or self._why_no_leader(each)
+            if not obstacle and len(others) > 1:  # One other voter is no majority by design.
+                obstacle = self._why_no_majority(each, working)
+            found[each] = obstacle
         return found
 
     @property
@@ -74,9 +80,11 @@ class Takeover:
 
     def cannot_vote(self) -> dict[str, Cause]:
         """Return the voters that would be of no use in an election, each with the reason."""
-        raft, now = self._raft, self._clock.now()
+        raft = self._raft
+        now = self._clock.now()
         if raft.leader:
-            answering, counting = followers.answering(raft, now), followers.counting(raft, now)
+            answering = followers.answering(raft, now)
+            counting = followers.counting(raft, now)
         else:
             answering = counting = frozenset({raft.node_id, *self._health.connected()})
         stalled = self._health.stalled
@@ -102,7 +110,9 @@ class Takeover:
         cause = self._health.cause_besides_role(node_id)  # The role may pass to it in a failover.
         if isinstance(cause, causes.FailedRecently):  # It would take over, and needs no repair.
             cause = None
-        return cause or (None if self._health.is_examined(node_id) else causes.ChecksRunning())
+        if not cause and not self._health.is_examined(node_id):
+            return causes.ChecksRunning()
+        return cause
 
     def _is_repairing(self, node_id: str) -> bool:
         raft = self._raft
@@ -122,6 +132,9 @@ class Takeover:
         return {each for each in working if self._are_connected(each, node_id)}
 
     def _are_connected(self, one: str, other: str) -> bool:
-        """A member of an earlier version does not say whom it reaches, and is trusted."""
+        """Return True unless either member reports that it cannot reach the other.
+
+        A member of an earlier version never reports that.
+        """
         reports = ((self._health.report_of(one), other), (self._health.report_of(other), one))
         return not any(report and peer in report.unreached for report, peer in reports)

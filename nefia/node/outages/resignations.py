@@ -1,8 +1,10 @@
 """Records why a leader has resigned.
 
-A leader records a switchover itself. But one that resigns cannot wait for a commit, and its disk
-may be the very reason. So its successor asks it afterwards, and writes the event. The question
-does not pass an MTU black hole, but then the survey (`placement.reach`) has told the reason.
+A leader records a switchover itself. But a leader that resigns cannot wait for a commit, and its
+disk may be the very reason. So its successor asks it afterwards, and writes the event.
+
+The old leader may not answer, as when its link drops large packets. The successor then records what
+the members' survey (`placement.reach`) has found out about the old leader.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ ASK_SECONDS = 0.5
 
 @frozen
 class Resignation:
-    """Why a member last gave up the leadership. The request for it is an empty one."""
+    """Why a member last gave up the leadership. An empty `Resignation` serves as the request."""
 
     detail: str = ""
     """As the history stores it for `Resigned`, or "" if the member does not know."""
@@ -38,7 +40,7 @@ WHY_RESIGNED = Call(19, Resignation, Resignation, level=3, max_answer_bytes=10_0
 
 
 class Resignations:
-    """One node's side of it, as the old leader and as the new."""
+    """Answers for this node as the old leader, and asks and records as the new leader."""
 
     def __init__(
         self,
@@ -77,12 +79,11 @@ class Resignations:
         Call it on the leader of `term`, once an entry of that term is applied. Returns the node
         that has resigned and its reason, if there is one.
         """
-        told, level = self._replica.raft.campaign_cause, self._replica.feature_level
+        told = self._replica.raft.campaign_cause
+        level = self._replica.feature_level
         if not isinstance(told, causes.ToldToCampaign) or level < WHY_RESIGNED.level:
             return None
-        kinds = Elected.kind(), Switchover.kind()
-        earlier = [e for e in self._replica.applier.machine.history_after(0) if e.term < term]
-        if [each.kind for each in earlier if each.kind in kinds][-1:] == [Switchover.kind()]:
+        if self._is_switchover_recorded(term):
             return None
         if told.leader not in self._replica.raft.log.configuration.ids:
             return None
@@ -92,8 +93,16 @@ class Resignations:
         await self._history.record_with_retry(Resigned(cause), told.leader)
         return told.leader, cause
 
+    def _is_switchover_recorded(self, term: int) -> bool:
+        """Return whether the last leader before `term` has recorded a switchover."""
+        kinds = Elected.kind(), Switchover.kind()
+        history = self._replica.applier.machine.history_after(0)
+        changes = [event for event in history if event.term < term and event.kind in kinds]
+        return bool(changes) and changes[-1].kind == Switchover.kind()
+
     async def _ask(self, old: str) -> Cause | None:
-        detail, clock = "", self._history.clock
+        detail = ""
+        clock = self._history.clock
         if self._calls.knows(old, WHY_RESIGNED):
             with clock.deadline_scope(clock.now() + ASK_SECONDS), suppress(NefiaError):
                 answer = await self._calls.ask(old, WHY_RESIGNED, Resignation(), ASK_SECONDS)

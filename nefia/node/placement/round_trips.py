@@ -1,7 +1,8 @@
-"""Measures the round trip to other members, during a survey or a lease trial.
+"""Measures the round trip to other members, to judge whether this node could keep a lease.
 
-A leader times its heartbeats, but a follower has nothing to time. The pings here travel as
-heartbeats do, on a lane and by datagram, and several may be on their way at once.
+A leader times its heartbeats, but a follower has nothing to time. So it sends pings during a survey
+(`reach`) or a lease trial (`lease_trial`). They travel as heartbeats do, both by TCP and by UDP,
+and several may be on their way at once.
 """
 
 from __future__ import annotations

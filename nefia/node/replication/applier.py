@@ -43,7 +43,7 @@ class Applier:
         self.applied = trio.Event()
         """Set, and replaced, after each batch."""
         self.digests: deque[tuple[int, str]] = deque(maxlen=MAX_DIGESTS)
-        """The index and state digest of the latest `DIGEST_INTERVAL_ENTRIES`th entries."""
+        """The index and the state's digest after every `DIGEST_INTERVAL_ENTRIES` entries."""
         self.failure: CommandFailed | None = None
         """While it is set, `machine` is half changed and nothing is applied (`state_rebuild`)."""
         self.failed = trio.Event()
@@ -77,7 +77,7 @@ class Applier:
         self.replace_machine(machine)
 
     def replace_machine(self, machine: Machine) -> None:
-        """The old state stays whole for a read that is under way, and is freed after that."""
+        """Switch to `machine`. A read that is under way keeps the old state until it ends."""
         self.machine = machine
         self.failure = None
         self._notify_applied()
@@ -121,15 +121,18 @@ class Applier:
         """Record a failed command. Nothing is applied until `replace_machine`."""
         trace = "".join(traceback.format_exception(failure.__cause__))[-MAX_TRACE_CHARACTERS:]
         _log.error("command_failed", entry=failure.index, reason=str(failure), trace=trace)
-        index, known = failure.index, self._failing.get(failure.index)
+        index = failure.index
+        known = self._failing.get(failure.index)
         assert known != 0, f"entry {index} fails though none of its changes is performed"
+        # If an entry fails a second time, none of its changes is performed.
         self._failing[index] = failure.position if known is None else 0
         self.failure = failure
         self.failed.set()
 
     def apply_to(self, machine: Machine, entry: Entry) -> None:
-        """Apply one entry. Raises NewerFormat, or CommandFailed, which leaves `machine`
-        unusable.
+        """Apply one entry, and settle what this node has proposed at its index.
+
+        Raises NewerFormat and CommandFailed. After CommandFailed, `machine` is unusable.
         """
         term, batch = self._proposed.get(entry.index, (None, None))
         own = batch if term == entry.term else None
@@ -159,4 +162,5 @@ class Applier:
         if self.failure is not None:
             return
         while self._reads and self._reads[0][0] <= self.machine.applied_index:
-            heapq.heappop(self._reads)[2].settle(self.machine)
+            _, _, promise = heapq.heappop(self._reads)
+            promise.settle(self.machine)

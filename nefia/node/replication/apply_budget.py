@@ -4,6 +4,9 @@ Every node applies the entries that commit together in one go, with no heartbeat
 size does not predict that work: a short claim can change 1,000 tasks. So the leader estimates each
 command's effort (`limits.effort`), and a command that does not fit waits until earlier entries are
 applied.
+
+An *effort* of 1 is the work of changing one small record. The leader does not know in advance which
+tasks a command will change, so it assumes the largest task, whose effort is `task_effort`.
 """
 
 from __future__ import annotations
@@ -86,7 +89,8 @@ class ApplyBudget:
         """Release the effort of applied entries, and return whether another entry may be made."""
         entries = self._entries
         while entries and (entries[0][0] <= applied_index or term != self._term):
-            self.left += entries.popleft()[1]
+            _, entry_effort = entries.popleft()
+            self.left += entry_effort
         self._term = term
         known = effort(machine.largest_task_bytes)
         self._task_effort = max(self._task_effort, known) if entries else known
@@ -96,9 +100,10 @@ class ApplyBudget:
     def take(self, command: Command, size_bytes: int) -> None:
         """Charge `command`, whose encoded size is `size_bytes`, to the next entry."""
         estimate = _EFFORTS.get(type(command))
-        taken = (
-            estimate(command, self._task_effort) if estimate else command.weight * self._task_effort
-        )
+        if estimate is not None:
+            taken = estimate(command, self._task_effort)
+        else:
+            taken = command.weight * self._task_effort
         taken += self._expiries
         if size_bytes >= EFFORT_BYTES:
             taken += effort(size_bytes)

@@ -1,4 +1,9 @@
-"""Forwards a client's request from a follower to the leader."""
+"""Forwards a client's request from a follower to the leader.
+
+Requests and answers travel as the JSON lines of the admin API, inside a call between members
+(`net.call`). If the leader changes and the old leader does not answer, the change may or may not
+have happened. The client then gets OutcomeUnknown, with the request id under which it can retry.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +67,7 @@ _MAX_BYTES = MAX_ASK_BYTES - 1
 ACTION = Call(
     FIRST_UNTAGGED, _LINES, RAW, level=1, changes=True, max_bytes=_MAX_BYTES, max_running=48
 )
-"""Performs one action of those that members may ask for. The answer is its line."""
+"""Performs one action, if members may ask for it. The answer is one line."""
 WAITING_CLAIM = Call(
     33, _LINES, RAW, level=1, changes=True, max_bytes=_MAX_BYTES, max_running=1024, waits=True
 )
@@ -128,10 +133,12 @@ class Forwarder:
         as long as a change may take. `waits` marks a long poll, which the leader cancels if it is
         cancelled here. Raises the leader's error, NoLeader or OutcomeUnknown.
         """
-        leader_id, request_id = self._other_leader, cast(str | None, request.get("request_id"))
+        leader_id = self._other_leader
+        request_id = cast(str | None, request.get("request_id"))
         if leader_id is None:
             raise self._replica.not_leader()
-        call, seconds = WAITING_CLAIM if waits else ACTION, timeout_seconds or self._change_seconds
+        call = WAITING_CLAIM if waits else ACTION
+        seconds = timeout_seconds or self._change_seconds
         with trio.CancelScope() as scope:
             self._open[scope.cancel] = leader_id
             try:
@@ -225,12 +232,15 @@ def _fields(request: Request[Any]) -> dict[str, object]:
 
 
 def _one(request: dict[str, object]) -> Forwarded:
-    """The values of `request` may be `Raw` JSON."""
+    """Encode a single request of the current caller. Its values may be `Raw` JSON."""
     return Forwarded(caller_user(), [msgspec.json.encode(request)])
 
 
 def _result_from(who: str, line: bytes, request_id: str | None = None) -> dict[str, object]:
-    """Like `result_of`. This node has parsed the request, so an unknown name is no typing error."""
+    """Like `result_of`, but an unknown action or parameter becomes a request to upgrade.
+
+    This node has parsed the request, so the name is not misspelt: the other member is older.
+    """
     try:
         return result_of(line, request_id)
     except NefiaError as error:
@@ -263,15 +273,17 @@ def _results_in(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaEr
     """Split the answer to `CHANGES`. A result is checked to be a JSON object, but not decoded."""
     lines = answer.split(b"\n", len(request_ids))[:-1]
     if len(lines) != len(request_ids):
-        lines = [b""] * len(request_ids)
+        lines = [b""] * len(request_ids)  # Each change is then reported as OutcomeUnknown.
     results: list[Raw | NefiaError] = []
     for line, request_id in zip(lines, request_ids, strict=True):
         try:
-            line.decode()
-            if memoryview(result := _decode_success(line).result)[0] != ord("{"):
+            line.decode()  # Raises unless the line is UTF-8.
+            result = _decode_success(line).result
+            if memoryview(result)[0] != ord("{"):
                 raise ValueError("the result is not a JSON object")
             results.append(result)
         except (ValueError, msgspec.MsgspecError, RecursionError):
+            # The line has an error, or is unusual. The slower decoder tells which.
             try:
                 results.append(Raw(json.dumps(result_of(line, request_id or None)).encode()))
             except NefiaError as error:

@@ -1,9 +1,11 @@
 """Fills a gap in the log from another member while there is no leader to do it.
 
-A node with a gap may be needed as the leader: if no other live node has its last entries, only it
-can win an election, and it may not campaign until it is repaired. A member that has an entry after
-the gap with equal index and term also has the missing entries (log matching, paper 5.3). Entries
-that all members have compacted come as a snapshot instead (`node.snapshot.repair`).
+Suppose that corruption has cost this node entries 50 to 59, but it still has 60 to 70. If no other
+live node has entry 70, only this node can win an election. Yet it may not campaign with a gap.
+
+Entry 60 serves as the *anchor*: a member that has it with the same term also has the missing
+entries (log matching, Raft paper 5.3). Entries that all members have compacted come as a snapshot
+instead (`node.snapshot.repair`).
 """
 
 from __future__ import annotations
@@ -74,9 +76,7 @@ class LogRepair:
         calls.serve(MISSING_ENTRIES, self._answer)
 
     async def run(self) -> None:
-        """Run until the log is repaired. After filling a gap, end `Replica.run` to reload the
-        log.
-        """
+        """Run until the log is repaired. Filling a gap ends `Replica.run`, to reload the log."""
         raft = self._replica.raft
         while raft.hard_state.repair is not None:
             await sleep(self._clock, LEADER_WAIT_SECONDS)
@@ -100,10 +100,12 @@ class LogRepair:
 
     async def _missing(self, peer: str, gap: Gap, end: tuple[int, int]) -> list[Entry]:
         """Fetch the gap's entries from `peer`. `end` is the (index, term) before the gap."""
-        (last, term), first = gap.behind, end[0] + 1
+        last, term = gap.behind  # The anchor.
+        first = end[0] + 1
         # If the gap is at the end of the log, a leader may have replaced the entries before it. So
         # fetch the entry at `end` too, and compare it.
-        if gap.behind == gap.place and end[0] > self._replica.raft.commit_index:
+        is_at_end_of_log = gap.behind == gap.place
+        if is_at_end_of_log and end[0] > self._replica.raft.commit_index:
             first -= 1
         found = await self._entries(peer, first, last, term)
         if not found and last > end[0] + 1:

@@ -106,11 +106,15 @@ class Proposals:
             return
         client = proposals[0].client
         queue = self._queues.get(client) or deque()
-        clients = len(self._queues) + (not queue)
+        clients = len(self._queues)
+        if not queue:
+            clients += 1
+        share = MAX_WAITING // clients
         below_limit = MAX_WAITING - self.waiting
-        below_share = min(MAX_WAITING // clients - len(queue), 2 * MAX_WAITING - self.waiting)
+        below_share = min(share - len(queue), 2 * MAX_WAITING - self.waiting)
         room = max(0, below_limit, below_share)
-        taken, refused = proposals[:room], proposals[room:]
+        taken = proposals[:room]
+        refused = proposals[room:]
         if taken:
             self._queues[client] = queue
             queue += taken
@@ -123,8 +127,12 @@ class Proposals:
             settle_all(refused, [full] * len(refused))
 
     def next_batch(self, time_ms: int) -> tuple[bytes, ProposedEntry]:
-        """Dequeue the changes of one entry, stamped with `time_ms`. Return its payload and them."""
-        queues, budget = self._queues, self.budget
+        """Dequeue the changes of one entry, and stamp them with `time_ms`.
+
+        Return the entry's encoded payload, and its changes with their proposals.
+        """
+        queues = self._queues
+        budget = self.budget
         parts: list[bytes] = []
         changes: list[Change] = []
         proposals: list[Proposal] = []
@@ -170,7 +178,8 @@ class Proposals:
 
     def _timed_out(self, proposal: Proposal, cause: str) -> NefiaError:
         """Dequeue an overdue proposal if it is still queued, and return its error."""
-        queue, because = self._queues.get(proposal.client), f", because {cause}" if cause else ""
+        queue = self._queues.get(proposal.client)
+        because = f", because {cause}" if cause else ""
         if not queue or queue[0] is not proposal:
             return outcome_unknown(_UNCONFIRMED + because, proposal.request_id)
         queue.popleft()
@@ -191,9 +200,7 @@ def entry_replaced() -> NotLeader:
 
 
 def outcome_unknown(what: str, request_id: str) -> OutcomeUnknown:
-    """Return the error for a change that is in the log, but whose outcome this node cannot
-    learn.
-    """
+    """Return the error for a logged change whose outcome this node cannot learn."""
     return OutcomeUnknown(
         f"{what}; it may still happen",
         hint="repeat it with the same request id: it cannot happen twice",

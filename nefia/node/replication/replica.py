@@ -333,7 +333,8 @@ class Replica:
 
     def cluster_ms(self, now: float) -> int:
         """Return the cluster time. A leader's never precedes the stamps of its predecessors."""
-        time_ms, stamped_ms = self.cluster_clock.read(now), self.applier.machine.time_ms
+        time_ms = self.cluster_clock.read(now)
+        stamped_ms = self.applier.machine.time_ms
         if self.raft.leader is not None and stamped_ms > time_ms:
             self.cluster_clock.lead(now, stamped_ms)
             return stamped_ms
@@ -402,7 +403,9 @@ class Replica:
 
     def _next_deadline(self) -> float:
         due = min(self.raft.deadline, self._proposals.deadline)
-        return min(due, self._held_until) if self._held_until > self.raft.now else due
+        if self._held_until > self.raft.now:
+            return min(due, self._held_until)
+        return due
 
     def _run_pass(self) -> None:
         """Run one pass in the calling task. Waking the loop instead would cost a Trio tick."""
@@ -434,8 +437,10 @@ class Replica:
         self._timer.cancel()
 
     def _pass(self, now: float, nursery: trio.Nursery) -> None:
-        messages, self._messages = self._messages, []
-        inputs, self._inputs = self._inputs, []
+        messages = self._messages
+        self._messages = []
+        inputs = self._inputs
+        self._inputs = []
         self.raft.cluster_ms = self.cluster_ms(now)
         for message in messages:
             try:
@@ -482,7 +487,8 @@ class Replica:
             return False
         if raft.now < self._held_until:
             return False
-        budget, machine = self._proposals.budget, self.applier.machine
+        budget = self._proposals.budget
+        machine = self.applier.machine
         return budget.slide(raft.term, raft.applied_index, machine, raft.cluster_ms)
 
     def _perform(self, effects: Effects, nursery: trio.Nursery) -> None:
@@ -506,7 +512,8 @@ class Replica:
             self.applier.answer_at(ready.index, self._reads.pop(ready.token))
         for notice in effects.notices:
             self._report(notice)
-        lapse, self._lapse = self._lapse, self.raft.lapse
+        lapse = self._lapse
+        self._lapse = self.raft.lapse
         is_changed = effects.restore is not None or lapse is not self._lapse
         if effects.notices or effects.committed or is_changed:
             self._notify_observers()
@@ -571,9 +578,7 @@ class Replica:
             self.end(error)
 
     def fail(self, error: DiskFailed | DataDamaged) -> None:
-        """Report a failed write or corrupt data. The node resigns, if it leads, and `run`
-        raises.
-        """
+        """Report a failed write or corrupt data. A leader resigns, and then `run` raises."""
         self.post(partial(self._disk_failed, error))
 
     def _persisted(self, sequence: int, now: float) -> None:

@@ -78,9 +78,15 @@ class TailCheck:
         self._replica.post(self._raft.tail_checked)
 
     async def _copy_from(self, voter: str, reach_by: float) -> None:
-        raft, has_paused = self._raft, False
+        """Copy the entries that continue this log, until the voter has no more.
+
+        An unreachable voter is retried until the time `reach_by`.
+        """
+        raft = self._raft
+        has_paused = False
         while raft.repair.tail_unchecked:
-            repair, log = raft.hard_state.repair, raft.log
+            repair = raft.hard_state.repair
+            log = raft.log
             end = (repair.index, repair.term) if repair else (log.last_index, log.last_term)
             entries = None if raft.write_in_flight else await self._ask_while_heard(voter, end)
             if entries is None:
@@ -98,7 +104,8 @@ class TailCheck:
                 has_paused = True
                 await sleep(self._clock, min(raft.options.heartbeat_interval, MAX_PAUSE_SECONDS))
             elif await self._replica.ask(partial(raft.extend, end=end, entries=entries)):
-                first, last = entries[0].index, entries[-1].index
+                first = entries[0].index
+                last = entries[-1].index
                 _log.info("entries_copied", peer=voter, first=first, last=last)
 
     async def _ask_while_heard(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
@@ -111,7 +118,8 @@ class TailCheck:
         return entries
 
     async def _cancel_when_silent(self, voter: str, scope: trio.CancelScope) -> None:
-        options, heard_at = self._raft.options, self._clock.now()
+        options = self._raft.options
+        heard_at = self._clock.now()
         while self._clock.now() - heard_at < options.heartbeat_timeout:
             await sleep(self._clock, options.heartbeat_interval)
             heard_at = max(heard_at, self._mesh.poll().get(voter, heard_at))
@@ -131,7 +139,8 @@ class TailCheck:
             return ()
         except NefiaError:
             return None
-        if not entries or entries[0].index != end[0] + 1 or entries[0].term < end[1]:
+        end_index, end_term = end
+        if not entries or entries[0].index != end_index + 1 or entries[0].term < end_term:
             return ()
         # A term is durable before its entries are written, so no entry of a later term was lost.
         entries = tuple(takewhile(lambda entry: entry.term <= self._raft.term, entries))
@@ -149,14 +158,17 @@ class TailCheck:
         return entries
 
     async def _read_after(self, index: int, term: int) -> tuple[Entry, ...]:
-        log, durable = self._raft.log, self._raft.durability.durable_index
+        log = self._raft.log
+        durable = self._raft.durability.durable_index
         if log.term_at(index) == term and index < log.last_index:
             if log.first_in_memory <= index + 1 <= durable:  # A read would scan a whole segment.
                 return log.in_memory(index + 1, durable, FETCH_BYTES, durable - index)
             entries = await self._store.read(index + 1, log.last_index, FETCH_BYTES)
             # The disk may still hold entries that have just been replaced.
             places = [(index, term), *[(entry.index, entry.term) for entry in entries]]
-            return entries if all(log.term_at(at) == its for at, its in places) else ()
+            is_current = all(log.term_at(at) == stored_term for at, stored_term in places)
+            return entries if is_current else ()
         if self._raft.hard_state.repair is None:
             return ()
+        # This node's log is corrupt too, but the files that it has set aside may have the entries.
         return await self._store.set_aside_after((index, term), FETCH_BYTES)

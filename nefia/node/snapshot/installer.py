@@ -1,8 +1,10 @@
-"""Receives a snapshot: stages it, verifies it, loads it, and only then installs it (5.3).
+"""Receives a snapshot: stages it on disk, verifies it, loads it, and only then installs it.
 
 The snapshot's state is built in a thread, beside the current state, while the node keeps running.
 The core sees `InstallSnapshot` only when that state is ready, so it can replace the old one between
 two entries. A snapshot requested for a repair (`node.snapshot.repair`) takes the same path.
+
+A snapshot's *place* is the index and term of its last entry, with the members at that entry.
 """
 
 from __future__ import annotations
@@ -178,7 +180,8 @@ class Installer:
 
     def install(self, place: SnapshotMeta) -> Machine:
         """Return the state that belongs to the log's new base, `place`."""
-        ready, self._ready = self._ready, None
+        ready = self._ready
+        self._ready = None
         if place == EMPTY_BASE:
             _log.error(
                 "state_given_up",

@@ -54,7 +54,10 @@ _log = structlog.get_logger("nefia.node")
 
 @frozen
 class SnapshotWanted:
-    """Requests a snapshot that reaches `index`. `term` is that entry's if committed, else 0."""
+    """Requests a snapshot that reaches `index`.
+
+    `term` is the term of that entry if the entry is known to be committed, and 0 otherwise.
+    """
 
     index: int
     term: int
@@ -142,10 +145,16 @@ class SnapshotRepair:
         return None
 
     async def _ask_members(self) -> None:
-        """Ask until a member sends. One that is already preparing a snapshot is asked first."""
+        """Ask the members in turn, until one sends a snapshot.
+
+        A member that is already preparing a snapshot is asked first, and the leader next.
+        """
         installer = self._installer
-        first = (installer.source, self._raft.leader_id)
-        for peer in sorted(self._mesh.status(), key=lambda peer: [peer != it for it in first]):
+
+        def rank(peer: str) -> tuple[bool, bool]:
+            return peer != installer.source, peer != self._raft.leader_id
+
+        for peer in sorted(self._mesh.status(), key=rank):
             wanted = self._wanted
             if wanted is None:
                 break
@@ -182,9 +191,9 @@ class SnapshotRepair:
     async def _recheck(self) -> None:
         """Reread the suspect files, and reopen the node if a read error was transient."""
         try:
-            reinstated = (
-                self._raft.repair.lacks_snapshot and await self._store.snapshots.reinstate()
-            )
+            reinstated = False
+            if self._raft.repair.lacks_snapshot:
+                reinstated = await self._store.snapshots.reinstate()
             if reinstated or await self._store.salvageable():
                 self._replica.fail(DataDamaged("suspect files are readable again; reloading them"))
         except NefiaError as error:
@@ -250,9 +259,11 @@ class SnapshotRepair:
         since = self._clock.now() - WAITING_SECONDS
         heard_at = self._raft.heard_at if self._raft.leader is None else math.inf
         waiting = [peer for peer, at in self._asked_at.items() if at > max(since, heard_at)]
-        wanted, lacks_snapshot = self._wanted, self._raft.repair.lacks_snapshot
+        wanted = self._wanted
+        lacks_snapshot = self._raft.repair.lacks_snapshot
         if lacks_snapshot:
-            status.healthy, status.applied_index = False, 0
+            status.healthy = False
+            status.applied_index = 0
             missing = Healing(first=1, last=self._raft.log.base_index)
             status.evidence.healing = status.evidence.healing or missing
         if wanted is None and not waiting:

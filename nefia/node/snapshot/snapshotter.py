@@ -1,9 +1,10 @@
-"""Takes snapshots while the state keeps changing, and compacts the log behind them (5.1).
+"""Takes snapshots while the state keeps changing, and compacts the log behind them.
 
-A snapshot rewrites the whole state, so the log between two snapshots grows with the state. They
-then add a bounded share to each change's cost, whatever the state's size. The measure is what
-the state counts against its limit (`state.footprint`). That is more than the changes which built it
-take in the log, so a state that only grows is seldom rewritten: that would free no space.
+A snapshot rewrites the whole state. With a state of 1 GB, a snapshot after every 64 MB of log would
+cost far more than the changes themselves. So the larger the state, the more log may gather first.
+
+The state's size is what it counts against its limit (`state.footprint`). A record counts more there
+than it takes in the log. So a state that only grows is seldom rewritten, which would free no space.
 
 Unless one is requested, a snapshot is due when the log since the last one
 
@@ -50,7 +51,7 @@ STATE_BYTES_PER_ENTRY = 4096
 """The default threshold is one entry for this much state. Replaying that many small entries takes
 about twice as long as loading the state, and each fills at most one block of the disk."""
 MARKS_PER_LOG = 16
-"""The size of the trailing log is known to this fraction of `max_log_bytes`."""
+"""A *mark* notes how many bytes of log precede an index. `max_log_bytes` has this many marks."""
 MAX_MARKS = 4 * MARKS_PER_LOG
 TAKE_AGAIN_SECONDS = 30.0
 CHECK_SECONDS = 1.0
@@ -71,9 +72,7 @@ class Snapshotter:
         cluster_id: Callable[[], str],
     ) -> None:
         self.held: dict[str, int] = {}
-        """For each follower that is being sent a snapshot, the index after which it needs the
-        log.
-        """
+        """For each follower that gets a snapshot, the index after which it needs the log."""
         self.replica = replica
         self.snapshots = snapshots
         self.clock = clock
@@ -88,7 +87,8 @@ class Snapshotter:
     async def run(self) -> None:
         """Take a snapshot whenever one is due, until cancelled."""
         interval_seconds = self._settings.interval
-        check_at, checked_index = self.clock.now() + interval_seconds, -1
+        check_at = self.clock.now() + interval_seconds
+        checked_index = -1
         while True:
             self._mark()
             if self.clock.now() >= check_at or self._log_is_long:
@@ -124,7 +124,7 @@ class Snapshotter:
 
     @property
     def _state_bytes(self) -> float:
-        """The size of the state. Only a snapshot shows that of an embedded machine."""
+        """The size of the state. An embedded machine counts as it was in the newest snapshot."""
         if self.replica.applier.failure is not None:
             return math.inf  # A half-changed state cannot be measured, nor written.
         kinds = [kind for info in self.snapshots.available[:1] for kind in info.kinds]
@@ -186,7 +186,8 @@ class Snapshotter:
 
     async def _write(self) -> SnapshotInfo:
         """Write a snapshot. All that must be consistent is captured before the first checkpoint."""
-        began, machine = self.clock.now(), self.replica.applier.machine
+        began = self.clock.now()
+        machine = self.replica.applier.machine
         encoder = Encoder(machine.snapshot_records())
         place = self._place(machine.applied_index)
         applied_bytes = self.replica.applier.applied_bytes
@@ -218,8 +219,8 @@ class Snapshotter:
     def _compact(self, index: int, now: float) -> None:
         """Compact the log, keeping `trailing_logs` entries but at most about `max_log_bytes`."""
         limit_bytes = self._covered_bytes - self._settings.max_log_bytes
-        old = [mark for mark, applied_bytes in self._marks if applied_bytes <= limit_bytes]
-        enough = max([index - self._settings.trailing_logs, *old])
-        through = min([index, enough, *self.held.values()])
+        beyond_size = [mark for mark, applied_bytes in self._marks if applied_bytes <= limit_bytes]
+        last_unwanted = max([index - self._settings.trailing_logs, *beyond_size])
+        through = min([index, last_unwanted, *self.held.values()])
         if through > 0:
             self.replica.raft.compact(now, through)
