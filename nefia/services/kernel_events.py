@@ -11,18 +11,22 @@ import trio
 from nefia.linux.netlink import LINK_EVENTS, NETLINK_NETFILTER, NETLINK_ROUTE, each_message
 
 # The groups of linux/rtnetlink.h and linux/netfilter/nfnetlink.h.
-_ADDRESS_EVENTS, _ROUTE_EVENTS, _NFTABLES_EVENTS = 0x10 | 0x100, 0x40 | 0x400, 1 << 6
+_ADDRESS_EVENTS = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR
+_ROUTE_EVENTS = 0x40 | 0x400  # RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE
+_NFTABLES_EVENTS = 1 << 6  # The bit of NFNLGRP_NFTABLES
+
 _NEW_ADDRESS = 20
-"""This event costs no route, and comes for each virtual IP every second."""
-_OF_NO_RULE = {12, 14, 15}
-"""New and deleted elements of sets, as from fail2ban, and the generation that ends each commit."""
+"""RTM_NEWADDR. A new address removes no route, and each virtual IP causes this every second."""
+_CHANGING_NO_RULE = {12, 14, 15}
+"""NFT_MSG_NEWSETELEM and NFT_MSG_DELSETELEM, as from fail2ban, and the NFT_MSG_NEWGEN that ends
+each commit."""
 BUFFER_BYTES = 96 * 1024
 """The size of a socket's buffer, and how much of it is read at a time. The kernel drops the rest
 of a flood."""
 
 
 class KernelEvents:
-    """A subscription to `groups`, in which the message types `ignored` are no change.
+    """A subscription to netlink's multicast `groups`, without the `ignored` message types.
 
     Raises OSError if the kernel lacks the subsystem.
     """
@@ -51,10 +55,14 @@ class KernelEvents:
         read = 0
         try:
             while read < BUFFER_BYTES:
-                read += len(data := self._socket.recv(BUFFER_BYTES))
+                data = self._socket.recv(BUFFER_BYTES)
+                read += len(data)
+                # In netfilter's message types, the high byte only names the subsystem.
                 kinds.update(kind & 0xFF for kind, _, _ in each_message(data, len(data)))
-        except OSError as error:  # Any other error means that events were lost.
-            return not (isinstance(error, BlockingIOError) and kinds.issubset(self._ignored))
+        except BlockingIOError:  # All events are read.
+            return not kinds.issubset(self._ignored)
+        except OSError:  # Events were lost.
+            return True
         return True
 
     def close(self) -> None:
@@ -66,10 +74,13 @@ class KernelEvents:
 
 def ruleset_events() -> KernelEvents:
     """Subscribe to changes of nftables' tables, chains and rules."""
-    return KernelEvents(NETLINK_NETFILTER, _NFTABLES_EVENTS, _OF_NO_RULE)
+    return KernelEvents(NETLINK_NETFILTER, _NFTABLES_EVENTS, _CHANGING_NO_RULE)
 
 
 def route_events() -> KernelEvents:
-    """Subscribe to changes of routes, and of what takes IPv4 routes with it unannounced."""
+    """Subscribe to changes of routes, links and addresses.
+
+    When a link or an address goes, the kernel removes its IPv4 routes without announcing that.
+    """
     groups = LINK_EVENTS | _ADDRESS_EVENTS | _ROUTE_EVENTS
     return KernelEvents(NETLINK_ROUTE, groups, {_NEW_ADDRESS})

@@ -57,7 +57,7 @@ class Parts:
 
 @frozen(kw_only=True)
 class Kind:
-    """What the daemon does for one service. Its details and warnings are its `Service.status`."""
+    """What the daemon does for one service, which is the "it" in the descriptions below."""
 
     fences: fencing_status.Fences
     """Yields the mechanisms that end it after the lease."""
@@ -106,7 +106,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.of_commands,
                 guarded=partial(HookService, config),
-                has_leftovers=False,  # `Promotions.orphans` has them, and needs the room.
+                has_leftovers=False,  # The guard learns of these from `Promotions.orphans`.
             )
         case WireguardConfig():
             return Kind(

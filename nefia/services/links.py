@@ -74,7 +74,7 @@ class Links:
         self.changed = trio.Event()
 
     async def run(self) -> None:
-        """Follow the kernel's events until cancelled. After a loss, list all interfaces."""
+        """Follow the kernel's events until cancelled. If some are lost, list all interfaces."""
         while True:
             with trio.socket.from_stdlib_socket(
                 socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_ROUTE)
@@ -92,7 +92,7 @@ class Links:
 
     def _handle(self, data: bytes) -> None:
         for link in link_events(data):
-            if link is None:
+            if link is None:  # The dump is complete.
                 self.is_known = True
                 for gone in [*self._missing_from_dump]:
                     self._forget(gone)

@@ -1,7 +1,8 @@
 """Tells the cluster what becomes of this node's services.
 
-Changes of state go to watchers and the history. Failures also go to the placement, which may move
-the services to another node.
+Changes of state go to watchers and the history. Failures also go to the leader's placement, which
+may move the services to another node. The service's `on_failure` says when: `yield` at the first
+failure, `auto` after several, and `retry` never.
 """
 
 from __future__ import annotations
@@ -78,10 +79,9 @@ class Reports:
                 name, each = self._to_move.popitem()
                 if each.service.config.on_failure == YIELD:
                     await placement.records.service_failed()
-                elif (
-                    await placement.records.give_up(name, has_run=each.has_run)
-                    and not placement.has_better_leader
-                ):
+                    continue
+                others_may_start = await placement.records.give_up(name, has_run=each.has_run)
+                if others_may_start and not placement.has_better_leader:
                     each.unblocks_next.set()
             self._move_wanted = trio.Event()
             await self._move_wanted.wait()

@@ -1,9 +1,14 @@
 """Starts services in order, keeps them running, and stops them in reverse order.
 
-A service that is not ready holds up the later ones, since they may need it. So one that is not
-vital comes last, wherever it is listed. The list of services may change at any time: the services
-that leave it are stopped before the new ones start.
-A service that the guard keeps through a lapse stays running, and the next `run` goes on with it.
+A service that is not ready holds up the later services, since they may need it. So a service that
+is not *vital*, such as the portal, starts last, wherever it is listed. The list of services may
+change at any time: the services that leave it are stopped before the new services start.
+
+If the lease lapses for a moment, the guard leaves virtual IPs and tunnels in place. Such a *kept*
+service stays running, and the next `run` goes on with it.
+
+Two things can delay a start. An *obstacle*, such as an interface that is down, concerns one
+service. A *hold*, such as a pushed configuration that is not installed yet, concerns all.
 
 A *companion* is not in nefia.yaml: a feature adds it to another service. It starts as soon as that
 service runs, and holds up no other. It is not vital, but its failures move the services too.
@@ -77,13 +82,16 @@ class Supervisor:
         """The services that have left `all` and have yet to stop, in the order of their stops."""
         self.lingering: dict[Supervised, float] = {}
         """The services that should be gone and are not, each with the time since when."""
-        self._remains, self._keeps = remains, keeps
+        self._remains = remains
+        self._keeps = keeps
         self._term = 0
         """The term of the tenure while `run` runs, and 0 otherwise."""
         self._until_replaced = trio.CancelScope()
+        """Cancelling this scope makes `run` look at the list of services again."""
         self._pause_reason: str | None = None
         """Set while the workers may take no new task, because a planned stop is to follow."""
         self._all_have_run = False
+        """All vital services have been as the operator wants them at some time in this tenure."""
         self._on_failure = on_failure
         self._health = health
         self._hold = hold
@@ -92,7 +100,8 @@ class Supervisor:
         self._on_state_change = on_state_change
 
     def status(self) -> list[ServiceStatus]:
-        now, names = self._clock.now(), {each.name for each in self.all}
+        now = self._clock.now()
+        names = {each.name for each in self.all}
         leaving = (*self._removed, *self.lingering)
         removed = {each.name: each for each in leaving if each.name not in names}
         return [
@@ -124,12 +133,16 @@ class Supervisor:
         )
 
     def would_block_others(self, each: Supervised) -> bool:
-        """Return True if a reload has put the service before running ones, and it has never run.
+        """Return True if the service has never run, although later services do.
 
-        Its fault is then probably in the configuration, so on another node they would wait for it.
+        A reload has then added it, and its fault is probably in the configuration. On another node
+        it would fail too, and the later services would wait for it.
         """
-        later = self.vital[self.vital.index(each) + 1 :] if each in self.vital else []
-        return not each.has_run and any(other.state is ServiceState.RUNNING for other in later)
+        vital = self.vital
+        if each.has_run or each not in vital:
+            return False
+        later = vital[vital.index(each) + 1 :]
+        return any(other.state is ServiceState.RUNNING for other in later)
 
     @property
     def kept(self) -> list[Supervised]:
@@ -157,7 +170,11 @@ class Supervisor:
         """Like `all_serve`, but a service that was added or restarted counts until it fails."""
         if any(it.failures >= AUTO_FAILURES and not it.is_as_wanted for it in self.companions):
             return False
-        return all(self._serves(e) or (self._all_have_run and not e.failures) for e in self.vital)
+        for each in self.vital:
+            is_excused = self._all_have_run and not each.failures
+            if not (self._serves(each) or is_excused):
+                return False
+        return True
 
     def _serves(self, each: Supervised) -> bool:
         return each.is_as_wanted or self._awaits_jobs(each)
@@ -178,9 +195,10 @@ class Supervisor:
     def want(self, stopped: Container[str]) -> None:
         """Keep exactly the services in `stopped` stopped, as operators have asked."""
         for each in self.all:
-            is_stopped = each.name in stopped or (each.companion_of or each).name in stopped
-            if each.is_wanted == is_stopped:
-                each.is_wanted = not each.is_wanted
+            main = each.companion_of or each
+            is_wanted = each.name not in stopped and main.name not in stopped
+            if each.is_wanted != is_wanted:
+                each.is_wanted = is_wanted
                 each.restart.set()
 
     def restart(self, name: str) -> None:
@@ -260,18 +278,24 @@ class Supervisor:
         return next((other for other in self._outgoing if other.name == each.name), each)
 
     def _stop_seconds(self, each: Supervised) -> float:
-        """A replaced worker's jobs have the old `stop_timeout`, which may be the longer one."""
+        """Return the time limit of a planned stop.
+
+        A replaced worker's jobs still have the old `stop_timeout`, which may be longer.
+        """
         namesakes = (it for it in (each, *self._removed) if it.name == each.name)
         return max(planned_stop_seconds(it.service.config) for it in namesakes)
 
     def _follows_removed_worker(self, each: Supervised) -> bool:
-        """A new worker may be a removed one under another name, and so waits for its jobs."""
+        """Return whether the service must wait for the jobs of a removed worker.
+
+        A new worker waits for all removed workers, since it may be one of them under another name.
+        """
         if each.is_worker and not each.has_run:
             return any(other.may_have_jobs for other in self._removed)
         return self._is_name_taken(each)
 
     def _is_name_taken(self, each: Supervised) -> bool:
-        """Return whether a removed worker still runs under this name, by which the guard goes."""
+        """Return whether a removed worker still runs under this name. The guard goes by names."""
         namesakes = (it for it in self._removed if it.name == each.name and it is not each)
         return any(other.may_have_jobs for other in namesakes)
 
@@ -288,8 +312,10 @@ class Supervisor:
         A service that cannot adopt its new settings is replaced by a new one from `make`. For
         `stopped`, see `want`.
         """
-        before, self.all = {each.name: each for each in self.all}, []
-        started, removed = [], dict(before)
+        before = {each.name: each for each in self.all}
+        self.all = []
+        started = []
+        removed = dict(before)
         for config in sorted(configs, key=lambda config: not config.is_vital):
             each = before.get(config.name)
             if each is not None and each.service.adopt(config):
@@ -302,11 +328,16 @@ class Supervisor:
                     each.restart = before[config.name].restart
                 started.append(each)
             self.all.append(each)
-            self.all += [removed.pop(it.name) for it in before.values() if it.companion_of is each]
+            for companion in before.values():
+                if companion.companion_of is each:
+                    self.all.append(removed.pop(companion.name))
         self._list_changed(started, [*removed.values()])
 
     def add_companion(self, service: Service, of: str, stopped: Container[str]) -> None:
-        """It stays until `remove_companion`, or until the service `of` is replaced."""
+        """Add a companion to the service `of`.
+
+        It stays until `remove_companion`, or until that service is replaced.
+        """
         main = self.find(of)
         each = Supervised(service, since=self._clock.now(), companion_of=main)
         self.all.insert(self.all.index(main) + 1, each)
@@ -344,7 +375,8 @@ class Supervisor:
                 each.restart.set()
 
     async def _refresh(self, each: Supervised) -> None:
-        each.is_stale, restart = False, each.restart
+        each.is_stale = False
+        restart = each.restart
         try:
             if await self._refresh_in_time(each.service):
                 _log.info("service_reloaded", service=each.name)
@@ -382,10 +414,11 @@ class Supervisor:
                         await self._launch(nursery, tenure)
                         await trio.sleep_forever()
         finally:
-            self._term, self._all_have_run = 0, False
+            self._term = 0
+            self._all_have_run = False
 
     async def watch_kept(self, tenure: Tenure) -> None:
-        """Look after the kept services until `run` may. One that has to restart is only stopped."""
+        """Watch the kept services until `run` takes over. They may be stopped, but not started."""
         async with trio.open_nursery() as nursery:
             for each in self.kept:
                 if each in self.all:
@@ -405,10 +438,13 @@ class Supervisor:
 
     def _schedule(self, services: Sequence[Supervised]) -> None:
         for each in services:
-            each.failures, each.error = 0, ""
+            each.failures = 0
+            each.error = ""
             each.has_failed = False
             each.is_in_planned_stop = False
-            each.scope, each.unblocks_next, each.has_run = None, trio.Event(), False
+            each.scope = None
+            each.unblocks_next = trio.Event()
+            each.has_run = False
             if each.companion_of:
                 each.unblocks_next.set()
             if each.is_wanted:
@@ -452,7 +488,7 @@ class Supervisor:
         self._until_replaced.cancel()
 
     async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
-        """Give each service that has no task one, when the earlier services are ready."""
+        """Start a task for each service that has none, once the earlier services are ready."""
         for each in self.all:
             if self._until_replaced.cancel_called:  # The wait below may have ended just before.
                 return
@@ -476,7 +512,8 @@ class Supervisor:
     async def _await_startable(self, each: Supervised, tenure: Tenure) -> None:
         """Wait until the service is wanted, has no obstacle, and waits for no jobs."""
         while True:
-            each.restart, each.is_stale = trio.Event(), False
+            each.restart = trio.Event()
+            each.is_stale = False
             if each.is_wanted and (hold := self._hold()):
                 await self._await_hold(each, tenure, hold)
                 continue
@@ -499,7 +536,8 @@ class Supervisor:
 
     async def _await_hold(self, each: Supervised, tenure: Tenure, hold: str) -> None:
         """Unlike an obstacle, a hold keeps the later services waiting, so that the order stays."""
-        error, each.error = each.error, hold
+        error = each.error
+        each.error = hold
         self._enter(each, ServiceState.WAITING, tenure.term)
         try:
             await sleep(self._clock, HOLD_SECONDS)
@@ -516,7 +554,8 @@ class Supervisor:
     async def _attempt(self, each: Supervised, tenure: Tenure) -> str | None:
         """Try once to start the service. Return the error, or None on success."""
         seconds = each.service.config.start_timeout
-        error, each.check_error = f"not ready within its start_timeout of {seconds:g} s", ""
+        error = f"not ready within its start_timeout of {seconds:g} s"
+        each.check_error = ""
         if each.is_external:
             seconds += GUARD_SECONDS
         with self._clock.deadline_scope(self._clock.now() + seconds):
@@ -628,7 +667,7 @@ class Supervisor:
         self._removed.clear()
 
     async def _stop_as_planned(self, each: Supervised, reason: str) -> None:
-        """A cancellation leaves the mark, since the guard goes on with the stop."""
+        """Stop the service. If cancelled, it stays `is_in_planned_stop`, as the guard goes on."""
         each.is_in_planned_stop = True
         await self._stop(each, reason)
         each.is_in_planned_stop = False
@@ -672,6 +711,7 @@ class Supervisor:
         self._removed = [each for each in self._removed if each.is_kept]
 
     def note_remains(self) -> None:
+        """Update the services' states after `keeps` or `remains` has changed."""
         for each in self.kept:
             if not self._keeps(each.name):
                 if each.scope is not None:
@@ -681,6 +721,7 @@ class Supervisor:
                 self._enter(each, ServiceState.STOPPED, each.term)
         for each in self.all:
             if each.state is ServiceState.STOPPED:
+                # `_enter` turns this into STOPPING if something remains of the service.
                 self._enter(each, ServiceState.STOPPED, each.term)
         for each in [each for each in self.lingering if not self._remains(each.name)]:
             del self.lingering[each]
@@ -696,7 +737,10 @@ class Supervisor:
             self.lingering.setdefault(each, self._clock.now())
             state = ServiceState.STOPPING
         if (each.state, each.term) != (state, term):
-            each.state, each.term, each.since = state, term, self._clock.now()
+            each.state = state
+            each.term = term
+            each.since = self._clock.now()
             _log.info("service_" + state.value, service=each.name, term=term)
-            self._all_have_run |= bool(self._term) and self.all_run
+            if self._term and self.all_run:
+                self._all_have_run = True
             self._on_state_change(each)

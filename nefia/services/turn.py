@@ -1,4 +1,8 @@
-"""What a leader waits for before a tenure may begin (`services.tenure`)."""
+"""What a leader waits for before its tenure may begin, in which it runs the services.
+
+The services of earlier leaders must be gone, the guard must be ready, and the node must not be
+drained. A leader that is about to hand over waits too. `services.tenure` calls these waits.
+"""
 
 from __future__ import annotations
 
@@ -37,14 +41,19 @@ class Turn:
 
     @contextmanager
     def waiting_for(self, reason: str) -> Iterator[None]:
-        before, self.waits_for = self.waits_for, reason
+        before = self.waits_for
+        self.waits_for = reason
         try:
             yield
         finally:
             self.waits_for = before
 
     async def await_previous_tenures(self) -> None:
-        """Wait until the tenures of all earlier leaders are over."""
+        """Wait until the tenures of all earlier leaders are over.
+
+        After a switchover, the old leader has recorded that itself. Otherwise this waits for a
+        proof from the old leader's guard, or until the old services must have been fenced.
+        """
         raft = self._replica.raft
         machine = await self._replica.inherited_state()
         if raft.leader is None:  # The lease has just ended, which cancels this task.

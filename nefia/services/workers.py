@@ -1,4 +1,8 @@
-"""The supervisor's queue workers, as the wait for their jobs sees them (`node.job_wait`)."""
+"""Connects the supervisor's queue workers to `node.job_wait`.
+
+Before a planned stop, the workers may finish their jobs. That can take minutes, so the wait ends
+early if this node stops serving its clients meanwhile. This module detects such an *outage*.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +33,9 @@ class SupervisedWorkers(Workers):
         return self._supervisor.may_have_jobs
 
     def outage(self) -> str:
-        """Nobody is served while a virtual IP or a tunnel is down, whatever its `on_failure` says.
+        """Return why the clients of this node are not served, or "".
 
+        Nobody is served while a virtual IP or a tunnel is down, whatever its `on_failure` says.
         The leader's placement judges the failures of the other services, as it does without a job.
         """
         own = self._members.own
@@ -48,7 +53,11 @@ class SupervisedWorkers(Workers):
         return ""
 
     def _cannot_start_again(self, each: Supervised) -> bool:
-        """systemd starts no gated unit while it waits to stop the guard, as before a reboot."""
+        """Return whether a service with systemd units is down while the daemon shuts down.
+
+        The guard gates these units. systemd does not start them while it waits to stop the
+        guard, as before a reboot.
+        """
         config = each.service.config
         has_units = isinstance(config, ServiceBase) and bool(config.units)
         is_down = each.is_wanted and each.state is not ServiceState.RUNNING

@@ -33,8 +33,9 @@ READY = 0
 """No request has this `seq`."""
 CANNOT_START = "cannot be started"
 """These words follow the program's name in the error of a command that has not run."""
-KILL_SECONDS, KILL_AGAIN_SECONDS = 0.5, 0.02
-"""The time that the previous check of a key gets to die, and the pause between kills."""
+KILL_SECONDS = 0.5
+"""The time that the previous check of a key gets to die."""
+KILL_AGAIN_SECONDS = 0.02
 
 
 class CheckRequest(TypedDict):
@@ -114,8 +115,8 @@ def _runner_for(request: CheckRequest) -> CommandRunner:
     """
     account = find_account(request["user"], request["group"])
     environment = {**environment_for(account), **request["environment"]}
-    switches = os.geteuid() == 0 and (request["user"] or request["group"])
-    return CommandRunner(request["argv"], environment, account if switches else None)
+    switches_account = os.geteuid() == 0 and (request["user"] or request["group"])
+    return CommandRunner(request["argv"], environment, account if switches_account else None)
 
 
 def _reply(seq: int, error: str) -> None:

@@ -12,6 +12,10 @@ guard, and kills a guard that is late (`_kill_if_frozen`):
 * After `Ending` it must confirm the fence (`Fenced`), a quarter of the budget after that was due.
 * Kept services have such a time of their own, at the end of their longer lease.
 * Between tenures it must answer the question for its status within `IDLE_TIMEOUT_SECONDS`.
+
+The *stop budget* is the time between the end of the lease and the start of another leader's
+services. *Kept* services are the virtual IPs and tunnels that the guard leaves in place for a while
+after the lease has lapsed, in case this node resumes its term.
 """
 
 from __future__ import annotations
@@ -109,6 +113,7 @@ class GuardClient:
         self._inherited = {each.name for each in services if each.is_external}
         """The services that an earlier daemon may have run, until a guard confirms their end."""
         self.lease_end = -math.inf
+        """The end of the lease that the guard has acknowledged, or -infinity between tenures."""
         self.no_nftables = ""
         self._configs = services
         self.units = systemd_units.Units(
@@ -129,16 +134,16 @@ class GuardClient:
         self._is_fenced = True
         """False from the beginning of a tenure until the guard sends `Fenced`."""
         self._has_replaced_guard = False
-        """A guard of another version is told to end only once, since its unit may run that one."""
+        """A guard of another version is ended only once, since its unit may start it again."""
         self._stop_budget = 0.0
         self._commitment = ""
         self._fence_peers: Sequence[tuple[str, int]] = ()
         self._until_due: trio.CancelScope | None = None
-        """The scope in which `_kill_if_frozen` sleeps until the earlier of the next two times."""
+        """The scope in which `_kill_if_frozen` sleeps until `_due`."""
         self._message_due = math.inf
         """A guard that has sent no expected message by this time is frozen."""
         self._kept_due = math.inf
-        """The same for the end of the kept services, while there are any."""
+        """A guard that has not ended the kept services by this time is frozen."""
 
     # The `Guard` protocol.
 
@@ -447,6 +452,7 @@ class GuardClient:
             self.on_lease(lease_end)
 
     def _handle_over(self, seq: int, kept: Collection[str]) -> None:
+        """Note that the guard has read request `seq`, and runs nothing but the `kept` services."""
         self.promotions.guard_is_idle(has_demoted_orphans=seq == self._state.awaited_seq)
         if self._state.is_awaited(seq):
             self.started = {name: each for name, each in self.started.items() if name in kept}

@@ -1,7 +1,7 @@
-"""Tells the guard the addresses to which it sends its proof: the other members' Raft ports.
+"""Tells the guard where to send its proof that the services are gone (`node.fence_proofs`).
 
-The guard resolves no names, and the daemon is dead when the proof is sent, so this happens in
-advance.
+The proof goes to the other members' Raft ports. The guard resolves no names, and the daemon is dead
+when the proof is sent, so the daemon gives it the IP addresses in advance.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None
 def _recipients(addresses: Iterable[str], resolver: Resolver) -> list[tuple[str, int]]:
     """Return all known IP addresses, as a member may listen at only one.
 
-    The lanes and the daemon look the names up, so a silent name server holds up nothing here.
+    Only cached answers are used, so a silent name server holds up nothing here.
     """
     found: list[tuple[str, int]] = []
     for address in addresses:

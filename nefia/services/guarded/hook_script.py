@@ -3,6 +3,10 @@
 nefia does not run wg-quick, which is slow with many peers, cannot give a peer its last endpoint,
 and under AppArmor cannot run in the guard's sandbox. The hooks find what wg-quick gives them: its
 variables and functions, a subshell each, and the order of its newest version.
+
+The guard calls the script with a *stage* as its argument: `create`, `post-up`, `pre-down` or
+`post-down`. The script leaves notes in files beside itself. `.port` has the port that the tunnel
+listens on after PostUp, and `.pre-down` says that PreDown has run.
 """
 
 from __future__ import annotations
@@ -81,6 +85,7 @@ def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
     }
 
     def run(how: str, name: str, hooks: tuple[str, ...]) -> list[str]:
+        """Return a line for each hook. `how` is the bash function `must_run` or `may_run`."""
         lines = [hook.replace("%i", config.interface) for hook in hooks]
         # A hook may hold a secret, so messages name it by its number.
         numbered = enumerate(lines, 1)
@@ -120,6 +125,7 @@ def _dns_commands(servers: list[str], domains: list[str]) -> tuple[list[str], li
     if not servers:
         return [], []
     lines = [f"nameserver {each}" for each in servers]
-    lines += [f"search {' '.join(domains)}"] if domains else []
+    if domains:
+        lines.append(f"search {' '.join(domains)}")
     add = f"printf '%s\\n' {join(lines)} | resolvconf -a \"$(dns_name)\" -m 0 -x"
     return [f"{add} || die 'resolvconf failed'"], ['resolvconf -d "$(dns_name)" -f']

@@ -51,7 +51,8 @@ def exists(state_dir: Path) -> bool:
 def may_be_incomplete(state_dir: Path) -> bool:
     """Return True if the last write has failed or was interrupted.
 
-    It leaves its unfinished file, which needs no free block, so even a full disk can tell.
+    Such a write leaves its unfinished file. Creating that file needs no free block, so this works
+    even on a full disk.
     """
     return os.path.lexists(state_dir / _UNFINISHED_NAME)
 
@@ -63,7 +64,8 @@ def read(state_dir: Path) -> list[Promotion]:
         return []
     try:
         with open(files.open_regular(path, os.O_NOFOLLOW), "rb") as file:
-            found, content = os.fstat(file.fileno()), file.read(MAX_BYTES)
+            found = os.fstat(file.fileno())
+            content = file.read(MAX_BYTES)
     except OSError as error:
         raise Unusable(f"{path} cannot be read: {error.strerror}") from None
     try:
@@ -78,7 +80,8 @@ def read(state_dir: Path) -> list[Promotion]:
 
 def write(state_dir: Path, promotions: Sequence[Promotion]) -> None:
     """Replace the file atomically and durably. Only its owner can read it. Raises OSError."""
-    path, unfinished = state_dir / RECORD_NAME, state_dir / _UNFINISHED_NAME
+    path = state_dir / RECORD_NAME
+    unfinished = state_dir / _UNFINISHED_NAME
     try:
         if promotions:
             body = msgspec.json.encode(promotions)

@@ -85,7 +85,8 @@ class Commands:
         Raises ActionFailed unless it exits with 0, and InvalidArgument if the event lacks a value
         for an argument.
         """
-        argv, mask = [rendered_argument(each, event) for each in action.run], self.mask
+        argv = [rendered_argument(each, event) for each in action.run]
+        mask = self.mask
         account = await self._account(action)
         environment = {**environment_for(account), **environment}
         runner = CommandRunner(argv, environment, account, text + b"\n")
@@ -102,7 +103,8 @@ class Commands:
             self._running.discard(runner)
         output = mask.output(runner.output)
         if running.cancelled_caught:
-            lasted, cause = format_duration(action.timeout), cause_of_failure(output)
+            lasted = format_duration(action.timeout)
+            cause = cause_of_failure(output)
             raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {cause}")
         if code != 0:
             raise ActionFailed(f"{argv[0]} failed: {describe_exit(code, output.encode())}")
@@ -126,7 +128,8 @@ class Commands:
     async def _run_in_thread(self, runner: CommandRunner) -> int:
         """Return the exit code. If cancelled, kill the command and wait a while for its end."""
         results: list[Outcome[int]] = []
-        ended, token = trio.Event(), trio.lowlevel.current_trio_token()
+        ended = trio.Event()
+        token = trio.lowlevel.current_trio_token()
 
         def deliver(result: Outcome[int]) -> None:
             results.append(result)
@@ -164,9 +167,7 @@ class Secrets:
         )
 
     def signature(self, content: bytes) -> dict[str, str]:
-        """Return headers with the HMAC-SHA256 of the time, a dot and the body, if there is a
-        key.
-        """
+        """Return headers with the HMAC-SHA256 of "<time>.<body>", if there is a signing key."""
         if not self.signing_key:
             return {}
         now = str(int(time.time()))
@@ -198,7 +199,8 @@ class AlertSender:
 
     async def __aexit__(self, *_: object) -> None:
         if self._client is not None:
-            client, self._client = self._client, None
+            client = self._client
+            self._client = None
             with trio.CancelScope() as closing:
                 closing.cancel()  # Close the connections without waiting for each server.
                 await client.aclose()

@@ -54,8 +54,9 @@ TYPES = {
 }
 """The event's type and severity for each kind of history line. Other kinds are not events."""
 
-MEMORY, CURSOR = f"{OWN_PREFIX}reactor", "history"
-"""The place in the replicated state that holds the number of the last processed line."""
+MEMORY = f"{OWN_PREFIX}reactor"
+CURSOR = "history"
+"""The key below `MEMORY` in the replicated state that has the number of the last processed line."""
 RETRY_SECONDS = 0.5
 BATCH_SECONDS = 0.05
 """The pause between checks: a thousand changes a second may be applied, and few are history."""
@@ -67,8 +68,9 @@ _log = structlog.get_logger()
 
 
 def event_of(line: Event, cluster_id: str) -> HostEvent:
-    """Build a line's event, equal on every node. The id has the term: `recover` may reuse
-    numbers.
+    """Build the event for a line of the history. It is the same on every node.
+
+    Its id includes the term, because line numbers may be reused after `nefia cluster recover`.
     """
     name, severity = TYPES[line.kind]
     event = shown(line)
@@ -111,6 +113,7 @@ def is_news(line: Event) -> bool:
 
 
 def _has_another_event(condition: Coded) -> bool:
+    """Return whether the history also records this fault under a kind of its own."""
     if down := condition.read(ServiceDown):
         return bool(down.error)  # It is a `service_failed`.
     others = MemberUnreachable.code(), NodeUnfit.code(), LogInRepair.code()

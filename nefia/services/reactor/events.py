@@ -132,7 +132,8 @@ def acknowledged(event_id: str) -> str:
 def refused(event_id: str | None, error: NefiaError) -> str:
     again = error.code in RETRYABLE_CODES
     answer = {"code": error.code, "message": error.message, "again": again}
-    if hint := SEND_AGAIN if again else error.hint:
+    hint = SEND_AGAIN if again else error.hint
+    if hint:
         answer["hint"] = hint
     return str(_encode({"error": answer, "id": event_id}), "utf-8")
 

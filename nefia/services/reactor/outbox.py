@@ -1,9 +1,10 @@
 """The outbox: a replicated queue that holds each `exec` and `alert` until it has succeeded.
 
-It is a task queue with leases, attempts and dead letters (docs/guides/queue.md). The leader
-claims separately for each target (see `rules`), so one that hangs or fails blocks no other. An
-action is performed at least once: if the leader dies before it acknowledges the task, its successor
-repeats the action.
+The Reactor's rules fill it. It is a task queue with leases, attempts and dead letters
+(docs/guides/queue.md). A *target* is one action of one rule, such as a webhook, and is stored as
+the task's `host`. The leader claims separately for each target, so a target that hangs or fails
+blocks no other. An action is performed at least once: if the leader dies before it acknowledges
+the task, its successor repeats the action.
 
 `nefia.alerts` has an outbox of its own, in another queue.
 """
@@ -40,7 +41,8 @@ from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState,
 
 WORKERS = 4
 """How many actions of one target run at a time."""
-FIRST_RETRY_MS, MAX_RETRY_MS = 1_000, 60_000
+FIRST_RETRY_MS = 1_000
+MAX_RETRY_MS = 60_000
 FAILURE_PAUSE_SECONDS = 0.1
 """A worker's pause after a failure, so that a backlog for a dead target costs little."""
 LEASE_SECONDS = 15.0
@@ -147,7 +149,8 @@ class Outbox:
 
         while True:
             await free.acquire()
-            nursery.start_soon(work, *await self._next(target))
+            task, held_until = await self._next(target)
+            nursery.start_soon(work, task, held_until)
 
     async def _next(self, target: str) -> tuple[Task, float]:
         """Claim the next task. Return it, and the time until which its lease certainly lasts."""
@@ -177,7 +180,7 @@ class Outbox:
     async def _run_task(self, task: Task, held_until: float) -> None:
         """Perform a task while its lease lasts, and report the outcome."""
         answer: Command = _requeue_command(task)
-        said = False
+        needs_release = True
         held = self._clock.deadline_scope(held_until - MARGIN_SECONDS)
         try:
             with held:
@@ -186,9 +189,9 @@ class Outbox:
                     answer = await self._outcome_of(task)
                     nursery.cancel_scope.cancel()
                 await self._report(answer)
-            said = True
+            needs_release = False
         finally:
-            if not said:
+            if needs_release:
                 await self._release(answer)
         if held.cancelled_caught:
             _log.warning("outbox_task_lost", task=task.id, key=task.key)

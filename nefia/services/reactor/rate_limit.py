@@ -52,6 +52,7 @@ class FrameCounter:
         self.parts = 0
         """The number of frames of the current, unfinished message."""
         self._begun = False
+        """True once the HTTP request has ended, and frames follow."""
         self._rest = b""
         """An incomplete frame header, or the bytes that may begin the end of the request."""
         self._payload_bytes = 0
@@ -66,9 +67,11 @@ class FrameCounter:
             if not end:
                 self._rest = request[1 - len(_END_OF_REQUEST) :]
                 return 0
-        position, count = self._payload_bytes, 0
+        position = self._payload_bytes
+        count = 0
         while (end_of_frame := self._frame(data, position)) is not None:
-            position, count = end_of_frame, count + 1
+            position = end_of_frame
+            count += 1
         self._rest = data[position:]
         self._payload_bytes = max(position - len(data), 0)
         return count
@@ -77,12 +80,15 @@ class FrameCounter:
         """Return the end of the frame at `start`, or None if its header is incomplete."""
         if len(data) < start + 2:
             return None
-        first, second = data[start], data[start + 1]
-        length, begin = second & ~_MASKED, start + 2
+        first = data[start]
+        second = data[start + 1]
+        length = second & ~_MASKED
+        begin = start + 2
         if extended := _LENGTH_BYTES.get(length):
             length = int.from_bytes(data[begin : begin + extended], "big")
             begin += extended
-        begin += _MASK_BYTES if second & _MASKED else 0
+        if second & _MASKED:
+            begin += _MASK_BYTES
         if len(data) < begin:
             return None
         if not first & _CONTROL:

@@ -122,7 +122,8 @@ class Rules:
         if not passed:
             return ()
         # The prefixes differ, or a beacon could suppress a cluster event by using its id first.
-        about = f"{'cluster' if event.is_own else 'event'}:{_digest(event)}"
+        origin = "cluster" if event.is_own else "event"
+        about = f"{origin}:{_digest(event)}"
         return tuple(
             [
                 _task(event, text, rule.name, number, action, f"{about}:{rule.name}:{number}")
@@ -191,14 +192,18 @@ def _severities(match: MatchConfig) -> frozenset[str]:
 
 
 def _test(condition: Condition) -> Test:
-    """Compile a condition. A missing value never matches, and one of another type only `!=`."""
+    """Compile a condition.
+
+    A missing value never matches. A value of another type than the operand matches only `!=`.
+    """
     if condition.number is not None:
         return lambda value: (
             value == condition.operand or (_type(value) is float and value == condition.number)
         )
     if condition.operator == "glob":
         return _glob(str(condition.operand))
-    compare, operand = _COMPARE[condition.operator], condition.operand
+    compare = _COMPARE[condition.operator]
+    operand = condition.operand
     if condition.operator == "!=":
         return lambda value: (
             value is not _MISSING and not (_type(value) == _type(operand) and value == operand)

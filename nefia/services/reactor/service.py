@@ -45,7 +45,7 @@ from nefia.state.commands import PushBeaconEvent, PushClusterEvent, PushTasks
 from nefia.state.records import Task, TasksOutcome, unless_refused
 
 RESTART_KEYS = ("listen", *(key for key in fields_dict(ServiceBase) if key.startswith("check")))
-"""The keys that a running Reactor, or its supervisor, has read once and for all."""
+"""The keys whose change needs a restart, because they are read only when the Reactor starts."""
 
 _log = structlog.get_logger()
 
@@ -75,7 +75,8 @@ class Reactor:
         self.fence()  # Clean up after an interrupted start.
         config = self.config
         try:
-            authenticator, secrets = await load_authenticator(config), await read_secrets(config)
+            authenticator = await load_authenticator(config)
+            secrets = await read_secrets(config)
             sockets = await self._network.listen(config.listen) if config.listen else ()
         except (NefiaError, OSError) as error:
             why = error.message if isinstance(error, NefiaError) else error
@@ -131,11 +132,13 @@ class Reactor:
 
         Raises ServiceFailed, in which case nothing has changed.
         """
-        running, config = self._running, self.config
+        running = self._running
+        config = self.config
         if running is None:
             return
         try:
-            authenticator, secrets = await load_authenticator(config), await read_secrets(config)
+            authenticator = await load_authenticator(config)
+            secrets = await read_secrets(config)
         except NefiaError as error:
             raise ServiceFailed(
                 f"the Reactor {config.name} keeps its previous configuration: {error.message}"
@@ -235,7 +238,8 @@ class ReactorRun:
         secrets: Mapping[AlertConfig, Secrets],
     ) -> None:
         """Switch to a configuration and the contents of its files in one step."""
-        self.listener.config, self.listener.authenticator = config, authenticator
+        self.listener.config = config
+        self.listener.authenticator = authenticator
         self.rules = Rules(config.rules)
         self._env = dict(config.env)
         self._commands.mask = Mask(config.env)
@@ -280,7 +284,7 @@ class ReactorRun:
     # Events.
 
     def sender_over_share(self) -> SenderOverShare | None:
-        """Return a warning for as long as the host that was refused last has no share left."""
+        """Warn while the host that was refused last has used up its share of the state."""
         budget = self._node.replica.applier.machine.budget
         host = self._refused_sender
         if not host or budget.has_share_left(host):

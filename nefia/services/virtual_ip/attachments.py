@@ -1,4 +1,9 @@
-"""Describes the networks in which this node would put its virtual IPs, for its health report."""
+"""Describes the networks in which this node would put its virtual IPs, for its health report.
+
+An `Attachment` lists the networks of this node's own addresses on the interface of a virtual IP.
+The members compare them, to find a node that would use a wrong interface
+(`node.monitors.virtual_ip_networks`).
+"""
 
 from __future__ import annotations
 
@@ -17,20 +22,27 @@ def attachments(
     addresses: Sequence[Address],
     find_link: Callable[[str], int | None],
 ) -> Iterator[Attachment]:
-    """Yield one for each service. `addresses` are all that this machine has."""
+    """Yield an attachment for each service. `addresses` are all addresses of this machine."""
     table = AddressTable(addresses)
     virtual = {config.name: configured(config) for config in configs}
-    ips = {each.ip for each_service in virtual.values() for each in each_service}
-    own = [each for each in addresses if each.ip not in ips and _is_in_network(each)]
+    virtual_ips = {address.ip for of_service in virtual.values() for address in of_service}
+    own = [each for each in addresses if each.ip not in virtual_ips and _is_in_network(each)]
     for config in configs:
-        wanted, problem = virtual[config.name], ""
+        wanted = virtual[config.name]
+        problem = ""
         try:
             links = _links(config, table, find_link)
         except OSError as error:
-            links, problem = set(), printable(str(error), MAX_REASON_CHARACTERS - len("..."))
+            links = set()
+            problem = printable(str(error), MAX_REASON_CHARACTERS - len("..."))
         networks = {(each.network, each.prefix): each for each in own if each.link in links}
-        inside = {key for key, it in networks.items() if any(it.covers(v.ip) for v in wanted)}
-        # All nodes must cut a long list alike.
+        inside = {
+            network
+            for network, address in networks.items()
+            if any(address.covers(virtual_ip.ip) for virtual_ip in wanted)
+        }
+        # All nodes must cut a long list alike. The networks that contain a virtual IP come first,
+        # and IPv4 comes before IPv6.
         kept = sorted(networks, key=lambda key: (key not in inside, len(key[0]), key))
         yield Attachment(
             service=config.name,

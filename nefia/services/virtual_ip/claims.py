@@ -30,12 +30,21 @@ _HEAD_BYTES = 64
 """An IPv6 header, and a neighbour discovery message up to the end of its target."""
 _ARP_OVER_ETHERNET = bytes.fromhex("0001 0800 06 04")
 _ATTACH_FILTER = 26
-_LOAD_WORD, _LOAD_BYTE, _IF_EQUAL, _RETURN = 0x20, 0x30, 0x15, 0x06
-_INTERFACE_INDEX, _LOOPBACK = 0xFFFFF008, 1  # linux/filter.h: SKF_AD_OFF + SKF_AD_IFINDEX
+_LOAD_WORD = 0x20
+_LOAD_BYTE = 0x30
+_IF_EQUAL = 0x15
+_RETURN = 0x06
+_INTERFACE_INDEX = 0xFFFFF008  # linux/filter.h: SKF_AD_OFF + SKF_AD_IFINDEX
+_LOOPBACK = 1
+_NEXT_HEADER_AT = 6
+_ICMP_TYPE_AT = 40
+_ARP_SENDER = slice(14, 18)
+_IPV6_SOURCE = slice(8, 24)
+_ADVERTISED_TARGET = slice(48, 64)
 _NEIGHBOUR_DISCOVERY_ONLY = (
-    (_LOAD_BYTE, 0, 0, 6),
+    (_LOAD_BYTE, 0, 0, _NEXT_HEADER_AT),
     (_IF_EQUAL, 0, 4, ICMPV6),
-    (_LOAD_BYTE, 0, 0, 40),
+    (_LOAD_BYTE, 0, 0, _ICMP_TYPE_AT),
     (_IF_EQUAL, 1, 0, SOLICITATION),
     (_IF_EQUAL, 0, 1, ADVERTISEMENT),
     (_RETURN, 0, 0, _HEAD_BYTES),
@@ -63,10 +72,12 @@ class Claim(NamedTuple):
 def claimed_in(protocol: int, packet: bytes) -> bytes:
     """Return the sender's own address from an ARP or neighbour discovery packet."""
     if protocol == ETH_ARP:
-        return packet[14:18] if packet.startswith(_ARP_OVER_ETHERNET) else b""
+        return packet[_ARP_SENDER] if packet.startswith(_ARP_OVER_ETHERNET) else b""
     if len(packet) < _HEAD_BYTES:
         return b""
-    return packet[48:64] if packet[40] == ADVERTISEMENT else packet[8:24]
+    if packet[_ICMP_TYPE_AT] == ADVERTISEMENT:
+        return packet[_ADVERTISED_TARGET]
+    return packet[_IPV6_SOURCE]
 
 
 async def listen(protocol: int, clock: NodeClock, on_claim: Callable[[Claim], None]) -> None:

@@ -16,7 +16,10 @@ def on_tunnels(services: Sequence[ServiceConfig]) -> set[str]:
 
 
 def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
-    """Yield a clause for each virtual IP without an interface. A tunnel's comes with the tunnel."""
+    """Yield a clause for each virtual IP whose interface is missing.
+
+    A tunnel's interface does not count, since it exists only while the tunnel runs.
+    """
     addresses = [each for each in services if isinstance(each, AddressConfig)]
     if not addresses:
         return
@@ -30,7 +33,9 @@ def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
             for name in filter(None, (service.interface, service.flows_interface)):
                 if name not in tunnels and netlink.find_link(name) is None:
                     yield f"service {service.name}: there is no interface {name}"
-            for address in () if service.interface else configured(service):
+            if service.interface:
+                continue
+            for address in configured(service):  # The interface follows from the address.
                 try:
                     table.link_for(address)
                 except OSError as error:

@@ -1,4 +1,7 @@
-"""Asks the other members whether a hardware address is theirs."""
+"""Asks the other members whether a MAC address is theirs.
+
+When another machine has used a virtual IP, this tells an earlier leader from a stranger.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +17,14 @@ ASK_SECONDS = 1.0
 
 
 class MemberMacs:
-    """Both sides of that request."""
+    """Asks the other members, and answers their questions."""
 
     def __init__(self, node: Node, links: Links) -> None:
         self._node = node
         node.calls.serve(HAS_MAC, lambda peer, mac: links.has(mac))
 
     async def is_member(self, mac: bytes) -> bool | None:
-        """Implements `conflicts.IsMember`."""
+        """Return whether a member has `mac`, or None if an unreachable member might have it."""
         answers: set[bool | None] = set()
 
         async def ask(peer: str) -> None:
