@@ -1,9 +1,17 @@
 """Keeps a daemon's certificate valid: renews it, and takes this node's steps of a CA rotation.
 
-Both only write the node's files, which `reloader` then loads as it does an operator's. One task
-does both, so that they never write at once. Members ask one another through the admin actions in
-`api.certificates`, from feature level 3 on. A certificate that is not valid now is
-replaced by an earlier one, or through `late_renewal`.
+* **Renewal.** When the certificate is due, this node looks for the *holder*, which is the member
+  that has the CA key, and asks it for a successor.
+* **A misdated certificate** has expired, is not valid yet, or is only *provisional*, having been
+  issued without a leader. It is replaced by an earlier certificate, or through `late_renewal`.
+* **CA rotation.** The operator signs a plan. Each node trusts the new CA, switches to its new
+  certificate, and distrusts the old CA. It waits for the others between these steps.
+
+All three only write the node's files, which `reloader` then loads as if an operator had written
+them. One task does all three, so that they never write at once. Members ask one another through the
+admin actions in `api.certificates`, from feature level 3 on.
+
+In a credential's `path`, the first certificate is the node's own, and the last is its CA.
 """
 
 from __future__ import annotations
@@ -92,19 +100,21 @@ class CertificateManager:
         self._node = node
         self._invited = invited
         self._renews = renews
-        self._files, self._node_id = reloader.files, reloader.node_id
+        self._files = reloader.files
+        self._node_id = reloader.node_id
         self._loaded = reloader.credentials
         self._own = progress_of(self._loaded)
         self._issuer = own_ca.own_issuer(self._loaded.certificate, self._loaded.cas)
         self.holder = ""
         """The member that last had the key of this node's CA."""
         self._was_held = False
-        """True once a member has had it. A CA key that never was on a member is not missed."""
+        """True once a holder has been found. A CA key that was always offline needs no warning."""
         self._missed_since = math.inf
         """Since when no member has been found with that key."""
         self._next_search = -math.inf
         self._searched: object = None
-        """The CA and the members at the last search. Any change of them starts another."""
+        """The connected members at the last search for the holder, and whether renewal was due.
+        If either changes, the next search starts at once."""
         self._problem: StatusWarning | None = None
         """Why the latest renewal or step has failed."""
         self._blockers: list[str] = []
@@ -150,7 +160,9 @@ class CertificateManager:
                 await self._renew_if_due()
                 await self._replace_if_misdated()
             else:
-                self._problem, self._missed_since, self._searched = None, math.inf, None
+                self._problem = None
+                self._missed_since = math.inf
+                self._searched = None
         except NefiaError as error:
             self._note_problem(failed, error)
 
@@ -161,20 +173,24 @@ class CertificateManager:
         self._problem = problem
 
     def _refresh(self) -> None:
+        """Adopt the credentials that the reloader has loaded since the last call."""
         if (loaded := self._reloader.credentials) is not self._loaded:
-            self._loaded, self._own = loaded, progress_of(loaded)
+            self._loaded = loaded
+            self._own = progress_of(loaded)
             self._issuer = own_ca.own_issuer(loaded.certificate, loaded.cas)
-            self._problem, self._searched = None, None
+            self._problem = None
+            self._searched = None
 
     def warnings(self) -> list[Remark]:
         found: list[Remark | None] = []
         by_hand = None
         with suppress(NefiaError):
-            found += self._rotation_warning(), self._left_out_warning()
+            found += [self._rotation_warning(), self._left_out_warning()]
             by_hand = self._by_hand_warning()
             if expired := self._late.expired_members():
                 found.append(remarks.MembersExpired(tuple(expired)))
-        found += by_hand or self._problem, self._reloader.credentials.notice(self._clock.now())
+        found.append(by_hand or self._problem)
+        found.append(self._reloader.credentials.notice(self._clock.now()))
         if error := self._clock.error():
             found.append(remarks.ClockOverruled(round(error.total_seconds() / 3600)))
         if self._outside.clock.now() >= self._missed_since + PATIENCE_SECONDS:
@@ -184,7 +200,10 @@ class CertificateManager:
     # The date.
 
     def _is_steady(self) -> bool:
-        """The start counts as a leap, because a machine may boot with a wrong clock."""
+        """Return whether the date has run without a jump for long enough.
+
+        The daemon's start counts as a jump, because a machine may boot with a wrong clock.
+        """
         seconds = min(self._clock.steady_seconds(), self._outside.clock.now() - self._started_at)
         return seconds >= STEADY_TICKS * TICK_SECONDS
 
@@ -243,7 +262,9 @@ class CertificateManager:
         return Reported(await self._outside.in_thread(self._read_report, self._invited()))
 
     def _read_report(self, invited: list[str]) -> Report:
-        credentials, signs_for, pin = self._reloader.in_use, "", ""
+        credentials = self._reloader.in_use
+        signs_for = ""
+        pin = ""
         with suppress(TLSFailed):
             ca = own_ca.parse_certificate(own_ca.load_ca(self._files).certificate)
             signs_for = own_ca.key_of(ca)
@@ -267,7 +288,8 @@ class CertificateManager:
     # Renewal.
 
     async def _renew_if_due(self) -> None:
-        node, loaded = self._node(), self._loaded
+        node = self._node()
+        loaded = self._loaded
         is_due = self._is_due()
         members = self._configuration.ids if self._may_ask else {self._node_id}
         connected = sorted(each for each in members if node.certificate_of(each))
@@ -275,7 +297,8 @@ class CertificateManager:
             return
         lifetime_seconds = own_ca.lifetime_of(loaded.path[0]).total_seconds()
         pause = min(RECHECK_SECONDS, lifetime_seconds / RETRIES_PER_LIFETIME)
-        self._searched, self._next_search = (connected, is_due), self._outside.clock.now() + pause
+        self._searched = (connected, is_due)
+        self._next_search = self._outside.clock.now() + pause
         await self._find_holder(connected)
         if not (is_due and self.holder):
             return
@@ -315,16 +338,21 @@ class CertificateManager:
         await self._reloader.reload(reason)
 
     async def _find_holder(self, connected: list[str]) -> None:
-        previous, is_certain = self.holder, self._may_ask
+        """Set `holder`. The previous holder is asked first."""
+        previous = self.holder
+        is_certain = self._may_ask
         for node_id in sorted(connected, key=lambda each: each != previous):
             try:
                 report = await self._report_of(node_id)
             except NefiaError:
                 soon = self._outside.clock.now() + UNANSWERED_SECONDS
-                self._next_search, is_certain = min(self._next_search, soon), False
+                self._next_search = min(self._next_search, soon)
+                is_certain = False
                 continue
             if report.signs_for == self._own.issuer:
-                self.holder, self._was_held, self._missed_since = node_id, True, math.inf
+                self.holder = node_id
+                self._was_held = True
+                self._missed_since = math.inf
                 return
         self.holder = ""
         is_expected = self._issuer is not None and own_ca.belongs_on_member(self._issuer)
@@ -352,7 +380,8 @@ class CertificateManager:
 
         Unlike a late renewal, this can ask the member itself, and can wait for a leader.
         """
-        node, node_id = self._node(), min(certificate.node_ids, default="")
+        node = self._node()
+        node_id = min(certificate.node_ids, default="")
         if node_id != self._node_id:
             # This node's log may lack a removal, so the leader is asked too.
             view = await node.list_members()
@@ -370,7 +399,8 @@ class CertificateManager:
         current = own_ca.parse_certificate((await self._report_of(node_id)).certificate.encode())
         if own_ca.key_of(current) != certificate.key_fingerprint:
             raise TLSFailed(f"{node_id} uses another key than that of this certificate")
-        # Its report could lie, and a leader that is provisional itself is not enough for it.
+        # The member's report could lie, so the certificate on its connection is checked too. A
+        # provisional certificate is replaced only through `late_renewal`.
         shown = node.certificate_of(node_id)
         if certificate.is_provisional or shown is None or shown.is_provisional:
             raise TLSFailed(f"{node_id} is not connected, or has only a provisional certificate")
@@ -389,11 +419,13 @@ class CertificateManager:
             return
         if self._outside.clock.now() < self._next_late:
             return
-        loaded, found = self._loaded, await self._late.poll()
+        loaded = self._loaded
+        found = await self._late.poll()
         self._next_late = self._outside.clock.now() + LATE_TICKS * TICK_SECONDS
         if not (self._is_misdated() and self._is_steady()):  # The voters' clocks say otherwise.
             return
-        now, first_second = self._clock.now(), self._configuration.not_before(self._node_id)
+        now = self._clock.now()
+        first_second = self._configuration.not_before(self._node_id)
         find = partial(own_ca.fallback, self._files, loaded, now, first_second)
         if earlier := await self._outside.in_thread(find):
             await self._install(loaded.certificate, earlier, "the previous certificate is valid")
@@ -413,13 +445,17 @@ class CertificateManager:
     def _by_hand_warning(self) -> StatusWarning | None:
         """Return a warning if this node's certificate has expired, and will stay so."""
         self._refresh()
-        own, ca, now = self._loaded.path[0], self._loaded.path[-1], self._clock.now()
-        member, plan = self._configuration.get(self._node_id), self._plan()
+        own = self._loaded.path[0]
+        ca = self._loaded.path[-1]
+        now = self._clock.now()
+        member = self._configuration.get(self._node_id)
+        plan = self._plan()
         is_shut_out = isinstance(self._problem, remarks.RenewalRefused)
         if now < self._loaded.expires_at or member is None or is_shut_out:
             return None
         step = plan.next_step(self._node_id, self._own) if plan else None
-        is_rotating, has_ca_ended = step in (Step.TRUST, Step.SWITCH), ca.not_after <= now
+        is_rotating = step in (Step.TRUST, Step.SWITCH)
+        has_ca_ended = ca.not_after <= now
         reasons = (
             (has_ca_ended, "its CA has expired"),
             (not self._issuer, "nefia has not issued it"),
@@ -455,7 +491,8 @@ class CertificateManager:
     def replaced_cas(self) -> list[str]:
         """Return the CAs that the newest rotation replaces, as last known while no node runs."""
         with suppress(NefiaError):
-            self._replaced_cas = plan.replaces if (plan := self._plan()) else []
+            plan = self._plan()
+            self._replaced_cas = plan.replaces if plan else []
         return self._replaced_cas
 
     def _others_in(self, plan: RotationPlan) -> set[str]:
@@ -463,13 +500,21 @@ class CertificateManager:
 
     async def _progress_of(self, node_ids: Iterable[str]) -> dict[str, Progress | None]:
         reports = await self._reports_of(node_ids)
-        return {n: r.progress if isinstance(r, Report) else None for n, r in reports.items()}
+        return {
+            node_id: report.progress if isinstance(report, Report) else None
+            for node_id, report in reports.items()
+        }
 
     async def _follow_others(self, plan: RotationPlan) -> None:
         """Note who has finished the rotation, after this node has."""
         self._unfinished &= self._others_in(plan)
-        found = await self._progress_of(filter(self._node().certificate_of, self._unfinished))
-        self._unfinished -= {n for n, it in found.items() if it and plan.is_finished(n, it)}
+        connected = filter(self._node().certificate_of, self._unfinished)
+        found = await self._progress_of(connected)
+        self._unfinished -= {
+            node_id
+            for node_id, progress in found.items()
+            if progress and plan.is_finished(node_id, progress)
+        }
 
     async def _take(self, plan: RotationPlan, step: Step) -> None:
         """Take the step, unless it has to wait for other members."""
@@ -505,10 +550,12 @@ class CertificateManager:
         """Name the members that cannot connect because the rotation has not certified them."""
         if (statement := self._statements.accepted(ca_rotation.KIND)) is None:
             return None
-        plan, configuration = RotationPlan.decode(statement.body), self._configuration
+        plan = RotationPlan.decode(statement.body)
+        configuration = self._configuration
 
         def is_left_out(member: Member) -> bool:
-            if plan.left_out.get(member.id) == "".join(member.keys[-1:]):
+            newest_key = member.keys[-1] if member.keys else ""
+            if plan.left_out.get(member.id) == newest_key:
                 return True
             # A node that was invited before the rotation may have been added after it.
             invited_s = configuration.not_before(member.id)
@@ -527,7 +574,8 @@ class CertificateManager:
         node = self._node()
         node.replica.require_member()
         self._require_may_ask()
-        configuration, plan = self._configuration, self._plan()
+        configuration = self._configuration
+        plan = self._plan()
         reports = await self._reports_of(configuration.ids)
         members = []
         for member in configuration.members:
@@ -537,7 +585,7 @@ class CertificateManager:
                     id=member.id,
                     address=member.address,
                     voter=member.voter,
-                    key="".join(member.keys[-1:]),
+                    key=member.keys[-1] if member.keys else "",
                     not_before=configuration.not_before(member.id),
                     report=report if isinstance(report, Report) else None,
                     error=None if isinstance(report, Report) else report.message,

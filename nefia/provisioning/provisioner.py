@@ -1,4 +1,4 @@
-"""Wires the protocols of one daemon with mTLS together."""
+"""Wires together what a daemon with mTLS adds: renewals, invitations and configuration pushes."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ from nefia.provisioning.surroundings import Surroundings
 
 
 class Provisioner:
-    """The parts outlive restarts of the node. `node` raises NefiaError while none runs.
+    """Owns those parts, which outlive restarts of the node.
 
-    `config` returns the running configuration. Without `reload` the node takes no part in pushes.
+    `node` returns the running node, and raises NefiaError while there is none. `config` returns
+    the running configuration. Without `reload` the node takes no part in pushes.
     """
 
     def __init__(

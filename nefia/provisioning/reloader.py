@@ -80,7 +80,7 @@ class CredentialsReloader:
         self.in_use = loaded.credentials
         """The same, but only once the existing connections have been replaced too."""
         self.now = outside.utc
-        """Reads the date for the warnings. `certificates` puts a better one in its place."""
+        """Reads the date for the warnings. `certificates` replaces it with `WallClock.now`."""
         self._refused = ""
         self._reloading = trio.Lock()
         self.network = TlsNetwork(inner, loaded, self._plaintext_refusal)
@@ -121,14 +121,16 @@ class CredentialsReloader:
             try:
                 loaded = await self._outside.in_thread(_load, self.files, self.node_id)
             except TLSFailed as error:
-                self._stamp, self._refused = stamp, error.message
+                self._stamp = stamp
+                self._refused = error.message
                 _log.warning(
                     "certificates_refused",
                     reason=error.message,
                     meaning="the previous certificates are still in use",
                 )
                 return
-            self._stamp, self._refused = stamp, ""
+            self._stamp = stamp
+            self._refused = ""
             self.credentials = loaded.credentials
             cut = await self.network.replace(loaded)
             _log.info(

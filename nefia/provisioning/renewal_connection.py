@@ -1,8 +1,8 @@
-"""The renewal connection, on which members talk whatever the dates of their certificates.
+"""The renewal connection, over which a member with an expired certificate can ask for a new one.
 
-It goes to the Raft port and carries one question and its answer. `tls.network` tells it by its ALPN
-protocol and hands it to `serve`, so the mesh never sees a byte of it. Each side still proves a key
-that the CA has certified.
+It goes to the Raft port and carries one question and its answer. `tls.network` recognizes it by its
+ALPN protocol and hands it to `serve`, so Raft never sees a byte of it. The dates of the
+certificates are ignored, but each side still proves a key that the CA has certified.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ Respond = Callable[[x509.Certificate, Question], Awaitable[Answer]]
 async def ask(
     network: TlsNetwork, clock: NodeClock, address: str, question: Question, seconds: float
 ) -> Answered:
-    """Raises the other side's error, PeerUnreachable, and like `TlsNetwork.dial_for_renewal`."""
+    """Ask the member at `address` one question.
+
+    Raises that member's error, PeerUnreachable, and the errors of `TlsNetwork.dial_for_renewal`.
+    """
     try:
         with clock.deadline_scope(clock.now() + seconds):
             stream = await network.dial_for_renewal(address)

@@ -1,4 +1,4 @@
-"""What the protocols use of their machine besides the node. The simulator replaces it."""
+"""The clocks, threads and ports that `provisioning` uses. The simulator replaces them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Surroundings:
-    """The two clocks, the threads in which files are used, and the ports."""
+    """The real machine. `clock` is monotonic, and `utc` is the wall clock."""
 
     def __init__(self, clock: NodeClock, resolver: Resolver | None = None) -> None:
         self.clock = clock

@@ -1,7 +1,9 @@
-"""The date by which a node judges and issues certificates. One reading of one clock may be wrong.
+"""The date by which a node judges and issues certificates.
 
-So the node notes when the date has last leapt, which the monotonic clock reveals, and takes the
-date from the other voters if a majority of them contradicts its own.
+Suppose that this machine's clock jumps a year ahead. The node would think that its certificate has
+expired, and issue certificates that nobody accepts. So it notes when the date has last jumped,
+which the monotonic clock reveals. And if a majority of the voters agrees on another date, the node
+uses that date.
 """
 
 from __future__ import annotations
@@ -21,9 +23,9 @@ class WallClock:
     def __init__(self, outside: Surroundings) -> None:
         self._outside = outside
         self._agreed: float | None = None
-        """The majority's Unix time less the monotonic time, while this machine's clock differs."""
+        """The majority's Unix time minus the monotonic time. None unless `is_overruled`."""
         self._last: float | None = None
-        """The same difference for the latest result of `now`."""
+        """The latest result of `now`, minus the monotonic time. It changes if the date jumps."""
         self._leapt_at = -math.inf
 
     def now(self) -> datetime:
@@ -54,7 +56,9 @@ class WallClock:
 
     def compare(self, times: Sequence[float], majority: int) -> None:
         """Take the voters' Unix times. Nothing changes unless `majority` of them agree."""
-        skew, ordered = CERTIFICATE_CLOCK_SKEW.total_seconds(), sorted(times)
+        skew = CERTIFICATE_CLOCK_SKEW.total_seconds()
+        ordered = sorted(times)
+        # Each pair is the earliest and the latest time of a majority.
         for first, last in zip(ordered, ordered[majority - 1 :], strict=False):
             if last - first <= skew:
                 is_right = first - skew <= self._outside.utc().timestamp() <= last + skew

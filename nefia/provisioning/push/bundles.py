@@ -1,4 +1,9 @@
-"""This node's bundles: on its disk, and on their way to and from other members."""
+"""Stores this node's bundles, and exchanges them with other members.
+
+A *bundle* is one version of `services:` with the services' files, packed for `nefia config push`.
+The operator has signed its digest, so it can be fetched from any member. It may hold secrets, so
+no witness gets it.
+"""
 
 from __future__ import annotations
 
@@ -44,12 +49,14 @@ class Bundles:
         return [peer for peer in sorted(others) if node.certificate_of(peer)]
 
     def may_lead(self, node_id: str) -> bool:
-        """Return whether the member is connected, and a witness by neither report nor certificate.
+        """Return whether the member is connected, and is not a witness.
 
-        The report alone is not enough, since a compromised witness can lie in it.
+        Both its health report and its certificate must say so, since a compromised witness can lie
+        in its report.
         """
         node = self._node()
-        report, certificate = node.member_health.report_of(node_id), node.certificate_of(node_id)
+        report = node.member_health.report_of(node_id)
+        certificate = node.certificate_of(node_id)
         return bool(report and report.may_lead and certificate and certificate.gets_files)
 
     def require_may_lead(self, peer: str) -> None:
@@ -84,7 +91,11 @@ class Bundles:
         )
 
     async def fetch_from(self, peer: str, version: Version) -> bytes:
-        """Raises NotFound or Permission if the member lacks it whole, and like `messages.ask`."""
+        """Fetch a bundle from one member, chunk by chunk.
+
+        Raises NotFound if the member lacks it, Permission if its digest is wrong, and the errors
+        of `messages.ask`.
+        """
         data = b""
         for offset in range(0, MAX_BUNDLE_BYTES + 1, CHUNK_BYTES):
             request = Fetch(version.number, version.digest, offset)

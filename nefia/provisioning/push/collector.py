@@ -1,7 +1,10 @@
-"""Fetches the kept versions that this server lacks, having been down or joined later.
+"""Fetches the earlier versions of the pushed configuration that this server lacks.
 
-That includes the state before the first push, which its sender had overwritten by hand. Other local
-edits stay on the node where they were made.
+Every server keeps the last pushes, so that an operator can roll back. Suppose that this server was
+down during versions 4 and 5. It installs only version 5, and this module fetches version 4.
+
+Version 0 is the state before the first push. Even the sender of that push asks for it, since
+the operator had edited its files in place. Other local edits stay on the node where they were made.
 """
 
 from __future__ import annotations
@@ -28,8 +31,11 @@ _log = structlog.get_logger("nefia.push")
 
 
 class Collector:
-    """`in_force` returns this node's version, and `accepted` the newest statement that it has
-    verified. `node` raises NefiaError while none runs."""
+    """Asks the other servers for their kept versions, and answers their requests.
+
+    `in_force` returns this node's version, and `accepted` the newest signed push that it has
+    verified. `node` raises NefiaError while no node runs.
+    """
 
     def __init__(
         self,
@@ -56,8 +62,12 @@ class Collector:
         while node.node_id not in node.configuration.ids:  # A new node knows no members yet.
             await node.replica.changed.wait()
         while True:
-            self._woken, asked = trio.Event(), set[str]()
-            while not self._woken.is_set() and self._unasked(asked) and await self.collect(asked):
+            self._woken = trio.Event()
+            asked = set[str]()
+            while not self._woken.is_set() and self._unasked(asked):
+                is_lacking = await self.collect(asked)
+                if not is_lacking:
+                    break
                 with self._outside.move_on_after(RETRY_SECONDS):
                     await self._woken.wait()
             await self._woken.wait()
@@ -69,9 +79,9 @@ class Collector:
         return [peer for peer, report in reports.items() if report is None or report.may_lead]
 
     async def collect(self, asked: set[str]) -> bool:
-        """Try the connected servers but those in `asked`, and return whether a version is lacking.
+        """Ask the connected servers that are not in `asked`. Return whether a version is lacking.
 
-        Those that have given all they have are added to `asked`.
+        A server is added to `asked` once it has given all that it has.
         """
         async with self._one_round:
             missing = await self._missing()
@@ -87,11 +97,12 @@ class Collector:
     async def keep_edited_away(self, base: int, state: Bundle | None) -> None:
         """On the sender of a push, keep the `state` that the operator has overwritten by hand.
 
-        Another server's state before the first push is preferred, since it also has the files that
-        no service named yet.
+        `base` is the version that was edited. For version 0, another server's copy is preferred,
+        since it also has the files that no service named yet.
         """
         with suppress(NefiaError):
-            history, on_disk = self._bundles.history(), self._bundles.on_disk
+            history = self._bundles.history()
+            on_disk = self._bundles.on_disk
             if not base:
                 await self.collect(set())
             if state and (base or "0" not in await on_disk(history.by_name)):
@@ -108,7 +119,8 @@ class Collector:
         return {number for number in range(first, newest + 1) if str(number) not in settled}
 
     async def _take_from(self, peer: str, missing: set[int]) -> None:
-        history, on_disk = self._bundles.history(), self._bundles.on_disk
+        history = self._bundles.history()
+        on_disk = self._bundles.on_disk
         for kept in await self._kept_by(peer):
             if kept.number in missing and await on_disk(_is_wanted, history, kept):
                 try:
@@ -119,8 +131,9 @@ class Collector:
         missing &= await self._missing()
 
     async def _kept_by(self, peer: str) -> tuple[Kept, ...]:
-        """nefia 0.2.0 lists no versions, but it has the newest."""
-        calls, newest = self._node().calls, self._accepted()
+        """Return the versions that `peer` keeps. nefia 0.2.0 lists none, but has the newest."""
+        calls = self._node().calls
+        newest = self._accepted()
         if calls.knows(peer, LIST_KEPT):
             return (await calls.ask(peer, LIST_KEPT, ListKept(), FETCH_SECONDS)).versions
         if not calls.knows(peer, CALLS[Fetch]):
@@ -128,7 +141,7 @@ class Collector:
         return (self._bundles.history().kept_of(newest),) if newest else ()
 
     async def answer(self, peer: str, _: ListKept) -> KeptVersions:
-        """Raises Permission."""
+        """List this node's versions, without its local edits. Raises Permission for a witness."""
         self._bundles.require_may_lead(peer)
         named = await self._bundles.on_disk(self._bundles.history().by_name)
         return KeptVersions(tuple(kept for name, kept in named.items() if name.isdigit()))
@@ -141,7 +154,10 @@ def _settled(history: History) -> set[str]:
 
 
 def _is_wanted(history: History, offered: Kept) -> bool:
-    """An unverified copy only fills a gap, so no member can displace what this one has kept."""
+    """Return whether to fetch a version that another member offers.
+
+    An unverified copy only fills a gap, so no member can displace what this node has kept.
+    """
     if offered.cluster_id != history.cluster_id or offered.edit:
         return False
     return str(offered.number) not in history.by_name() or not history.why_unverified(offered)

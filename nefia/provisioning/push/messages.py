@@ -1,4 +1,8 @@
-"""The requests between members during a push, and their answers."""
+"""The requests between members during `nefia config push`, and their answers.
+
+A *bundle* is the packed files of one version, and a *statement* is the operator's signature of it.
+Each request's docstring says what the receiver does. The package's docstring has their order.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Keeps this node's files at the cluster's version, and answers the other members' requests."""
+"""Keeps this node's files at the cluster's version, and answers the other members' requests.
+
+`nefia config push` commits a *statement* to the log: a version's number and digest, signed by the
+operator. This node *accepts* the statement once it has verified the signature. It then fetches the
+*bundle* with the files, writes them and reloads. The version is then *in force*. Until then, this
+node starts no service.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +43,12 @@ from nefia.provisioning.surroundings import Surroundings
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 
-FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 5.0
-AWAIT_SECONDS, VALIDATION_SECONDS = 15.0, 45.0
-"""How long an `Await` waits, and how much longer while an installation is still running."""
+FIRST_RETRY_SECONDS = 0.25
+MAX_RETRY_SECONDS = 5.0
+AWAIT_SECONDS = 15.0
+"""How long an `Await` waits."""
+VALIDATION_SECONDS = 45.0
+"""How much longer it waits if an installation is still running."""
 
 Reload: TypeAlias = Callable[[Callable[[], None]], Awaitable[bool]]
 """Applies nefia.yaml, and returns whether it was valid. It calls its argument as soon as the new
@@ -169,8 +178,9 @@ class Receiver:
         version = version_of(statement)
 
         def release() -> None:
-            """End the hold before the kept services reread their files, which may take long."""
-            self.in_force, self.problem = version, ""
+            """Let services start, before the running services have reread their files."""
+            self.in_force = version
+            self.problem = ""
 
         try:
             data = await self.bundles.obtain(
@@ -178,7 +188,8 @@ class Receiver:
             )
             await self._install(statement, data, release)
         except NefiaError as error:
-            problem = "; ".join(filter(None, (error.message.partition("\n")[0], error.hint)))
+            first_line = error.message.partition("\n")[0]
+            problem = "; ".join(filter(None, (first_line, error.hint)))
             if problem != self.problem:
                 _log.warning("push_not_installed", version=version.number, reason=problem)
             self.problem = problem
@@ -235,7 +246,8 @@ class Receiver:
 
     async def _check(self, peer: str, statement: Statement) -> Answer:
         data = await self.bundles.fetch(version_of(statement), [peer])
-        config, cluster_id = self._config(), self._node().cluster_id
+        config = self._config()
+        cluster_id = self._node().cluster_id
         plan, pushed, lines = await self.bundles.on_disk(self._review, config, data)
         if why := await why_new_units_cannot_run(config, pushed):
             raise InvalidConfiguration(why)
@@ -248,7 +260,8 @@ class Receiver:
     def _review(self, config: Config, data: bytes) -> tuple[PushPlan, Config, list[str]]:
         """Validate a bundle, and return its plan, configuration and diff. Raises NefiaError."""
         self.bundles.store.finish()
-        plan = PushPlan.of(config, bundle := Bundle.decode(data))
+        bundle = Bundle.decode(data)
+        plan = PushPlan.of(config, bundle)
         plan.writes(config)
         loaded, lacking, warnings = plan.validate(config)
         present = PushPlan.present(config, plan)
@@ -273,7 +286,7 @@ class Receiver:
 
     async def _await(self, number: int) -> Answer:
         def is_in_force() -> bool:
-            """A higher number alone may be that of an earlier cluster."""
+            # The number alone is not enough, since it may come from an earlier cluster.
             return self.in_force == self.wanted() and self.in_force.number >= number
 
         for seconds in (AWAIT_SECONDS, VALIDATION_SECONDS):

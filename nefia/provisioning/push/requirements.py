@@ -1,6 +1,7 @@
 """Finds what pushed services need and this machine lacks, although the files are valid.
 
-A leader that lacked it would become ineligible, so the push would cause a failover.
+An example is a program that is not installed, or an interface that does not exist. Such an
+*obstacle* would make a leader ineligible, so the push would cause a failover.
 """
 
 from __future__ import annotations
@@ -22,23 +23,34 @@ from nefia.services.virtual_ip.interfaces import missing_interfaces
 def new_obstacles(
     running: Config, pushed: Config, missing: Sequence[str], edited: Container[Path] = ()
 ) -> list[str]:
-    """Return the obstacles that `pushed` adds. `missing` is what it is `lacking`.
+    """Return the obstacles that `pushed` adds. `missing` is the result of `lacking` for `pushed`.
 
-    An obstacle that the node has already must not block a push that fixes something else. A
-    fault of the `edited` files is new although it is on disk, since the operator edits in place.
+    An obstacle that the node has already must not block a push that fixes something else. But the
+    operator edits files in place, so a fault in the `edited` files is new although it is on disk.
     """
     known = {*lacking(running), *missing_interfaces(running.services)}
-    changed = [s for s in running.services if any(p in edited for p in files_in_keys([s]))]
-    known -= {*problems(changed)}
+    edited_services = [
+        service
+        for service in running.services
+        if any(path in edited for path in files_in_keys([service]))
+    ]
+    known -= {*problems(edited_services)}
     found = [each for each in missing if each not in known]
     # The files may have longer timeouts, but those apply only after a restart.
     if why := why_restart_needed(evolve(running, services=pushed.services)):
         found.append(why)
     hint = "first add the service to this node's file, with its own interface"
-    return found + [f"{e}; {hint}" for e in missing_interfaces(pushed.services) if e not in known]
+    interfaces = [each for each in missing_interfaces(pushed.services) if each not in known]
+    return found + [f"{each}; {hint}" for each in interfaces]
 
 
 async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:
     """Return why this machine could not run a systemd unit that `pushed` adds, or ""."""
-    old, new = ({unit for s in c.services for unit in s.units} for c in (running, pushed))
-    return await why_cannot_run(sorted(new - old)) if new - old else ""
+    added = _units_of(pushed) - _units_of(running)
+    if not added:
+        return ""
+    return await why_cannot_run(sorted(added))
+
+
+def _units_of(config: Config) -> set[str]:
+    return {unit for service in config.services for unit in service.units}

@@ -1,4 +1,11 @@
-"""Takes a push through its steps, on the node where the operator has run the command."""
+"""Takes `nefia config push` through its steps, on the node where the operator has run it.
+
+The command sends a *statement*, which is the operator's signature of the packed files, the
+*bundle*. First `check` has the members validate the bundle and describe the changes. After the
+operator's confirmation, `push` has the servers store the bundle, commits the statement to the log,
+and waits for the installations. The push is noted on disk as *pending* until the commit, so that
+`run` can finish it after a crash.
+"""
 
 from __future__ import annotations
 
@@ -130,12 +137,14 @@ class Sender:
 
     def _older(self, members: Iterable[str]) -> set[str]:
         """Return those of these connected members that run nefia 0.2.0."""
-        node, confirm = self._node(), messages.CALLS[Confirm]
+        node = self._node()
+        confirm = messages.CALLS[Confirm]
         return {it for it in members if it != node.node_id and not node.calls.knows(it, confirm)}
 
     async def _draft(self, statement: Statement, source: Source) -> Draft:
         """Pack the bundle that the command has signed. Raises NefiaError."""
-        in_force, newest = self._receiver.in_force, self._receiver.wanted()
+        in_force = self._receiver.in_force
+        newest = self._receiver.wanted()
         if newest.number and in_force != newest and not (source.force or source.rollback_of):
             problem = self._receiver.why_not_installed()
             raise Conflict(
@@ -148,7 +157,8 @@ class Sender:
         drafted = await self._bundles.on_disk(
             draft, self._config(), self._node().node_id, history, last, source, statement.body
         )
-        new = ["files:"] * drafted.has_file_sets + [f"kind: {each}" for each in drafted.new_kinds]
+        new = ["files:"] if drafted.has_file_sets else []
+        new += [f"kind: {each}" for each in drafted.new_kinds]
         if new and self._node().replica.feature_level < FILE_SETS_LEVEL:
             raise NewerFormat(
                 f"a member runs a version of nefia that does not know {new[0]}", hint=UPGRADE_HINT
@@ -164,7 +174,8 @@ class Sender:
         async with self._one_push:
             await self._receiver.verify(statement, is_check=False)
             drafted = await self._draft(statement, source)
-            base, loaded = self._receiver.in_force, self._receiver.loaded
+            base = self._receiver.in_force
+            loaded = self._receiver.loaded
             arguments = self._config(), self._bundles.history(), base, drafted.data
             earlier = await self._bundles.on_disk(loaded.edited_away, *arguments)
             set_caller(source.user or caller_user())  # The signature covers this name.
@@ -266,7 +277,7 @@ class Sender:
         """Raise NoQuorum unless every majority of the voters has a server that has answered.
 
         Otherwise a server could be elected with the votes of witnesses, and find the files nowhere.
-        A member that has not said whether it is a witness counts as none.
+        A member that has not said whether it is a witness counts as a server.
         """
         node = self._node()
         voters = node.configuration.voters
@@ -305,7 +316,10 @@ class Sender:
         return dict(sorted(answers.items()))
 
     async def _ask_while_connected(self, name: str, request: Request, seconds: float) -> Answer:
-        """A member that has just lost its power would otherwise cost the whole time limit."""
+        """Ask one member, and give up when its connection ends.
+
+        A member that has just lost its power would otherwise cost the whole time limit.
+        """
         answer: Answer | NefiaError = PeerUnreachable("it is not reachable")
 
         async def ask() -> None:
@@ -329,9 +343,14 @@ class Sender:
 
 
 def needed_holders(servers: int, voters: int) -> int:
-    """Return how many servers must store a bundle: a majority of them, and so many that the
-    other voters are no majority. If the witnesses alone are one, that takes all servers."""
-    return max(servers // 2 + 1, min(servers, voters - voters // 2))
+    """Return how many servers must store a bundle.
+
+    That is a majority of the servers, and enough that the remaining voters are no majority. If the
+    witnesses alone are a majority, it takes all servers.
+    """
+    majority_of_servers = servers // 2 + 1
+    in_every_majority = voters - voters // 2
+    return max(majority_of_servers, min(servers, in_every_majority))
 
 
 def _with_files(answers: Answers) -> dict[str, Answer]:
