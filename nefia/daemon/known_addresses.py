@@ -1,4 +1,7 @@
-"""Keeps the addresses of the members' host names fresh, and in a file for the next start."""
+"""Keeps the IP addresses of the members' host names fresh, and in a file for the next start.
+
+With that file, the members find each other even if the name server is down when they start.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ FILE_NAME = "addresses.json"
 FILE_MODE = 0o600
 MAX_FILE_BYTES = 1 << 20
 REFRESH_SECONDS = 10.0
-"""How often the names are looked up, so that status tells before a connection needs them."""
+"""How often the names are looked up, so that status shows a failure before it matters."""
 
 _log = structlog.get_logger("nefia.daemon")
 
@@ -39,11 +42,14 @@ class KnownAddresses:
     def notices(self) -> list[NameLookupFails]:
         """Name the lookups that have stopped working. The node works with their last answers.
 
-        One that never worked may be needless, because `peers` has that member's IP address. If it
-        is needed, the link to the member reports it.
+        A lookup that has never worked is left out, because `peers` may have that member's IP
+        address. If the lookup is needed, the link to the member reports the failure.
         """
-        hosts = filter(self._resolver.known, hosts_of(self._in_use()))
-        return [NameLookupFails(h, why) for h in hosts if (why := self._resolver.problem(h))]
+        return [
+            NameLookupFails(host, problem)
+            for host in hosts_of(self._in_use())
+            if self._resolver.known(host) and (problem := self._resolver.problem(host))
+        ]
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Load the file, report the start, and keep the file up to date until cancelled."""
@@ -71,7 +77,8 @@ class KnownAddresses:
                     reported = error.message
                     await trio.sleep(REFRESH_SECONDS)
                     continue
-                saved, reported = known, ""
+                saved = known
+                reported = ""
             await changed.wait()
 
 
@@ -91,6 +98,7 @@ def read_addresses(state_dir: Path) -> dict[str, list[str]]:
 
 
 def _is_entry(host: str, ips: object) -> bool:
+    """Return whether `host` is a valid host name, and `ips` a list of IP addresses."""
     return (
         hosts_of([f"{host}:1"]) == [host]
         and isinstance(ips, list)

@@ -17,8 +17,8 @@ from typing import Any
 
 MAX_WAITING_BYTES = 1024 * 1024
 HANDOVER_SECONDS = 0.005
-"""Who logs an error gives an idle thread this long, because the process may be killed next. Waiting
-for every line would prolong a failover."""
+"""How long the caller waits for an error to be written, because the process may be killed next.
+Waiting for every line would prolong a failover."""
 EXIT_SECONDS = 1.0
 """How long the process's exit waits for the remaining lines."""
 _STDERR = 2
@@ -57,7 +57,7 @@ class LogWriter:
             self._lines.append(line)
             self._waiting_bytes += len(line)
             self._start_thread()
-            if len(self._lines) == 1:
+            if len(self._lines) == 1:  # The thread was idle.
                 self._changed.notify_all()
                 self.drain(HANDOVER_SECONDS if self._is_error else 0)
 

@@ -27,7 +27,8 @@ from nefia.daemon.http import probes
 from nefia.daemon.http.metrics import Meters
 from nefia.daemon.http.source import QUEUES, Source
 
-MISDIRECTED, UNAVAILABLE = 421, 503
+MISDIRECTED = 421
+UNAVAILABLE = 503
 UNCACHED = {"Cache-Control": "no-store"}
 
 Endpoint = Callable[[Request], Awaitable[Response]]
@@ -55,7 +56,10 @@ def _only_for(hosts: Collection[str], app: ASGIApp) -> ASGIApp:
 
     async def checked(scope: Scope, receive: Receive, send: Send) -> None:
         name = _name_in(Headers(scope=scope).get("host", ""))
-        await (refusal if name and name not in hosts else app)(scope, receive, send)
+        if name and name not in hosts:
+            await refusal(scope, receive, send)
+        else:
+            await app(scope, receive, send)
 
     return checked
 
@@ -63,12 +67,12 @@ def _only_for(hosts: Collection[str], app: ASGIApp) -> ASGIApp:
 def _name_in(host: str) -> str:
     """Return the name in a Host header, or "" if it has an IP address or is empty.
 
-    Load balancers send those, and no other web site can make a browser read the answer to them.
+    Load balancers send such headers. They are safe, because DNS rebinding needs a name.
     """
     name = re.sub(r":\d*\Z", "", host).lower()
     if ip_of(name.removeprefix("[").removesuffix("]")) is not None:
         return ""
-    return re.sub(r"(?<=.)\.\Z", "", name)
+    return re.sub(r"(?<=.)\.\Z", "", name)  # A fully qualified name may end with a dot.
 
 
 async def livez(_: Request) -> Response:
