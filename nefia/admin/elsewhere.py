@@ -1,4 +1,8 @@
-"""Adds to `why` the recorded conditions that a node's own status does not show."""
+"""Adds to `nefia cluster why` the conditions that this node's own status does not show.
+
+For example, only node-2 sees that its disk is nearly full. But the leader records every member's
+faults, warnings and notices in the history, so `why` can report them on any node.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from nefia.api.remarks.faults import ServiceDown, ServiceMissing
 from nefia.api.status import Status
 
 _OF_SERVICES = (ServiceDown.code(), ServiceMissing.code())
-"""`why` asks the leader for its services, which is more recent than any record."""
+"""These are left out, because `why` gets more recent news of the services from the leader."""
 
 
 def recorded_elsewhere(status: Status, conditions: Iterable[Condition]) -> Iterator[Sentence]:
@@ -23,12 +27,14 @@ def recorded_elsewhere(status: Status, conditions: Iterable[Condition]) -> Itera
 
 
 def _is_seen_here(status: Status, condition: Condition) -> bool:
+    """Return whether this node's own status covers the condition."""
     kind = kind_of(condition.code) or Remark
     if kind.scope == "node":
         return condition.node_id == status.node_id
 
     def is_same(own: Coded) -> bool:
-        subjects = (own.data.get(it) == condition.data.get(it) for it in kind.subject_fields)
-        return own.code == condition.code and all(subjects)
+        if own.code != condition.code:
+            return False
+        return all(own.data.get(name) == condition.data.get(name) for name in kind.subject_fields)
 
     return any(map(is_same, status.faults + status.remarks))

@@ -1,7 +1,9 @@
 """Checks JSON values against the declarations in `nefia.api`, and encodes JSON.
 
-msgspec alone decides whether a value fits its type. It decodes nearly all requests into `wire_type`
-in one step. `checked` hands it one parameter after the other, in order to say what is wrong.
+msgspec alone decides whether a value fits its type. Nearly all requests are valid, and it decodes
+them in one step, into the class that `wire_type` makes. But its errors are hard to read. So for a
+rejected request, `checked` converts one parameter after the other, and words the first mistake, as
+in `"limit" must be an integer, not "ten"`.
 """
 
 from __future__ import annotations
@@ -99,6 +101,7 @@ WireSeq: TypeAlias = int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARAC
 @cache
 def wire_type(declared: type[Request[Any]]) -> type[Request[Any]]:
     """Return the subclass that a whole line decodes into: with `action`, `seq` and the options."""
+    # A parameter of the type `X | None` may be left out, but must not be null. So it becomes `X`.
     optional = [
         (each.name, get_args(each.type)[0], None)
         for each in fields(declared)
@@ -121,7 +124,7 @@ def decode_custom(kind: type, value: Any) -> Json | Duration:
     text = _encode(value)
     if isinstance(value, _CONTAINERS) and brackets(text) > MAX_NESTING - LEVELS_ABOVE_JSON:
         raise ValueError("it may have too many levels of arrays and objects")
-    return Json(_copied % text)
+    return Json(_COPY_FORMAT % text)
 
 
 @lru_cache(maxsize=1024)
@@ -134,8 +137,9 @@ def _duration(text: str) -> Duration:
 
 _CONTAINERS = (dict, list)
 
-_copied = b"%b"
-"""Copies bytes that are kept for long, since the encoder's buffer is half as large again."""
+_COPY_FORMAT = b"%b"
+"""`_COPY_FORMAT % data` copies `data` at its exact size. The encoder's result takes up to half as
+much memory again, which matters for a payload that stays in the state."""
 
 
 @cache
@@ -165,10 +169,13 @@ def checked(kind: type[P], raw: Mapping[str, object]) -> P:
 
 
 def _value(name: str, declared: Any, value: object) -> Any:
+    """Convert one parameter to its `declared` type. Raises InvalidArgument."""
     try:
         converted = msgspec.convert(value, declared, dec_hook=_custom)
-        msgspec.json.encode(converted, enc_hook=id)  # Only a `Json` may have lone surrogates.
-        for each in converted if isinstance(converted, list | tuple) else (converted,):
+        # Encoding rejects lone surrogates. A `Json` may have them, so the hook skips its content.
+        msgspec.json.encode(converted, enc_hook=id)
+        items = converted if isinstance(converted, list | tuple) else (converted,)
+        for each in items:
             if isinstance(each, Params):
                 each.check()
     except (msgspec.ValidationError, UnicodeEncodeError, InvalidArgument) as error:
@@ -179,11 +186,11 @@ def _value(name: str, declared: Any, value: object) -> Any:
 
 
 def _custom(kind: type, value: Any) -> Json | Duration:
-    return Json(_copied % json_bytes(value)) if kind is Json else _duration(value)
+    return Json(_COPY_FORMAT % json_bytes(value)) if kind is Json else _duration(value)
 
 
 def _check_parts(name: str, declared: Any, value: object, error: Exception) -> None:
-    """Raise InvalidArgument if a rejected value has the right form, and a mistake within."""
+    """Raise InvalidArgument if the mistake lies within the value, as in one item of a list."""
     while get_origin(declared) in (Annotated, Union, UnionType):
         declared = get_args(declared)[0]
     if isinstance(value, str) and declared is Duration:
@@ -197,7 +204,8 @@ def _check_parts(name: str, declared: Any, value: object, error: Exception) -> N
     elif isinstance(value, dict) and get_origin(declared) is dict:
         of_values = get_args(declared)[1]
         for label, text in value.items():
-            _value(f"{name}.{_value(name, str, label)[:MAX_SHOWN_CHARACTERS]}", of_values, text)
+            shown_label = _value(name, str, label)[:MAX_SHOWN_CHARACTERS]
+            _value(f"{name}.{shown_label}", of_values, text)
     elif isinstance(value, dict) and isinstance(declared, type) and issubclass(declared, Params):
         try:
             checked(declared, value)
@@ -220,7 +228,7 @@ def _wanted(kind: inspect.Type, value: object, error: Exception) -> str:
         case inspect.CollectionType(max_length=most) if isinstance(value, list):
             one = _one(kind.item_type) if isinstance(kind.item_type, inspect.LiteralType) else "one"
             return f"a list of at most {most}" if value else f"a list of at least {one}"
-    return next(filter(None, map(_IN_WORDS.get, type(kind).__mro__)))
+    return next(_IN_WORDS[base] for base in type(kind).__mro__ if base in _IN_WORDS)
 
 
 def _one(kind: inspect.LiteralType) -> str:

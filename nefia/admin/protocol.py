@@ -120,10 +120,12 @@ class LineBuffer:
     def feed(self, data: bytes | bytearray) -> list[bytes | None]:
         *ends, rest = bytes(data).split(b"\n")
         if not (rest or self._begun or self._too_long or len(data) > MAX_LINE_BYTES):
-            return [*ends]
+            return [*ends]  # The usual case: the data consists of whole lines.
         lines = [self._end(ends[0])] if ends else []
-        # A chunk within the limit cannot contain a line that exceeds it.
-        lines += ends[1:] if len(data) <= MAX_LINE_BYTES else map(_whole, ends[1:])
+        if len(data) <= MAX_LINE_BYTES:  # Then no line within the data can be too long.
+            lines += ends[1:]
+        else:
+            lines += map(_whole, ends[1:])
         self._grow(rest)
         return lines
 

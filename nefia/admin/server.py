@@ -8,6 +8,9 @@ connection sends all completed answers at once.
 The cost of a client is bounded. While too many of its requests are unanswered or its answers
 unread, the server stops reading from it. A client that does not read at all is disconnected.
 
+A *claim* is a worker's request for queued tasks. If the worker leaves without reading the answer,
+the server reports the claim as *unread*, so that its tasks are given back (`actions.requeue`).
+
 A client's faults and broken connections are handled here. Any exception from the handler other than
 a `NefiaError` is a bug, and stops the daemon.
 """
@@ -82,15 +85,21 @@ reading their results."""
 MAX_UNSENT_BYTES_OF_ALL = 256 << 20
 """The limit on unsent answers and unparsed lines of all clients. Above it, the client that has the
 most is disconnected."""
-FULL_BUFFERS_LIMIT_BYTES, LEAST_BUFFERS_LIMIT_BYTES = 512 << 20, 64 << 20
-"""Between these two state limits, the limits for all clients shrink with the state limit."""
+FULL_BUFFERS_LIMIT_BYTES = 512 << 20
+"""With a smaller `state_limit` than this, the limits for all clients shrink in proportion."""
+LEAST_BUFFERS_LIMIT_BYTES = 64 << 20
+"""Below this `state_limit`, they shrink no further."""
 ROUND_BYTES = 128 << 10
 """The bytes of requests that are parsed in one round of the event loop, for all clients together,
-so that heartbeats get through in between."""
-LINE_COST_BYTES, BAD_LINE_COST_BYTES = 256, 8 << 10
-"""What a line costs of `ROUND_BYTES` in addition to its length. Explaining a bad line is slow."""
-CHUNK_COST_BYTES, TASK_COST_BYTES = 16 << 10, 1 << 10
-"""What a full read from the socket, and starting or ending a task, cost of `ROUND_BYTES`."""
+so that heartbeats get through in between. The four costs below are charged to it too."""
+LINE_COST_BYTES = 256
+"""The cost of a line, in addition to its length."""
+BAD_LINE_COST_BYTES = 8 << 10
+"""The cost of explaining what is wrong with a line."""
+CHUNK_COST_BYTES = 16 << 10
+"""The cost of a full read from the socket."""
+TASK_COST_BYTES = 1 << 10
+"""The cost of starting or ending a task."""
 READ_CHUNK_BYTES = 64 << 10
 SEND_CHUNK_BYTES = 256 << 10
 SEND_TIMEOUT_SECONDS = 30.0
@@ -264,16 +273,21 @@ class _Connection:
         self._unparsed_bytes = 0
         """The bytes of a line that is incomplete, or complete and waiting to be parsed."""
         self._waiting = 0
+        """The number of claims that wait for a task."""
         self._newest_claim: AdminRequest | None = None
         """The claim that the last answer was for, if any."""
         self._lines_out = bytearray()
         self._answered = 0
         """The number of lines in `_lines_out`. Each of them counts as in flight."""
         self._sending_bytes = 0
+        """The bytes that `_write` has taken from `_lines_out`, and has yet to send."""
         self._read_all = False
         self._room = trio.Event()
+        """Wakes the reader, which waits while the client is at a limit."""
         self._work = trio.Event()
+        """Wakes the writer."""
         self._sent = trio.Event()
+        """Set, and replaced, whenever answers have gone into the socket."""
 
     async def run(self) -> None:
         set_caller(_user_of(self._stream))
@@ -321,8 +335,10 @@ class _Connection:
             await self._work.wait()
             self._send_now()
             self._work = trio.Event()
-            lines, answered = self._lines_out, self._answered
-            self._lines_out, self._answered = bytearray(), 0
+            lines = self._lines_out
+            answered = self._answered
+            self._lines_out = bytearray()
+            self._answered = 0
             if not await self._send(lines):
                 return
             self._mark_sent(answered)
@@ -335,8 +351,7 @@ class _Connection:
             self._handle(request)
 
     async def _disconnect_fairly(self, *, unread: bool = False) -> None:
-        """Disconnect within the shared budget, since many clients with many tasks may leave at
-        once."""
+        """Disconnect within the shared budget, since many busy clients may leave at once."""
         self._discard(unread=unread)  # First, so that tasks claimed meanwhile are requeued.
         await self._clients.lines.spend(self._in_flight * TASK_COST_BYTES)
         self._disconnect()
@@ -364,7 +379,8 @@ class _Connection:
 
     def _propose_changes(self) -> None:
         if self._changes and self._propose:
-            changes, self._changes = self._changes, []
+            changes = self._changes
+            self._changes = []
             self._propose(changes, self._reply_all)
 
     def _is_full(self) -> bool:
@@ -419,9 +435,7 @@ class _Connection:
         self._nursery.start_soon(counted)
 
     async def _answer_read(self, answer: Callable[[], Awaitable[None]]) -> None:
-        """Perform a read. Its answer can be large, so the next waits until the client has taken
-        it.
-        """
+        """Perform a read, and keep its slot until the client has taken most of its answers."""
         async with self._reads:
             await answer()
             while self.unsent_bytes > MAX_UNREAD_BYTES:
@@ -458,7 +472,8 @@ class _Connection:
 
     def _reply_all(self, results: Answers) -> None:
         """Answer with the results of `_propose`, except for the changes that must be forwarded."""
-        answers, answered_bytes = [], 0
+        answers = []
+        answered_bytes = 0
         for answer in results:
             request, result = answer
             if request.forward:
@@ -495,7 +510,7 @@ class _Connection:
         self._answered += count
         if self._answered == self._in_flight or (count > 1 and not self._sending_bytes):
             self._send_now()  # There is nothing to batch with, or this is a batch already.
-        elif self._answered == count:
+        elif self._answered == count:  # These are the first lines that wait.
             self._work.set()
         unsent_bytes = len(self._lines_out) + self._sending_bytes
         if unsent_bytes > MAX_UNSENT_BYTES:
@@ -509,7 +524,8 @@ class _Connection:
             # The rest is never empty, since a plain socket holds nothing back.
             self._lines_out[:] = send_now(self._stream, bytes(self._lines_out)) or b""
         if not self._lines_out:
-            answered, self._answered = self._answered, 0
+            answered = self._answered
+            self._answered = 0
             self._mark_sent(answered)
         if self._lines_out or self._read_all:
             self._work.set()
@@ -554,7 +570,8 @@ class _Connection:
             self._clients.unread(self._newest_claim)
             self._newest_claim = None
         self._is_disconnected = True
-        self._lines, self._lines_out = LineBuffer(), bytearray()
+        self._lines = LineBuffer()
+        self._lines_out = bytearray()
 
 
 def is_one_command(request: AdminRequest) -> bool:

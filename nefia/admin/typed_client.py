@@ -178,7 +178,8 @@ class Client:
                 with AdminClient(self.socket) as client:
                     return client.ask(request, timeout=seconds, request_id=request_id, forward=True)
             except (*TRANSIENT, Overloaded) as error:
-                may_have_happened |= error.changed is not False and not request.reads_only
+                if error.changed is not False and not request.reads_only:  # True or "unknown"
+                    may_have_happened = True
                 seconds = deadline - time.monotonic() - RETRY_SECONDS
                 if seconds < RETRY_SECONDS or isinstance(error, Overloaded):
                     # The last attempt may have changed nothing though an earlier one has.

@@ -34,7 +34,7 @@ class _Instants(dict[int, str]):
 
 
 _task: Callable[..., Any] = defstruct("Task", [each.name for each in fields(queue.Task)], gc=False)
-"""Stands in for a `queue.Task` that is only encoded. That dataclass takes ten times as long."""
+"""A struct with the fields of `queue.Task`. It gives the same JSON, and is ten times as quick."""
 
 
 class Views:
@@ -83,14 +83,15 @@ class Views:
         return shown
 
     def pushed(self, tasks: tuple[Task, ...]) -> list[Any]:
-        """Convert the tasks of one push, to their ids and states only if they are too large."""
+        """Convert the tasks of one push. If they exceed one answer, give only ids and states."""
         whole = self.tasks(tasks)
         if len(json_bytes(whole)) <= MAX_ANSWER_BYTES:
             return whole
         return [queue.PushedTask(task.id, task.state) for task in whole]
 
     def stats(self, stats: QueueStats, rates: QueueRates) -> queue.QueueCounts:
-        oldest_ms, ready_ms = stats.oldest_pending_ms, stats.oldest_ready_ms
+        oldest_ms = stats.oldest_pending_ms
+        ready_ms = stats.oldest_ready_ms
         per_minute = (rates.pushed, rates.claimed, rates.completed, rates.failed)
         return queue.QueueCounts(
             pending=stats.pending,

@@ -155,7 +155,8 @@ def _removed(status: Status) -> Iterator[str]:
 
 
 def _leading(status: Status) -> Sentences:
-    node, evidence = status.node_id, status.evidence
+    node = status.node_id
+    evidence = status.evidence
     left_ms = evidence.lease_left_ms
     if left_ms is not None and left_ms > 0:
         yield f"{node} is the leader.{_service_summary(status.services)}"
@@ -193,7 +194,7 @@ def _following(status: Status, leader_services: LeaderServices) -> Sentences:
 
 
 def _readiness(status: Status) -> str:
-    """A follower can take over only if a majority is left without the leader."""
+    """Say whether this follower could take over, which needs a majority without the leader."""
     node = status.node_id
     reached = _reached(status)
     voters = status.evidence.voters
@@ -209,7 +210,9 @@ def _readiness(status: Status) -> str:
 
 
 def _leaderless(status: Status) -> Sentences:
-    node, evidence, heard_ms = status.node_id, status.evidence, status.last_contact_ms
+    node = status.node_id
+    evidence = status.evidence
+    heard_ms = status.last_contact_ms
     since = "since it started" if heard_ms is None else f"for {rough_duration(heard_ms)}"
     # The node may be alone in a network partition while a majority runs the services.
     services = "The services may be down: " if status.services else ""
@@ -286,7 +289,9 @@ def _votes(status: Status) -> Iterator[str]:
     election = status.evidence.election
     if election is None:
         return
-    granted, refused, silent = election.granted, election.refused, election.silent
+    granted = election.granted
+    refused = election.refused
+    silent = election.silent
     yield (
         f"It has {len(granted)} of the {status.evidence.quorum} {election.kind}s that it "
         f"needs (granted: {_listed(granted)}; refused: {_listed(refused)}; no answer: "
@@ -306,7 +311,8 @@ def _votes(status: Status) -> Iterator[str]:
 def _obstacles(status: Status) -> Sentences:
     """Yield the reasons why this node should not, or could not, win an election."""
     evidence = status.evidence
-    node, voters = status.node_id, evidence.voters
+    node = status.node_id
+    voters = evidence.voters
     # A node whose corrupt log has lost the list of members does not know whether it votes.
     if node not in voters and (voters or not evidence.healing):
         yield f"{node} is a learner: it receives the log, but cannot vote or lead yet."
@@ -357,7 +363,8 @@ def _not_eligible(status: Status) -> str:
 def _corrupt_log(status: Status) -> Iterator[str]:
     """Yield what this node's log has lost, and which nodes can restore it."""
     evidence = status.evidence
-    node, lost = status.node_id, evidence.healing
+    node = status.node_id
+    lost = evidence.healing
     if lost is None or (lost.first == 1 and _lacks_snapshot(status)):
         return
     others = [voter for voter in evidence.voters if voter != node]
@@ -393,10 +400,12 @@ def _lacks_snapshot(status: Status) -> bool:
 
 def _repair_progress(status: Status) -> Iterator[str]:
     """Yield what this node needs, what each member has, and what to do if none can help."""
-    node, repair = status.node_id, status.evidence.repair
+    node = status.node_id
+    repair = status.evidence.repair
     if repair is None:
         return
-    wanted, members = repair.wanted_index or 0, repair.members
+    wanted = repair.wanted_index or 0
+    members = repair.members
     if repair.lacks_snapshot:
         last = status.last_index
         kept = f"Its log is kept, with entries {wanted + 1} to {last}. " if last > wanted else ""
@@ -436,7 +445,9 @@ def _member_data(member: SnapshotOffer) -> str:
         return f"{name} is sending a snapshot."
     if member.problem:
         return _sentence(f"{name} sends no snapshot: {member.problem}")
-    reach, first, last = member.state_index or 0, member.first_index or 0, member.last_index or 0
+    reach = member.state_index or 0
+    first = member.first_index or 0
+    last = member.last_index or 0
     if reach >= last:
         return f"{name} has everything up to entry {reach}." if reach else f"{name} has nothing."
     snapshot = f"only a snapshot of entry {reach}" if reach else "no intact snapshot"

@@ -276,8 +276,11 @@ class Worker:
     def _report(
         self, answer: Callable[..., Task], lease: Lease, patience: float | None = None
     ) -> None:
-        """Report a result. A full state is retried only for `patience` seconds, or else for one
-        lease, since it gets space only when tasks finish."""
+        """Send a task's result or error, with retries.
+
+        If the state is full, retry only for `patience` seconds, by default for one lease. The
+        state gets room only when tasks finish, so all workers could otherwise wait for ever.
+        """
         full_until = _now() + (patience or self._lease_seconds)
         self._retry(answer, lambda: lease.held or not self._stopping, full_until)
 
@@ -289,9 +292,7 @@ class Worker:
             lease._until = 0.0
 
     def _extend(self, task: Task, lease: Lease, go_on: Callable[[], bool]) -> None:
-        """Extend the lease, and repeat that if the answer came so late that the lease has
-        expired.
-        """
+        """Extend the lease. If it has expired by the time of the answer, extend it again."""
         while True:
             asked_at = _now()
             self._retry(lambda request_id: self._client.extend(task, self._lease_seconds), go_on)

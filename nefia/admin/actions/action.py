@@ -1,4 +1,14 @@
-"""Binds the actions that `nefia.api` declares to the methods that perform them."""
+"""Binds the actions that `nefia.api` declares to the methods that perform them.
+
+A *declaration* is the class of a request, such as `QueueAck`. There are two ways to bind it:
+
+* `@performs` is for an async method that takes the request and returns the result.
+* `@proposes` is for a method that only builds one command for the log. Such actions need no Trio
+  task, and are proposed in batches. A *view* then turns the command's outcome into the result.
+
+`Declared` and `Binder` exist only so that mypy checks each method against its declaration. In their
+types, `Q` is the request, and `R` or `S` is the result.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +48,8 @@ MakeCommand: TypeAlias = Callable[[Any, AdminRequest], Command]
 class Action:
     """One action. It has either `perform`, or `command` and `view`.
 
-    `perform` and `command` take the object of handlers first, and raise NefiaError.
+    The first argument of `perform` and `command` is the object whose method was bound. Both raise
+    NefiaError.
     """
 
     declared: type[Request[Any]]
@@ -105,5 +116,6 @@ def _request_type(declared: type) -> type[Request[Any]]:
 
 def actions_of(handlers: type) -> tuple[Action, ...]:
     """Return the actions that a class binds, in order."""
+    # `proposes` replaces a method with its action, and `performs` attaches the action to it.
     members = (getattr(each, "action", each) for each in vars(handlers).values())
     return tuple(each for each in members if isinstance(each, Action))

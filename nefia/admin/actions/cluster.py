@@ -102,10 +102,12 @@ class ClusterActions:
 
     @performs(api.Init)
     async def init(self, request: api.Init) -> api.Founded:
-        confirmed = await self._node.duplicates.confirm() if request.force else ""
-        return api.Founded(
-            confirmed or await self._node.bootstrapper.bootstrap(force=request.force)
-        )
+        if request.force:
+            # A cluster that yields to a duplicate is told to run its services after all.
+            cluster_id = await self._node.duplicates.confirm()
+            if cluster_id:
+                return api.Founded(cluster_id)
+        return api.Founded(await self._node.bootstrapper.bootstrap(force=request.force))
 
     @performs(api.Invite)
     async def invite(self, request: api.Invite) -> Invited:

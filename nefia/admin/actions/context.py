@@ -51,7 +51,8 @@ _MAY_TAKE_RIGHTS = (
     StartLifetimes,
     MovePerson,
 )
-"""The commands that can take away what a restore would give back."""
+"""The commands that can take access away from a person or a device. A restore checks which access
+it would give back, so these commands must not come between that check and its last step."""
 
 _log = structlog.get_logger()
 
@@ -100,13 +101,20 @@ def to_forward(request: AdminRequest, **changed: str) -> dict[str, object]:
 
     The values stay encoded while they wait, since decoded JSON can take twenty times the memory.
     """
-    given = request.raw.items()
-    passed = {name: Raw(json_bytes(v)) for name, v in given if name not in ("seq", "forward")}
+    passed = {
+        name: Raw(json_bytes(value))
+        for name, value in request.raw.items()
+        if name not in ("seq", "forward")
+    }
     return {**passed, **changed}
 
 
 def log_request(request: Request[Any]) -> None:
     """Log an operator's change with its parameters and its caller."""
     unlogged = {"seq", *request.options.__struct_fields__}
-    given = {k: v for k, v in asdict(request).items() if k not in unlogged and v not in ("", None)}
+    given = {
+        name: value
+        for name, value in asdict(request).items()
+        if name not in unlogged and value not in ("", None)
+    }
     _log.info("change_asked", action=request.action, by=describe_caller("this node"), **given)

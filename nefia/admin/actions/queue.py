@@ -1,4 +1,10 @@
-"""The actions on the task queue."""
+"""The actions on the task queue.
+
+Most of them build one command. Some commands have a newer form, which is used only once all voters
+know it. A *claim* leases tasks to a worker, and may wait for them. Each sending of a claim is a
+*delivery* with a random name, by which its tasks are given back if the worker never gets the answer
+(`requeue`).
+"""
 
 from __future__ import annotations
 
@@ -111,6 +117,7 @@ class QueueActions:
         self.requeue = requeue
         starts = count()
         self._rotations = lru_cache(MAX_ROTATIONS)(lambda *hosts: count(next(starts)))
+        """Returns a host's counter, which is its position in the round robin over the queues."""
         self._statistics = YieldBudget(0)
         self._one_long_answer = trio.Lock()
         """Bounds the memory that unfinished statistics take."""
@@ -169,7 +176,9 @@ class QueueActions:
             try:
                 return await self._claim_here(request, deadline)
             except (NotLeader, NoLeader, OutcomeUnknown) as error:
-                if not request.forward or (not remaining and not isinstance(error, NotLeader)):
+                if not request.forward:
+                    raise
+                if not remaining and not isinstance(error, NotLeader):
                     raise
             wait = f"{int(remaining * 1000)}ms"
             delivery = self.delivery_of(request)
@@ -242,7 +251,7 @@ class QueueActions:
         return kind(request.id, request.token, request.error, pause_ms)
 
     def _is_long(self, text_bytes: int) -> bool:
-        """Return True for a text that must leave room for other tasks, if all voters know that."""
+        """Return whether to use the command for a long text, which leaves room for other tasks."""
         return (
             text_bytes > SHORT_TEXT_BYTES
             and self._node.replica.feature_level >= AckWithLongResult.level
@@ -306,7 +315,8 @@ class QueueActions:
             name: views.stats(stats, machine.queue_rates(name))
             for name, stats in islice(found.items(), limit)
         }
-        return page, max(page) if len(found) > len(page) else None
+        next_cursor = max(page) if len(found) > len(page) else None
+        return page, next_cursor
 
     async def _all_stats(self, cursor: str) -> _StatsPage:
         """Collect as many queues as fit into one answer, and let other tasks run between pages."""

@@ -67,22 +67,29 @@ def forward_all(
     lines: list[bytes] = []
     request_ids: list[str] = []
     weight = 0
-    for end, request in enumerate(requests, 1):
-        line, added = request.line, new_request_id(request)
+    for number, request in enumerate(requests, 1):
+        line = request.line
+        added = new_request_id(request)
         if request.action == QueueClaim.action:
-            if not request.delivery:  # Only now does it have a request id.
+            if not request.delivery:  # A delivery needs the request id that was just made.
                 request = with_delivery(replace(request, **added))
             added |= queue.delivery_of(request)
-        if added:  # Of two fields with one name, the later counts.
-            line = b"%b,%b" % (line.rstrip()[:-1], json_bytes(added)[1:])
+        if added:
+            # Join the two JSON objects as text. Of two fields with one name, the later counts.
+            without_closing_brace = line.rstrip()[:-1]
+            without_opening_brace = json_bytes(added)[1:]
+            line = b"%b,%b" % (without_closing_brace, without_opening_brace)
         batch.append(request)
         lines.append(line)
         request_ids.append(added.get("request_id", request.request_id))
         weight += 1 if request.action == QueuePush.action else LARGE_LINES
-        if weight >= MAX_BATCH_LINES or end == len(requests):
+        if weight >= MAX_BATCH_LINES or number == len(requests):
             answer = partial(_answer, batch, reply, queue.requeue)
             forwarder.forward_changes(Forwarded(user, lines), request_ids, client, answer)
-            batch, lines, request_ids, weight = [], [], [], 0
+            batch = []
+            lines = []
+            request_ids = []
+            weight = 0
 
 
 def _answer(

@@ -34,7 +34,7 @@ MAX_PENDING_CLAIMS = 4096
 TRIES = 10
 RETRY_SECONDS = 0.5
 _BELOW_LEVEL_4 = (NewerFormat.code, InvalidArgument.code)
-"""The answers of a leader with this version, and of an older one."""
+"""The errors for a release below level 4: from a leader of this version, and from an older one."""
 
 _log = structlog.get_logger()
 
