@@ -14,8 +14,6 @@ from nefia.base.errors import InvalidArgument
 from nefia.base.text import quoted
 
 DEFAULT_DOMAIN = "vpn.internal"
-SERVICE_SUFFIX = ":dns"
-"""No name in nefia.yaml has a colon."""
 
 # The state enforces these too, so they may change only with a new feature level.
 MAX_ADDRESSES = 4
@@ -30,7 +28,7 @@ Addresses: TypeAlias = Annotated[tuple[str, ...], Meta(max_length=MAX_ADDRESSES)
 
 def service_name(tunnel: str) -> str:
     """Return the name of a tunnel's name server among the services."""
-    return tunnel + SERVICE_SUFFIX
+    return f"{tunnel}:dns"  # No name in nefia.yaml has a colon.
 
 
 def parse_name(text: str) -> str:

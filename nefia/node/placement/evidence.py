@@ -85,6 +85,7 @@ class Evidence:
             failure=failure.cause if failure else None,
             is_only_slow=failure is not None and failure.is_only_slow,
             to_move=frozenset(self._records.to_move),
+            companions=self._records.companions,
             has_yielded=self._records.has_yielded,
             onward=self._onward(),
         )

@@ -101,6 +101,8 @@ class Picture:
     """True if that failure is a disk that works, but more slowly than a majority's."""
     to_move: frozenset[str] = frozenset()
     """The services with `on_failure: auto` that keep failing on this leader."""
+    companions: frozenset[str] = frozenset()
+    """The services that only accompany another one, as a name server does its tunnel."""
     has_yielded: bool = False
     """True if a service with `on_failure: yield` has failed here since all services last ran."""
     onward: str = ""

@@ -137,6 +137,13 @@ class PlacementRecords:
         noted = self._noted.get(node_id, committed)
         return noted if noted.at_ms > committed.at_ms else committed
 
+    @property
+    def companions(self) -> frozenset[str]:
+        """As in `Picture`. They are not in nefia.yaml, so no member's list of services has them."""
+        tunnels_with_dns = self.replica.applier.machine.tunnels.of(TunnelDns).records
+        services = self.health.placement.services
+        return frozenset(dns.service_name(each) for each in tunnels_with_dns if each in services)
+
     # Writing.
 
     async def write(self, *commands: Remember) -> None:
@@ -257,16 +264,9 @@ class PlacementRecords:
         own = self.health.own
         placement = self.health.placement
         is_recorded = own.may_lead and own.services == placement.services
-        removed = sorted(placement.stopped - {*own.services, *self._name_servers()})
+        removed = sorted(placement.stopped - {*own.services, *self.companions})
         if is_recorded and removed:
             await self.write(*(Remember(STOPPED, name, "") for name in removed))
-
-    def _name_servers(self) -> list[str]:
-        """Return the services that answer DNS. The state has them, and no recorded list."""
-        tunnels = self.replica.applier.machine.tunnels.of(TunnelDns).records
-        return [
-            dns.service_name(each) for each in tunnels if each in self.health.placement.services
-        ]
 
     # Failed checks.
 
@@ -377,8 +377,8 @@ class PlacementRecords:
             self.to_move = set()
             self.has_yielded = False
         for name, attempts in health.placement.attempts.items():
-            is_removed = name not in (*health.placement.services, *health.own.services)
-            if is_removed and name not in self._name_servers():
+            existing = {*health.placement.services, *health.own.services, *self.companions}
+            if name not in existing:
                 await self.write(Attempts().stored_for(name))
             elif self._has_worked_for_long(name):
                 # Nothing shows that those nodes are repaired, so they must not preempt this one.

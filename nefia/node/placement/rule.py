@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import math
 
-from nefia.api import dns
 from nefia.api.remarks import Cause, causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks, successor_among
@@ -258,14 +257,15 @@ def _is_worth_trying(picture: Picture, voter: Voter) -> bool:
     is_suspect_for_recent_strike = voter.strikes.suspect_until_ms > picture.now_ms
     if picture.has_yielded and not is_suspect_for_recent_strike:
         return True
-    here = picture.leader.given_up
-    there = voter.given_up
-    if not all(name.endswith(dns.SERVICE_SUFFIX) for name in picture.to_move):
-        # A hub without its name server is better than no hub.
-        there = frozenset(name for name in there if not name.endswith(dns.SERVICE_SUFFIX))
-    if not there.issubset(here):
+    fail_here = picture.leader.given_up
+    fail_there = voter.given_up
+    vital_to_move = picture.to_move - picture.companions
+    if vital_to_move:
+        fail_there -= picture.companions  # A hub without its name server is better than no hub.
+    if not fail_there.issubset(fail_here):
         return False  # A service that works here fails there, so the two would take turns for ever.
-    return bool(picture.to_move & (here - there))
+    fail_only_here = fail_here - fail_there
+    return any(name in fail_only_here for name in picture.to_move)
 
 
 def _wait_for_higher_priority(picture: Picture, voter: Voter) -> float:
