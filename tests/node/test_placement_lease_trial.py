@@ -41,7 +41,6 @@ class Member(StagedNode):
 
     def __init__(self, nursery, *members, round_trip=0.01):
         super().__init__(*members)
-        self.setback = 0
         self.results = []
         round_trips = RoundTrips(self.mesh, self.clock)
         self.trial = LeaseTrial(
@@ -49,7 +48,7 @@ class Member(StagedNode):
             self.mesh,
             round_trips,
             self.clock,
-            lambda: self.setback,
+            self.findings,
             self.results.append,
         )
 
@@ -66,7 +65,8 @@ class Member(StagedNode):
         return [setback for setback in self.results if setback]
 
     async def hear_of(self, *setbacks, seconds=1.0):
-        for self.setback in setbacks:
+        for setback in setbacks:
+            self.surveyed("b", lapse=setback)
             self.trial.begin()
             await trio.sleep(seconds)
 
@@ -95,6 +95,18 @@ async def test_a_majority_must_never_be_silent_for_350_ms(nursery, silent, secon
     await trio.sleep(0.1)
     member.mesh.last_heard.clear()
     await member.hear_of(2, 3)
+    assert member.outlasted == outlasted
+
+
+@pytest.mark.parametrize(
+    ("disk", "outlasted"), [({"sync_ms": 2000}, [2]), ({"stalled": ("c",)}, [])]
+)
+async def test_a_majority_may_need_a_slow_disk_but_not_a_stalled_one(nursery, disk, outlasted):
+    member = Member(nursery)
+    member.report("c", is_stalled=True)  # A health report does not tell the two apart.
+    member.surveyed("c", **disk)
+    member.mesh.last_heard.update(b=-5)
+    await member.hear_of(1, 2)
     assert member.outlasted == outlasted
 
 

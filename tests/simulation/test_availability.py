@@ -178,6 +178,14 @@ def test_brief_pauses_on_a_slow_link_that_both_servers_share_move_nothing() -> N
 
 
 @pytest.mark.release
+def test_pauses_of_a_voter_that_every_leader_needs_move_nothing() -> None:
+    """n1 answers pings, but cannot store a new term. So n3 would need n4 just as n2 does."""
+    stalled = Fault(Kind.STALLED, ("n1",))
+    pauses = Fault(Kind.TURNS, ("n4",), seconds=0.6, pause=3.0)
+    assert leaders_under([stalled, pauses], witness="n4", seed=SEED_OF_FOUR) == ["n1", "n2"]
+
+
+@pytest.mark.release
 def test_a_suspect_successor_with_a_slow_disk_does_not_hand_the_lead_straight_back() -> None:
     leaders = []
 

@@ -161,6 +161,11 @@ class Findings:
     # Disks.
 
     @property
+    def stalled_voters(self) -> set[str]:
+        """The voters that report their own disk as stalled. A merely slow disk is not stalled."""
+        return {node_id for node_id, reach in self._results.items() if node_id in reach.stalled}
+
+    @property
     def sync_seconds(self) -> float:
         """The slowest recent sync that counts as working. All members thus judge alike."""
         syncs = (it.sync_ms / 1000 for it in self._results.values())

@@ -24,6 +24,7 @@ import trio
 
 from nefia.base.clock import NodeClock, tick
 from nefia.net.mesh import Mesh
+from nefia.node.placement.findings import Findings
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.round_trips import RoundTrips
 from nefia.raft.leader_preference import UNKNOWN, Ability
@@ -34,10 +35,7 @@ GAP_LEASES = 0.7
 
 
 class LeaseTrial:
-    """`newest_setback` returns what the leader announces now, or 0.
-
-    `on_result` gets each new value of `Reach.outlasted`.
-    """
+    """`on_result` gets each new value of `Reach.outlasted`."""
 
     def __init__(
         self,
@@ -45,7 +43,7 @@ class LeaseTrial:
         mesh: Mesh,
         round_trips: RoundTrips,
         clock: NodeClock,
-        newest_setback: Callable[[], int],
+        findings: Findings,
         on_result: Callable[[int], None],
     ) -> None:
         self._health = health
@@ -53,7 +51,7 @@ class LeaseTrial:
         self._mesh = mesh
         self._round_trips = round_trips
         self._clock = clock
-        self._newest_setback = newest_setback
+        self._findings = findings
         self._on_result = on_result
         self._outlasted = 0
         self._wanted = trio.Event()
@@ -75,7 +73,7 @@ class LeaseTrial:
         judged = 0
         # How many setbacks have been announced since each voter's last break.
         announced: Counter[str] = Counter()
-        while setback := self._newest_setback():
+        while setback := self._findings.newest_setback():
             steady = self._poll(began_at, polled_at)
             announced = Counter({voter: announced[voter] for voter in steady})
             if setback > judged:
@@ -124,6 +122,8 @@ class LeaseTrial:
             self._round_trips.ping(peer)
         since = self._clock.now() - GAP_LEASES * raft.options.leader_lease
         heard = {peer for peer, at in self._mesh.poll().items() if max(at, began_at) >= since}
+        # A voter with a stalled disk answers pings, but renews no lease in a term it cannot store.
+        heard -= self._findings.stalled_voters
         timely = [peer for peer in others if peer in heard and self._is_near(peer, began_at)]
         has_stood_still = polled_at < since
         if has_stood_still or 1 + len(timely) < majority(voters):

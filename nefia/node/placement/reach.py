@@ -85,7 +85,7 @@ class ReachSurvey:
         self._wake = trio.Event()
         self._round_trips = RoundTrips(mesh, clock)
         self._lease_trial = LeaseTrial(
-            health, mesh, self._round_trips, clock, findings.newest_setback, self._on_outlasted
+            health, mesh, self._round_trips, clock, findings, self._on_outlasted
         )
         self._write_wanted = trio.Event()
         mesh.calls.serve(PROBE, lambda peer, probe: self._own_state(peer))
