@@ -707,5 +707,5 @@ class TenureManager(LeaderServices):
         if all(kind_of(each.service.config).is_kept for each in wanted):
             at_latest += extension_of(self._budget)
         since = min(self._clock.now(), at_latest)
-        has_failed_again = any(each.has_failed and each.failures > 1 for each in wanted)
-        self._node.failovers.services_down(since, has_failed_again=has_failed_again)
+        failed = [each.name for each in wanted if each.has_failed]
+        self._node.failovers.services_down(since, failed=failed)

@@ -153,7 +153,7 @@ class ServingNode(StagedNode):
             watchers=SimpleNamespace(publish=lambda *event: None),
             failovers=SimpleNamespace(
                 services_up=lambda: self.uptime.append("up"),
-                services_down=lambda since, has_failed_again: self.uptime.append(since),
+                services_down=lambda since, failed: self.uptime.append(since),
             ),
         )
         self.services = TenureManager(

@@ -116,8 +116,12 @@ async def test_a_crash_loop_is_one_downtime_unless_its_runs_last(services, run_s
     await only_record(services, crashes[0] if run_seconds < 1 else crashes[-1])
 
 
-async def test_a_first_crash_does_not_continue_an_operators_restart(services):
+@pytest.mark.parametrize("has_crashed_before", [False, True])
+async def test_a_crash_does_not_continue_an_operators_restart(services, has_crashed_before):
     one, other = services.guards["n1"].services
+    if has_crashed_before:
+        other.fail()
+        await trio.sleep(3)
     await services.cluster.ask("n1", "service_restart", name=one.config.name)
     await trio.sleep(1)
     since = trio.current_time()

@@ -103,6 +103,11 @@ class Client:
         )
 
     def check_downtimes(self, leader: str) -> None:
+        """Compare each record with the time from one term's last service to the next term's first.
+
+        A crash loop would be recorded from its first crash, but no schedule has one. A round has at
+        most one failure, a broken service never starts, and `_repair` always begins a new term.
+        """
         for event in self._world.up[leader].machine.history_after(0):
             record = what_happened(event)
             before = [at for term, at in self._last_served.items() if term < event.term]

@@ -8,7 +8,7 @@ downtime counts from the last heartbeat that any member received from it.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeAlias
 
@@ -125,6 +125,8 @@ class FailoverRecorder:
         """By term. There are two, since the next leader asks when its own services already run."""
         self._before_run: _Sighting | None = None
         """When the services last went down here in this term, before their present run."""
+        self._failed: set[str] = set()
+        """The services that have failed here during the latest downtime."""
         self._count_devices: CountDevices | None = None
         self._waiting: dict[int, Failover] = {}
         """The record that waits for the devices, by its term. A lapse can cancel that wait."""
@@ -143,15 +145,21 @@ class FailoverRecorder:
             self._see(raft.term, raft.node_id, self._clock.now())
             self._member_health.update(serving_term=raft.term)
 
-    def services_down(self, since: float, *, has_failed_again: bool = False) -> None:
-        """Note that they do not all run here. `since` is in the past if this process was frozen."""
+    def services_down(self, since: float, *, failed: Collection[str] = ()) -> None:
+        """Note that they do not all run here. `since` is in the past if this process was frozen.
+
+        `failed` names the services that are down through a failure, and not for a planned stop.
+        """
         if term := self._member_health.own.serving_term:
             up_since = self._sightings[term].at
             since = max(since, up_since)
+            has_failed_again = any(name in self._failed for name in failed)
             if has_failed_again and self._before_run and since - up_since < BRIEF_RUN_SECONDS:
                 since = self._before_run.at
             self._see(term, self._replica.raft.node_id, since).is_open = False
             self._member_health.update(serving_term=0)
+            self._failed.clear()
+        self._failed.update(failed)
 
     def _see(self, term: int, node_id: str, at: float) -> _Sighting:
         now = self._clock.now()
