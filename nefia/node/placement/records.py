@@ -1,8 +1,8 @@
 """Keeps the replicated record of what has gone wrong lately (`state.cluster.placement`).
 
 The record outlasts a leader, so that the next one does not hand the lead straight back to a node
-that has just failed. Each *strike* against a node lengthens its later waits (`rule`). A failure that
-may recur at once also makes the node *suspect* for a while.
+that has just failed. Each *strike* against a node lengthens its later waits (`rule`). A failure
+that may recur at once also makes the node *suspect* for a while.
 
     the node                                         recorded by                suspect
     crashed or was cut off while it served           `_blame_predecessor`       no
