@@ -707,5 +707,6 @@ class TenureManager(LeaderServices):
         if all(kind_of(each.service.config).is_kept for each in wanted):
             at_latest += extension_of(self._budget)
         since = min(self._clock.now(), at_latest)
-        failed = [each.name for each in wanted if each.has_failed]
+        # A paused worker is not restarted, so its old failure would pass for a new one.
+        failed = [it.name for it in wanted if it.has_failed and not self.supervisor.is_paused(it)]
         self._node.failovers.services_down(since, failed=failed)

@@ -399,8 +399,12 @@ async def test_a_reload_during_the_wait_never_hides_the_job(nodes, nursery):
 
 
 @pytest.mark.release
-async def test_a_worker_that_has_just_crashed_does_not_make_the_wait_downtime(nodes, nursery):
+@pytest.mark.parametrize("job_seconds", [1.0, JOB_SECONDS])
+async def test_a_worker_that_has_just_crashed_does_not_make_the_wait_downtime(
+    nodes, nursery, job_seconds
+):
     site = await Site(nodes, nursery, IP, WORKER, evolve(WORKER, name="other")).form()
+    site.on_n1["job"].job_seconds = job_seconds
     site.on_n1["other"].fail()
     await trio.sleep(0.1)
     await nodes.ask("n1", "transfer_leader")
