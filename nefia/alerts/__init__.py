@@ -12,7 +12,7 @@
     news         picks what somebody has to be told from the history (pure)
     situation    finds out whether clients are served, and what is still wrong
     last_word    corrects a message that no longer says rightly whether clients are served
-    trouble      one condition, and its title and sentence (pure)
+    phrases      the headline and the sentence for one condition (pure)
     wording      words the messages (pure)
     message      a message, and what makes its text harmless in a chat (pure)
     delivery     starts a `sender` for one message

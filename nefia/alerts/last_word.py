@@ -5,8 +5,8 @@
 * A message has said that a flapping condition is over for now. Its end is held back, so it is still
   open, and its return is not recorded.
 
-Corrections cannot follow the flapping: no good news is sent while an outage is open, and each
-return is told once for each message that the history has caused.
+A flapping condition cannot cause a flood of corrections. No good news is sent while an outage is
+open, and a condition's return is told only once after each ordinary message.
 """
 
 from __future__ import annotations
@@ -16,12 +16,10 @@ from hashlib import blake2b
 
 from nefia.alerts.news import News
 from nefia.alerts.situation import Clients, Situation, situation_of
-from nefia.alerts.trouble import Trouble
 from nefia.api.history import ConditionKey
 from nefia.base.clock import NodeClock, Stopwatches
-from nefia.node.conditions.finding import declaration_of
 from nefia.node.node import Node
-from nefia.state.cluster.conditions import OpenConditions
+from nefia.state.cluster.conditions import LocatedCondition, OpenConditions
 from nefia.state.commands import Remember
 
 UNSERVED = "unserved"
@@ -74,8 +72,7 @@ class LastWord:
         """Return False if no correction can become due without a new line in the history."""
         self._open.read(self._node.machine.history_after(self._open.newest))
         return bool(self._stored(UNSERVED)) or any(
-            self._was_gone(key) or declaration_of(each.condition).is_outage
-            for key, each in self._open.by_key.items()
+            self._was_gone(key) or each.kind.is_outage for key, each in self._open.by_key.items()
         )
 
     async def is_outdated(self) -> bool:
@@ -90,8 +87,8 @@ class LastWord:
         outages = situation.open_outages
         was_bad = bool(self._stored(UNSERVED))
 
-        def was_told_over(trouble: Trouble) -> bool:
-            return self._was_gone(trouble.key) or (trouble in outages and not was_bad)
+        def was_told_over(located: LocatedCondition) -> bool:
+            return self._was_gone(located.key) or (located in outages and not was_bad)
 
         holding = (each for each in situation.open if each.key in situation.holding)
         if returned := [*filter(was_told_over, holding)]:

@@ -6,11 +6,10 @@ from collections.abc import Sequence
 
 from attrs import frozen
 
-from nefia.alerts.trouble import Trouble
 from nefia.api.history import ConditionBegan, ConditionEnded, ConditionKey, Failover
 from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.faults import MemberUnreachable
-from nefia.state.cluster.conditions import change_of
+from nefia.state.cluster.conditions import LocatedCondition, change_of
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
@@ -35,43 +34,44 @@ class News:
     """What has happened since the last message."""
 
     utc_ms: int
-    """When it was recorded. A machine's lines may have waited (`may_wait`), so others go first."""
+    """When it was recorded. The lines about a flapping machine may be old (`may_wait`), so they
+    give the time only if there are no others."""
     failovers: Sequence[Failover] = ()
-    begun: Sequence[Trouble] = ()
-    ended: Sequence[Trouble] = ()
-    passed: Sequence[Trouble] = ()
+    begun: Sequence[LocatedCondition] = ()
+    ended: Sequence[LocatedCondition] = ()
+    passed: Sequence[LocatedCondition] = ()
     """These have both begun and ended."""
 
     @property
-    def unproven(self) -> list[Trouble]:
-        """Those that may have ended only because no client tries any more."""
+    def unproven(self) -> list[LocatedCondition]:
+        """The conditions that may have ended only because no client tries any more."""
         return [each for each in (*self.ended, *self.passed) if each.kind.needs_traffic]
 
 
 def news_in(lines: Sequence[Event], *, is_after_loss: bool = False) -> News | None:
-    """Return None if there is none.
+    """Return the news in these lines of the history, or None.
 
     After the messages about a lost quorum, its failovers and the conditions that came and went with
     it are no news. They are recorded late, and would arrive after the all-clear.
     """
     failovers: list[Failover] = []
-    begun: dict[ConditionKey, Trouble] = {}
-    ended: dict[ConditionKey, Trouble] = {}
-    passed: dict[ConditionKey, Trouble] = {}
+    begun: dict[ConditionKey, LocatedCondition] = {}
+    ended: dict[ConditionKey, LocatedCondition] = {}
+    passed: dict[ConditionKey, LocatedCondition] = {}
     lines = [*filter(is_alerting, lines)]
     for line in lines:
         if isinstance(what := what_happened(line), Failover):
             failovers.append(what)
         elif change := change_of(line):
-            trouble = Trouble(line.node_id, change.condition, change.subject)
+            located = LocatedCondition(line.node_id, change.condition, change.subject)
             if isinstance(change, ConditionBegan):
                 ended.pop(change.key, None)
                 passed.pop(change.key, None)
-                begun[change.key] = trouble
+                begun[change.key] = located
             elif begun.pop(change.key, None):
-                passed[change.key] = trouble
+                passed[change.key] = located
             else:
-                ended[change.key] = trouble
+                ended[change.key] = located
     if is_after_loss:
         failovers = []
         passed = {}

@@ -7,17 +7,18 @@ from enum import Enum, auto
 
 from attrs import field, frozen
 
-from nefia.alerts.trouble import Trouble
 from nefia.api.history import ConditionKey, DevicesBack, Failover
 from nefia.api.members import Members
 from nefia.api.remarks.causes import LacksRole
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
+from nefia.api.remarks.forwarding import ForwardingOff
+from nefia.api.remarks.ports import PortDiverted
 from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.config.schema.services import KINDS
 from nefia.node.monitors.crash_loops import CRASHES
 from nefia.node.node import Node
 from nefia.services.supervisor import STABLE_SECONDS
-from nefia.state.cluster.conditions import open_conditions
+from nefia.state.cluster.conditions import LocatedCondition, open_conditions
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
@@ -31,7 +32,7 @@ LISTED_DEVICES = 100
 class Clients(Enum):
     SERVED = auto()
     UNPROVEN = auto()
-    """A doubt has only faded, or it is too early for one. No client has shown that it is served."""
+    """No client is seen to fail, but after a move or an outage, too few have shown success."""
     IN_DOUBT = auto()
     """Devices are silent, the leader lacks a role, or an open outage cannot be checked yet."""
     PARTLY_SERVED = auto()
@@ -54,10 +55,12 @@ class Situation:
     """Those of the leader."""
     is_last_majority: bool = False
     """A voter is missing, and the cluster would not survive the loss of another."""
-    open: Sequence[Trouble] = ()
-    """What the history leaves open. See `Survey` for the next two fields."""
-    holding: Mapping[ConditionKey, Trouble] = field(factory=dict)
+    open: Sequence[LocatedCondition] = ()
+    """What the history leaves open."""
+    holding: Mapping[ConditionKey, LocatedCondition] = field(factory=dict)
+    """What holds now, whether it is recorded or not."""
     gone: Collection[ConditionKey] = ()
+    """What is known not to hold now. An open condition in neither field cannot be checked."""
     drained: Collection[str] = ()
     missing_devices: DevicesBack | None = None
     """The count so far, if most devices have not followed the move to this leader."""
@@ -77,34 +80,34 @@ class Situation:
         return [each for each in down if is_vital(each) or each.error]
 
     @property
-    def unrecorded(self) -> list[Trouble]:
+    def unrecorded(self) -> list[LocatedCondition]:
         """What holds, but has not lasted yet."""
         recorded = {each.key for each in self.open}
         return [each for key, each in self.holding.items() if key not in recorded]
 
     @property
-    def open_outages(self) -> list[Trouble]:
+    def open_outages(self) -> list[LocatedCondition]:
         return [*filter(self.hits_clients, self.open)]
 
-    def hits_clients(self, trouble: Trouble) -> bool:
-        """A standby's conditions do not, since only the leader serves clients."""
-        if service := self._service_of(trouble):
+    def hits_clients(self, located: LocatedCondition) -> bool:
+        """Only the leader serves clients, so a standby's conditions never hit them."""
+        if service := self._service_of(located):
             return is_vital(service)
-        return trouble.is_outage and trouble.node_id in ("", self.leader)
+        return is_outage(located) and located.node_id in ("", self.leader)
 
-    def stopped_service(self, trouble: Trouble) -> str:
+    def stopped_service(self, located: LocatedCondition) -> str:
         """Return the service whose fault has ended only because an operator has stopped it."""
-        service = self._service_of(trouble)
+        service = self._service_of(located)
         return service.name if service and not service.wanted else ""
 
-    def _service_of(self, trouble: Trouble) -> ServiceStatus | None:
-        fault = trouble.condition.read(ServiceDown)
+    def _service_of(self, located: LocatedCondition) -> ServiceStatus | None:
+        fault = located.condition.read(ServiceDown)
         return next((it for it in self.services if fault and it.name == fault.service), None)
 
     @property
     def clients(self) -> Clients:
         outages = [*filter(self.hits_clients, self.holding.values())]
-        if any(map(is_vital, self.down)) or any(each.is_whole_outage for each in outages):
+        if any(map(is_vital, self.down)) or any(is_whole_outage(each) for each in outages):
             return Clients.NOT_SERVED
         if any(each.kind.is_certain for each in outages):
             return Clients.PARTLY_SERVED
@@ -117,7 +120,10 @@ class Situation:
         return Clients.SERVED
 
     def _has_unchecked_outage(self) -> bool:
-        """A new leader has inherited an outage. Whether its services run, it knows at once."""
+        """Return whether an outage is open that a new leader cannot rule out yet.
+
+        A service that was down does not count, since the leader knows at once whether it runs.
+        """
         inherited = (each for each in self.open_outages if each.kind is not ServiceDown)
         return any(each.key not in self.gone for each in inherited)
 
@@ -130,6 +136,20 @@ class Situation:
         is_down = any(each.wanted for each in self.down)
         is_missing = self.is_last_majority or any(it.is_dead_machine for it in self.unrecorded)
         return self.clients is Clients.SERVED and not (self.open or is_down or is_missing)
+
+
+def is_outage(located: LocatedCondition) -> bool:
+    """Return whether the condition hits clients. For a service that is down, ask `is_vital`."""
+    if diverted := located.condition.read(PortDiverted):
+        return diverted.protocol == "UDP"  # The other port is the portal's.
+    return located.kind.is_outage and located.kind is not ServiceDown
+
+
+def is_whole_outage(located: LocatedCondition) -> bool:
+    """Return whether a service is certainly of no use to any client. That stops the heartbeat."""
+    if off := located.condition.read(ForwardingOff):
+        return not all(each.startswith("net.ipv6.") for each in off.sysctls)
+    return is_outage(located) and located.kind.is_certain and not located.kind.is_partial
 
 
 def is_vital(service: ServiceStatus) -> bool:
@@ -149,8 +169,12 @@ def is_serving(node: Node) -> bool:
         return False
     if any(not each.wanted or is_crashing(each) for each in filter(is_vital, services.status())):
         return False
-    own = [Trouble(node.node_id, it) for it in node.conditions.current() if it.level != "ignored"]
-    return not any(each.is_whole_outage for each in own)
+    own = [
+        LocatedCondition(node.node_id, it)
+        for it in node.conditions.current()
+        if it.level != "ignored"
+    ]
+    return not any(is_whole_outage(each) for each in own)
 
 
 async def situation_of(node: Node, cluster: str = "") -> Situation:
@@ -176,7 +200,7 @@ async def situation_of(node: Node, cluster: str = "") -> Situation:
         leader=members.source,
         services=members.services,
         is_last_majority=len(working) < len(voters) and len(working) - 1 <= len(voters) // 2,
-        open=[Trouble(each.node_id, each.condition, each.subject) for each in known],
+        open=known,
         holding=holding,
         gone=gone,
         drained=node.member_health.placement.drained,
@@ -187,17 +211,17 @@ async def situation_of(node: Node, cluster: str = "") -> Situation:
     )
 
 
-def _present(node: Node, members: Members) -> tuple[dict[ConditionKey, Trouble], set[ConditionKey]]:
+def _present(
+    node: Node, members: Members
+) -> tuple[dict[ConditionKey, LocatedCondition], set[ConditionKey]]:
     """Return what is known to hold, and what is known to be gone."""
     survey = node.survey_conditions()
-    holding = {
-        key: Trouble(each.node_id, each.condition, each.subject)
-        for key, each in survey.holding.items()
-        if each.condition.level != "ignored"
+    holding: dict[ConditionKey, LocatedCondition] = {
+        key: each for key, each in survey.holding.items() if each.condition.level != "ignored"
     }
     gone = {*survey.gone}
     for member in members.members:
-        dead = Trouble(member.id, MemberUnreachable(member.id).coded(), (member.id,))
+        dead = LocatedCondition(member.id, MemberUnreachable(member.id).coded(), (member.id,))
         if member.reachable or member.disk_stalled:
             gone.add(dead.key)
         else:

@@ -15,14 +15,15 @@ from typing import NamedTuple
 
 from nefia.alerts.message import MAX_BODY_CHARACTERS, MAX_TITLE_CHARACTERS, Message, Tone
 from nefia.alerts.news import News
+from nefia.alerts.phrases import headline_of, safe, sentence_of
 from nefia.alerts.situation import Clients, Situation, is_crashing, is_vital
-from nefia.alerts.trouble import Trouble, safe
 from nefia.api.history import Failover
 from nefia.api.public import public_data
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import DisksStalled
 from nefia.api.status import Status
 from nefia.base.text import format_duration, format_second, printable
+from nefia.state.cluster.conditions import LocatedCondition
 
 MAX_LIST_CHARACTERS = 200
 LONG_PAUSE_SECONDS = 10.0
@@ -77,10 +78,10 @@ def unworded(cluster: str) -> Message:
     return Message(_title(cluster, "something has happened"), body, "warning")
 
 
-def _rank(situation: Situation, trouble: Trouble) -> tuple[bool, ...]:
+def _rank(situation: Situation, located: LocatedCondition) -> tuple[bool, ...]:
     """What holds comes first, and of that an outage, and then a dead machine."""
-    holds = trouble.key in situation.holding
-    return not holds, not situation.hits_clients(trouble), not trouble.is_dead_machine
+    holds = located.key in situation.holding
+    return not holds, not situation.hits_clients(located), not located.is_dead_machine
 
 
 def _fitting(items: Sequence[_Item], room: int) -> Iterator[str]:
@@ -221,28 +222,28 @@ def _pause(failover: Failover) -> str:
 # Conditions.
 
 
-def _beginning(situation: Situation, trouble: Trouble) -> _Item:
-    trouble = situation.holding.get(trouble.key, trouble)
-    if trouble.is_dead_machine:
-        return _machine(situation, trouble)
-    if stopped := situation.stopped_service(trouble):
+def _beginning(situation: Situation, located: LocatedCondition) -> _Item:
+    located = situation.holding.get(located.key, located)
+    if located.is_dead_machine:
+        return _machine(situation, located)
+    if stopped := situation.stopped_service(located):
         return _stopped(stopped)
-    remedy = trouble.kind.remedy.replace("`", "") or "Run nefia cluster why."
-    headline = trouble.headline()
-    paragraph = f"{trouble.sentence()}. {remedy} [{trouble.condition.code}]"
-    if trouble.key in situation.holding:
+    remedy = located.kind.remedy.replace("`", "") or "Run nefia cluster why."
+    headline = headline_of(located)
+    paragraph = f"{sentence_of(located)}. {remedy} [{located.condition.code}]"
+    if located.key in situation.holding:
         return _Item(headline, paragraph)
-    if trouble.key in situation.gone:
+    if located.key in situation.gone:
         return _Item(f"over for now: {headline}", f"Over for now: {paragraph}")
     return _Item(f"last known: {headline}", f"Last known: {paragraph}")
 
 
-def _machine(situation: Situation, trouble: Trouble) -> _Item:
-    node = trouble.node_id
-    if trouble.key not in situation.holding:
-        now = "answers for now" if trouble.key in situation.gone else "is no member any more"
+def _machine(situation: Situation, located: LocatedCondition) -> _Item:
+    node = located.node_id
+    if located.key not in situation.holding:
+        now = "answers for now" if located.key in situation.gone else "is no member any more"
         return _Item(f"{node} was away", f"{node} was away, and {now}.")
-    fault = trouble.condition.read(MemberUnreachable)
+    fault = located.condition.read(MemberUnreachable)
     if node in situation.drained:
         said = (
             f"{node} is in maintenance, and does not answer. Unless somebody is working on it, "
@@ -253,7 +254,7 @@ def _machine(situation: Situation, trouble: Trouble) -> _Item:
         said = f"{node} is down: its daemon was stopped. Start the daemon, or the machine."
     else:
         said = f"{node} is down, or cut off from {situation.leader}. {MemberUnreachable.remedy}"
-    return _Item(_brief(situation, trouble), f"{said} [{trouble.condition.code}]")
+    return _Item(_brief(situation, located), f"{said} [{located.condition.code}]")
 
 
 def _stopped(service: str) -> _Item:
@@ -264,34 +265,34 @@ def _stopped(service: str) -> _Item:
     )
 
 
-def _end(situation: Situation, trouble: Trouble, *, was_told: bool) -> _Item:
+def _end(situation: Situation, located: LocatedCondition, *, was_told: bool) -> _Item:
     """`was_told` is False if its beginning is in the same news."""
-    if trouble.key in situation.holding:
-        again = _beginning(situation, trouble)
+    if located.key in situation.holding:
+        again = _beginning(situation, located)
         return _Item(f"again: {again.headline}", f"Again, after a pause: {again.paragraph}")
-    if stopped := situation.stopped_service(trouble):
+    if stopped := situation.stopped_service(located):
         return _stopped(stopped)
-    if trouble.is_dead_machine:
-        node = trouble.node_id
+    if located.is_dead_machine:
+        node = located.node_id
         said = f"{node} is back." if was_told else f"{node} was away, and is back."
         return _Item(f"{node} is back", said)
-    code = trouble.condition.code
-    if trouble.kind.needs_traffic:
+    code = located.condition.code
+    if located.kind.needs_traffic:
         return _Item(
-            f"no longer seen: {trouble.headline()}",
-            f"No longer seen: {trouble.headline()}. Either it works again, or nobody has tried "
+            f"no longer seen: {headline_of(located)}",
+            f"No longer seen: {headline_of(located)}. Either it works again, or nobody has tried "
             f"since. To find out, run nefia tunnel test. [{code}]",
         )
     label = "No longer true" if was_told else "It came and went"
-    return _Item(f"over: {trouble.headline()}", f"{label}: {trouble.headline()}. [{code}]")
+    return _Item(f"over: {headline_of(located)}", f"{label}: {headline_of(located)}. [{code}]")
 
 
-def _lists(situation: Situation, troubles: Sequence[Trouble]) -> Iterator[str]:
+def _lists(situation: Situation, conditions: Sequence[LocatedCondition]) -> Iterator[str]:
     """List the open conditions that are no news, by what is known of them now."""
     holding: list[str] = []
     gone: list[str] = []
     unchecked: list[str] = []
-    for each in troubles:
+    for each in conditions:
         if each.key in situation.holding:
             holding.append(_brief(situation, each))
         elif each.key not in situation.gone:
@@ -306,13 +307,13 @@ def _lists(situation: Situation, troubles: Sequence[Trouble]) -> Iterator[str]:
         yield f"Last known, and not checked since: {_listed(unchecked)}."
 
 
-def _brief(situation: Situation, trouble: Trouble) -> str:
-    node = trouble.node_id
-    if not trouble.is_dead_machine:
-        said = " on ".join(filter(None, (trouble.condition.code, node)))
-        names = safe(" ".join(each for each in trouble.subject if each != node))
+def _brief(situation: Situation, located: LocatedCondition) -> str:
+    node = located.node_id
+    if not located.is_dead_machine:
+        said = " on ".join(filter(None, (located.condition.code, node)))
+        names = safe(" ".join(each for each in located.subject if each != node))
         return f"{said} ({names})" if names else said
-    if trouble.key not in situation.holding:
+    if located.key not in situation.holding:
         return f"{node} was away"
     return f"{node} is silent in maintenance" if node in situation.drained else f"{node} is down"
 
@@ -385,8 +386,8 @@ def quorum_back(situation: Situation, node_id: str, seconds: float, is_flapping:
         body += f" {LAST_MAJORITY}"
     if is_flapping:
         body += f" But {node_id} has been away before, so do not rely on it until the all-clear."
-    troubles = [each for each in situation.open if each.key not in situation.gone]
-    body = "\n\n".join([body, *_lists(situation, troubles)])
+    conditions = [each for each in situation.open if each.key not in situation.gone]
+    body = "\n\n".join([body, *_lists(situation, conditions)])
     is_clear = situation.is_clear and not is_flapping
     headline = "all clear" if is_clear else f"{node_id} has a working leader again"
     return Message(_title(situation.cluster, headline), body, _tone(situation, is_bad_news=False))

@@ -96,7 +96,8 @@ def _why_down(service: ServiceStatus, leader: str) -> Fault:
 
 def _is_moving(service: ServiceStatus) -> bool:
     """Return whether a service that is not running may be starting or stopping as planned."""
-    state, error = service.state, service.error
+    state = service.state
+    error = service.error
     if service.awaits_jobs:
         return service.since_ms < IDLE_WORKER_MS
     if error and state in ("waiting", "starting"):

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from nefia.alerts import wording
 from nefia.alerts.message import MAX_BODY_CHARACTERS, Message
 from nefia.alerts.news import News
-from nefia.alerts.situation import Situation
-from nefia.alerts.trouble import LEFT_OUT, Trouble
+from nefia.alerts.phrases import LEFT_OUT, headline_of, sentence_of
+from nefia.alerts.situation import Situation, is_outage
 from nefia.api.history import DevicesBack, Failover
 from nefia.api.remarks import Coded, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
@@ -23,9 +23,10 @@ from nefia.api.remarks.gateways import GatewayWithoutNat
 from nefia.api.remarks.ports import PortDiverted
 from nefia.api.remarks.tunnels import EndpointsUnresolved
 from nefia.api.services import ServiceStatus
+from nefia.state.cluster.conditions import LocatedCondition
 from tests.node.conditions import ALERTING, example, rounds
 
-DEAD = Trouble("node-1", MemberUnreachable("node-1", "10.99.0.1:9700").coded())
+DEAD = LocatedCondition("node-1", MemberUnreachable("node-1", "10.99.0.1:9700").coded())
 
 
 def service(kind: str, state: str = "running", error: str = "") -> ServiceStatus:
@@ -34,16 +35,18 @@ def service(kind: str, state: str = "running", error: str = "") -> ServiceStatus
     )
 
 
-def told(*services: ServiceStatus, older: tuple[Trouble, ...] = (), now=None, **news) -> Message:
+def told(
+    *services: ServiceStatus, older: tuple[LocatedCondition, ...] = (), now=None, **news
+) -> Message:
     """All open conditions hold, unless `now` changes the situation."""
-    troubles = [*older, *news.get("begun", ())]
+    conditions = [*older, *news.get("begun", ())]
     situation = Situation(
         cluster="office",
         leader="node-2",
         services=services or [service("wireguard")],
         is_last_majority=DEAD in news.get("begun", ()),
-        open=troubles,
-        holding={each.key: each for each in troubles},
+        open=conditions,
+        holding={each.key: each for each in conditions},
     )
     return wording.report(evolve(situation, **now or {}), News(utc_ms=0, **news)).inert()
 
@@ -71,21 +74,21 @@ def test_a_failover_and_its_dead_machine() -> None:
     ],
 )
 def test_it_begins_with_whether_clients_are_served(tunnel, portal, error, opening) -> None:
-    down = Trouble("", ServiceDown("portal", portal, "node-2").coded())
+    down = LocatedCondition("", ServiceDown("portal", portal, "node-2").coded())
     message = told(service("wireguard", tunnel), service("portal", portal, error), begun=[down])
     assert message.body.startswith(opening)
     assert (message.tone == "failure") == (tunnel != "running")
 
 
 def test_the_outage_of_a_dead_member_is_none_for_the_clients() -> None:
-    older = (Trouble("node-1", GatewayWithoutNat("wg0", "no module").coded()),)
+    older = (LocatedCondition("node-1", GatewayWithoutNat("wg0", "no module").coded()),)
     message = told(older=older, begun=[DEAD])
     assert message.body.startswith("Clients are served by node-2.")
     assert message.tone == "warning"
 
 
 def test_a_silent_network_hits_some_clients_and_its_end_proves_nothing() -> None:
-    silent = Trouble("", NetworkSilent("wg0", "10.1.0.0/24", "").coded())
+    silent = LocatedCondition("", NetworkSilent("wg0", "10.1.0.0/24", "").coded())
     assert told(begun=[silent]).body.startswith("Some clients are not served")
     for message in (told(ended=[silent]), told(passed=[silent])):
         assert message.title.startswith("office: no longer seen: wg0: its clients get no answer")
@@ -99,7 +102,9 @@ def test_all_clear_is_said_only_if_nothing_is_wrong() -> None:
     for tunnel in (service("wireguard", "waiting"), stopped):
         title = told(tunnel, ended=[DEAD]).title
         assert title == "office: clients are not fully served (node-1 is back)"
-    message = told(older=(Trouble("node-3", Coded("low_disk", "warning", "")),), ended=[DEAD])
+    message = told(
+        older=(LocatedCondition("node-3", Coded("low_disk", "warning", "")),), ended=[DEAD]
+    )
     assert message.title == "office: node-1 is back"
     assert "Still wrong: low_disk on node-3." in message.body
 
@@ -109,9 +114,11 @@ def test_no_output_of_a_program_is_sent() -> None:
     message = told(
         failovers=[Failover("node-1", "node-2", (causes.BySwitchover(fails),), 10)],
         begun=[
-            Trouble("", ServiceDown("db", "waiting", "node-2", "password=hunter2").coded()),
-            Trouble("node-1", NodeUnfit("node-1", fails.coded()).coded()),
-            Trouble("node-3", Coded("of_a_later_version", "warning", "password=hunter2")),
+            LocatedCondition(
+                "", ServiceDown("db", "waiting", "node-2", "password=hunter2").coded()
+            ),
+            LocatedCondition("node-1", NodeUnfit("node-1", fails.coded()).coded()),
+            LocatedCondition("node-3", Coded("of_a_later_version", "warning", "password=hunter2")),
         ],
     )
     assert "hunter2" not in message.title + message.body
@@ -124,7 +131,7 @@ def test_no_output_of_a_program_is_sent() -> None:
 )
 def test_no_public_address_is_sent(address: str) -> None:
     what = f"from {address}: to 10.77.0.2 and fd00::2 at 2026-12-30T21:53:14Z"
-    message = told(begun=[Trouble("", AlertChannelFails("chat", what).coded())])
+    message = told(begun=[LocatedCondition("", AlertChannelFails("chat", what).coded())])
     assert not [it for it in ("113", "db8", "4f8") if it in message.title + message.body]
     assert "to 10.77.0.2 and fd00::2 at 2026-12-30T21:53:14Z" in message.body
 
@@ -133,11 +140,11 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
     examples = [each.coded() for group in rounds() for each in group]
     assert len(examples) > 100
     for condition in examples:
-        trouble, kind = Trouble("node-2", condition), kind_of(condition.code)
-        began, ended = told(begun=[trouble]), told(ended=[trouble])
+        located, kind = LocatedCondition("node-2", condition), kind_of(condition.code)
+        began, ended = told(begun=[located]), told(ended=[located])
         assert kind.remedy.replace("`", "")[:30] in began.body
         assert f"[{condition.code}]" in began.body
-        is_whole = trouble.is_outage and not kind.is_partial
+        is_whole = is_outage(located) and not kind.is_partial
         assert ("NOT served" in began.body) == (is_whole and kind.is_certain)
         assert ("may NOT be served" in began.body) == (not kind.is_certain)
         assert (ended.title == "office: all clear") != kind.needs_traffic
@@ -146,14 +153,14 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
 def test_a_hidden_text_leaves_no_broken_sentence() -> None:
     broken = re.compile(r"(since|because|^node-3:) \[\.\.\.\]|says;|, run\.|Run this")
     for each in (each for group in rounds() for each in group):
-        sentence = told(begun=[Trouble("node-3", each.coded())]).body.split("\n\n")[1]
+        sentence = told(begun=[LocatedCondition("node-3", each.coded())]).body.split("\n\n")[1]
         sentence = sentence.partition(each.remedy.replace("`", ""))[0]
         assert not broken.search(sentence), sentence
 
 
 def test_a_storm_is_one_message_that_counts_the_rest() -> None:
     names = [f"chat-{number}" for number in range(100)]
-    begun = [Trouble("", AlertChannelFails(it, "x" * 400).coded(), (it,)) for it in names]
+    begun = [LocatedCondition("", AlertChannelFails(it, "x" * 400).coded(), (it,)) for it in names]
     message = told(begun=begun)
     assert message.title.endswith("(and 99 more)")
     assert f"{100 - message.body.count('[alert_channel_fails]')} more: " in message.body
@@ -175,7 +182,9 @@ def test_any_text_becomes_inert_and_fits() -> None:
 
 
 def test_a_diverted_port_is_named_with_its_protocol():
-    diverted = Trouble("node-2", PortDiverted("portal", "TCP", 443, "172.17.0.2:80").coded())
+    diverted = LocatedCondition(
+        "node-2", PortDiverted("portal", "TCP", 443, "172.17.0.2:80").coded()
+    )
     assert "no client reaches TCP port 443 of portal" in told(begun=[diverted]).body
 
 
@@ -188,20 +197,22 @@ def test_each_condition_has_a_whole_title_and_a_sentence_that_says_something():
     """If this fails, give the class a `headline`, or declare its field as `Public`."""
     lacking = []
     for code, kind in ALERTING.items():
-        trouble = Trouble("node-1" if kind.scope == "node" else "", example(kind, "office").coded())
-        is_only_code = trouble.headline().removeprefix("node-1: ") == code.replace("_", " ")
-        if is_only_code or trouble.sentence().removeprefix("node-1: ").startswith(LEFT_OUT):
+        located = LocatedCondition(
+            "node-1" if kind.scope == "node" else "", example(kind, "office").coded()
+        )
+        is_only_code = headline_of(located).removeprefix("node-1: ") == code.replace("_", " ")
+        if is_only_code or sentence_of(located).removeprefix("node-1: ").startswith(LEFT_OUT):
             lacking.append(code)
     assert lacking == []
 
 
 def test_long_names_do_not_push_the_point_out_of_a_title():
-    down = Trouble("", ServiceDown("s" * 100, "waiting", "node-2").coded())
+    down = LocatedCondition("", ServiceDown("s" * 100, "waiting", "node-2").coded())
     assert told(begun=[down], now={"cluster": "c" * 200}).title.endswith("ccc...: service down")
 
 
 def test_an_end_that_is_held_back_is_not_the_present():
-    no_nat = Trouble("node-2", GatewayWithoutNat("wg0", "").coded())
+    no_nat = LocatedCondition("node-2", GatewayWithoutNat("wg0", "").coded())
     now = {"holding": {}, "gone": {DEAD.key, no_nat.key}}
     body = told(older=(DEAD,), begun=[no_nat], now=now).body
     assert body.startswith("Clients are served by node-2.\n\nOver for now: node-2: wg0")
@@ -209,7 +220,7 @@ def test_an_end_that_is_held_back_is_not_the_present():
 
 
 def test_a_new_leader_does_not_judge_an_outage_that_it_has_not_checked():
-    silent = Trouble("", NetworkSilent("wg0", "10.1.0.0/24", "").coded())
+    silent = LocatedCondition("", NetworkSilent("wg0", "10.1.0.0/24", "").coded())
     body = told(older=(silent,), ended=[DEAD], now={"holding": {}}).body
     assert body.startswith("Clients may NOT be served")
     assert "Last known, and not checked since: tunnel_network_silent." in body
@@ -237,13 +248,15 @@ def test_a_long_outage_is_the_point_whatever_follows_it(downtime_ms, pause):
 
 
 def test_silent_devices_may_also_be_switched_off():
-    silent = Trouble("", DevicesSilent("wg0", "node-2", devices=3, after_move=False).coded())
+    silent = LocatedCondition(
+        "", DevicesSilent("wg0", "node-2", devices=3, after_move=False).coded()
+    )
     assert "switched off together" in told(begun=[silent]).body
 
 
 def test_the_host_name_of_a_peer_is_not_sent():
     [warning] = EndpointsUnresolved.of("wg0", ["ann.dyndns.example:51820"])
-    body = told(begun=[Trouble("", warning.coded())]).body
+    body = told(begun=[LocatedCondition("", warning.coded())]).body
     assert "wg0: the endpoint [...] cannot be resolved" in body
 
 

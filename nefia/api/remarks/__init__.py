@@ -1,7 +1,7 @@
 """Faults, warnings, notices and causes. Each has a stable code, data, and a sentence.
 
 `worded.py` and `remark.py` have the base classes. Every other module declares the remarks of one
-layer. Those about services are in `api.services`, beside the details of each kind.
+subject. `node.conditions` explains how a remark becomes an alert.
 """
 
 from __future__ import annotations
@@ -13,7 +13,17 @@ from pkgutil import iter_modules
 from nefia.api.fields import derived_from
 from nefia.api.remarks.remark import Cause, Coded, Fault, Notice, Remark, StatusWarning
 
-__all__ = ["Cause", "Coded", "Fault", "Notice", "Remark", "StatusWarning", "declared", "kind_of"]
+__all__ = [
+    "Cause",
+    "Coded",
+    "Fault",
+    "Notice",
+    "Remark",
+    "StatusWarning",
+    "declaration_of",
+    "declared",
+    "kind_of",
+]
 
 
 @cache
@@ -42,3 +52,8 @@ def _conditions() -> dict[str, type[Remark]]:
 def kind_of(code: str) -> type[Remark] | None:
     """Return the fault, warning or notice with this code, unless this version does not know it."""
     return _conditions().get(code)
+
+
+def declaration_of(condition: Coded) -> type[Remark]:
+    """Return the condition's class. A code that only a later version knows is a plain warning."""
+    return kind_of(condition.code) or StatusWarning

@@ -41,7 +41,7 @@ class Remark(Worded):
     is_replicated: ClassVar[bool] = False
     """Whether every member reads it from the replicated state. Then only the leader reports it."""
     subject_fields: ClassVar[tuple[str, ...]] = ("node", "service")
-    """The fields that tell two such conditions apart, as far as the class has them."""
+    """The fields that tell two such conditions apart. Any that the class lacks is skipped."""
     follows_from: ClassVar[tuple[str, ...]] = ()
     """The codes of the conditions that explain it. While one of those holds, it does not alert."""
 

@@ -12,6 +12,8 @@ from nefia.base.text import MAX_LISTED_KEYS
 
 
 class TunnelWarning(StatusWarning):
+    """A warning whose sentence begins with the tunnel's name, and ends with the command `see`."""
+
     service: Public[str]
 
     see: ClassVar[str] = "nefia tunnel list"
@@ -21,7 +23,7 @@ class TunnelWarning(StatusWarning):
 
 
 class TunnelListWarning(TunnelWarning):
-    """There may be thousands of items, so only the first are sent."""
+    """A warning about peers, routes or groups. There may be thousands, so only some are sent."""
 
     first: Public[list[str]]
     """The first items in alphabetical order."""
@@ -30,6 +32,7 @@ class TunnelListWarning(TunnelWarning):
 
     @classmethod
     def of(cls, service: str, items: Collection[str]) -> list[Self]:
+        """Return one warning about all the items, or none if there are no items."""
         return [cls(service, nsmallest(MAX_LISTED_KEYS, items), len(items))] if items else []
 
     def _says(self, clause: str) -> str:
@@ -141,7 +144,11 @@ class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
     """The peers that nefia has put back or reset, or ""."""
 
     def __str__(self) -> str:
-        done = [f"{verb} {it}" for verb, it in self.data().items() if it and verb != "service"]
+        done = []
+        if self.removed:
+            done.append(f"removed {self.removed}")
+        if self.restored:
+            done.append(f"restored {self.restored}")
         return (
             f"{self.service}: nefia has undone a change by wg, and {', and '.join(done)}; "
             "to change peers, edit the tunnel's file or use nefia tunnel"

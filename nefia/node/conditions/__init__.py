@@ -1,12 +1,24 @@
 """The one list of what is wrong: faults, warnings and notices, which are all *conditions*.
 
-A condition is declared once, as a class in `api.remarks`. A part of the daemon reports it by
-yielding it from a function that it has given to `node.conditions.add_source`. Status, `why`, the
-metrics and the portal show that list. Each member tells the leader its conditions that alert, and
-the leader records their beginnings and ends in the history, which the alerts and the Reactor read.
+Suppose that the disk of node-2 is nearly full. This is the way from there to an alert:
+
+1. A part of node-2's daemon yields `LowDisk(...)`, from a function that it has given to
+   `node.conditions.add_source`. That is a `Remark`: a class in `api.remarks`, which declares the
+   code, the fields, the sentence and the remedy.
+2. `sources` turns it into a `Coded`: the code, the sentence and plain data. Only this form is sent
+   and stored, since the reader may run a version that lacks the class. Status, `why` and the
+   metrics show it at once.
+3. `reports` notes that it is about node-2, times it, and tells the leader. It is now a
+   `PresentCondition`: one that a member sees at this moment.
+4. Once it has lasted, the leader's `recorder` writes its beginning into the history. Until the
+   history has its end too, it is an `OpenCondition`. The admin API shows that as a `Condition`.
+5. The Reactor and `nefia.alerts` read the history, and tell somebody.
+
+A condition can be present and not yet open, or open and no longer present, so an alert compares the
+two. It needs only their base class, `LocatedCondition`: a `Coded`, and what it is about.
 
     sources         this node's list
-    finding         one condition as a member reports it (pure)
+    present         a condition that holds now (pure)
     reports         times this node's conditions, and exchanges them with the leader
     member_faults   the leader's own verdict on whether a member is unreachable or ineligible
     recorder        decides when a condition has begun or ended, and records that

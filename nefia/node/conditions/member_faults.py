@@ -14,7 +14,7 @@ from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.api.status import Status
 from nefia.base.clock import NodeClock
 from nefia.node.cluster import followers
-from nefia.node.conditions.finding import Finding
+from nefia.node.conditions.present import PresentCondition
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN, Ability
@@ -24,7 +24,7 @@ SILENT_TIMEOUTS = 5
 STOPPED_SECONDS = 180.0
 """A member whose daemon was stopped alerts only after this long: an upgrade or a reboot is over."""
 MAINTENANCE_SECONDS = 3600.0
-"""The same for a drained member, however it was switched off."""
+"""A drained member alerts only after this long, however it was switched off."""
 LACKING_SECONDS = 10.0
 """A new service reaches the members one by one. Lacking it is a fault only after this long, and so
 is a stalled disk."""
@@ -43,21 +43,22 @@ class MemberFaults:
         self._unfit_since: dict[str, float] = {}
         self._silent_since: dict[str, float] = {}
         self._stopped: set[str] = set()
-        """The link forgets a goodbye when the daemon connects again, before it has answered."""
+        """The silent members that have said goodbye. Their links forget that too early: when the
+        daemon connects again, and before it has answered."""
 
     def alive(self) -> frozenset[str]:
         """Return the members that answer, if only to say that their disks have stalled."""
         return followers.answering(self._raft, self._clock.now()) | self._health.stalled
 
-    def findings(self) -> Iterator[Finding]:
+    def holding(self) -> Iterator[PresentCondition]:
         alive = self.alive()
         self._silent_since = {it: at for it, at in self._silent_since.items() if it not in alive}
         self._stopped -= alive
         for node_id in sorted(self._raft.log.configuration.ids):
             if node_id not in alive:
                 yield self._unreachable(node_id)
-            elif finding := self._unfit(node_id):
-                yield finding
+            elif unfit := self._unfit(node_id):
+                yield unfit
 
     def is_fit(self, node_id: str) -> bool:
         """Return whether the member has shown that it is eligible."""
@@ -66,7 +67,7 @@ class MemberFaults:
         is_sound = eligibility.ability.is_eligible or eligibility.lacks_only_role
         return is_sound and health.is_examined(node_id) and node_id not in health.stalled
 
-    def _unreachable(self, node_id: str) -> Finding:
+    def _unreachable(self, node_id: str) -> PresentCondition:
         limit = SILENT_TIMEOUTS * self._raft.options.heartbeat_timeout
         links = {each.id: each for each in self._read_facts().evidence.peers}
         fault = unreachable(links[node_id]) if node_id in links else MemberUnreachable(node_id)
@@ -74,7 +75,7 @@ class MemberFaults:
         since = self._silent_since.setdefault(node_id, now)
         if fault.is_stopped:
             self._stopped.add(node_id)
-        return Finding(
+        return PresentCondition(
             condition=fault.coded(),
             node_id=node_id,
             subject=(node_id,),
@@ -88,7 +89,7 @@ class MemberFaults:
             return MAINTENANCE_SECONDS
         return STOPPED_SECONDS if node_id in self._stopped else 0.0
 
-    def _unfit(self, node_id: str) -> Finding | None:
+    def _unfit(self, node_id: str) -> PresentCondition | None:
         report = self._health.report_of(node_id)
         eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
         is_fault = eligibility.ability is Ability.UNFIT and not eligibility.lacks_only_role
@@ -99,7 +100,7 @@ class MemberFaults:
         now = self._clock.now()
         since = self._unfit_since.setdefault(node_id, now)
         has_failed = cause is not None and self._health.has_failed(node_id)
-        return Finding(
+        return PresentCondition(
             condition=NodeUnfit(node_id, (cause or DiskStalled()).coded()).coded(),
             node_id=node_id,
             subject=(node_id,),

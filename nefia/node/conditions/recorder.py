@@ -14,12 +14,12 @@ import math
 from collections import defaultdict
 
 from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
-from nefia.api.remarks import Coded
+from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.clock import next_tick
 from nefia.node.conditions import own_events
-from nefia.node.conditions.finding import Finding, declaration_of, fitted
 from nefia.node.conditions.member_faults import MemberFaults
+from nefia.node.conditions.present import PresentCondition, fitted
 from nefia.node.conditions.reports import CHECK_SECONDS, JUDGED_BY_LEADER, ConditionReports
 from nefia.node.conditions.survey import Survey
 from nefia.node.history import EventRecorder
@@ -30,9 +30,10 @@ from nefia.state.limits import MAX_EVENTS
 CLEAR_SECONDS = 10.0
 """A condition has ended once nobody has reported it for this long."""
 RELEARN_SECONDS = 60.0
-"""The same for a warning that this leader has not seen yet. Its detector may have just started."""
+"""An open warning that this leader has never seen ends only after this long. Its detector may have
+started with the leadership, and need time to find it again."""
 AFTERMATH_SECONDS = 20.0
-"""What follows from a condition may outlast it by this long, without being a condition itself."""
+"""A condition that `follows_from` another is not recorded until this long after the other's end."""
 QUIET_SECONDS = (0.0, 60.0, 60.0, 600.0, 600.0, 3600.0)
 """The least time since a condition's last end, by how often it has ended in `FLAPPING_MS`."""
 FLAPPING_MS = 6 * 3600_000
@@ -82,36 +83,37 @@ class ConditionRecorder:
 
     def survey(self) -> Survey:
         self._reports.renew_own()
-        findings = self._findings()
+        holding = self._holding()
         gone = frozenset(
             key
             for key, known in self._open.by_key.items()
-            if key not in findings and self._is_over(key, known, clear_seconds=0.0)
+            if key not in holding and self._is_over(key, known, clear_seconds=0.0)
         )
-        return Survey(findings, gone)
+        return Survey(holding, gone)
 
     async def _compare(self) -> None:
         self._read_history()
-        findings = self._findings()
+        holding = self._holding()
         now = self._clock.now()
-        self._code_seen_at |= {each.condition.code: now for each in findings.values()}
-        for key in self._announced_at.keys() - findings.keys() - self._open.by_key.keys():
+        self._code_seen_at |= {each.condition.code: now for each in holding.values()}
+        for key in self._announced_at.keys() - holding.keys() - self._open.by_key.keys():
             del self._announced_at[key]
-        for key, finding in findings.items():
+        for key, present in holding.items():
             self._gone_since.pop(key, None)
             if known := self._open.by_key.get(key):
                 if key not in self._last_seen:  # A predecessor has announced it.
                     self._announced_at[key] = now
-                self._last_seen[key] = finding.condition, self._now_ms
-                await self._continue(finding, known)
-            elif finding.is_lasting and not self._is_consequence(finding):
-                await self._begin(finding)
+                self._last_seen[key] = present.condition, self._now_ms
+                await self._continue(present, known)
+            elif present.is_lasting and not self._is_consequence(present):
+                await self._begin(present)
         for key, known in [*self._open.by_key.items()]:
-            if key not in findings and self._is_over(key, known) and self._may_end(key):
+            if key not in holding and self._is_over(key, known) and self._may_end(key):
                 await self._end(key, known)
             elif known.number <= self._open.newest - MAX_EVENTS // 2:
+                # Its beginning is halfway out of the history, so it is recorded again.
                 condition, _ = self._last_seen.get(key, (known.condition, known.time_ms))
-                # The repetition is the new baseline, so a spread cannot wait any longer.
+                # A spread is measured against the last event, so it alerts now or never.
                 await self._repeat(known, condition, alerts=_has_spread(condition, known))
 
     def _read_history(self) -> None:
@@ -128,46 +130,46 @@ class ConditionRecorder:
             for key in [key for key, ends in self._ends_ms.items() if ends[-1] < oldest_ms]:
                 del self._ends_ms[key]
 
-    def _findings(self) -> dict[ConditionKey, Finding]:
-        """Return what holds now. Of several members that report the same, the leader counts."""
+    def _holding(self) -> dict[ConditionKey, PresentCondition]:
+        """Return what holds now. Among reports of the same condition, the leader's wins."""
         own = self._replica.raft.node_id
-        found = {each.key: each for each in self._members.findings()}
+        found = {each.key: each for each in self._members.holding()}
         for node_id in (own, *sorted(self._members.alive() - {own})):
-            for each in self._reports.findings_of(node_id) or ():
+            for each in self._reports.holding_on(node_id) or ():
                 found.setdefault(each.key, each)
         return found
 
     # Beginnings.
 
-    def _is_consequence(self, finding: Finding) -> bool:
+    def _is_consequence(self, present: PresentCondition) -> bool:
         since = self._clock.now() - AFTERMATH_SECONDS
-        causes = declaration_of(finding.condition).follows_from
+        causes = present.kind.follows_from
         return any(self._code_seen_at.get(code, -math.inf) >= since for code in causes)
 
-    async def _begin(self, finding: Finding) -> None:
-        is_judged = finding.condition.code in JUDGED_BY_LEADER
+    async def _begin(self, present: PresentCondition) -> None:
+        is_judged = present.condition.code in JUDGED_BY_LEADER
         if not (self._keeps_conditions or is_judged):
-            await self._announce(finding)
+            await self._announce(present)
         elif is_judged or len(self._open.by_key) < MAX_OPEN:
-            event = finding.event
-            if not is_judged and self._is_recent(finding):
+            event = present.event
+            if not is_judged and self._is_recent(present):
                 event = None  # `_announce` repeats it later, if the condition lasts.
-                self._announced_at.pop(finding.key, None)
+                self._announced_at.pop(present.key, None)
             else:
-                self._announced_at[finding.key] = self._clock.now()
-            began = ConditionBegan(finding.condition, finding.subject, finding.alerts, event)
-            self._last_seen[finding.key] = finding.condition, self._now_ms
-            await self._record(began, self._node_of(finding))
+                self._announced_at[present.key] = self._clock.now()
+            began = ConditionBegan(present.condition, present.subject, present.alerts, event)
+            self._last_seen[present.key] = present.condition, self._now_ms
+            await self._record(began, self._node_of(present))
 
-    async def _continue(self, finding: Finding, known: OpenCondition) -> None:
+    async def _continue(self, present: PresentCondition, known: OpenCondition) -> None:
         """A condition that was ignored, or excused as a restart, may have to alert after all."""
         is_due = self._now_ms >= known.time_ms + SPREAD_MS
-        is_untold = not known.has_alerted or (is_due and _has_spread(finding.condition, known))
-        if finding.alerts and finding.is_lasting and is_untold:
-            await self._repeat(known, finding.condition, alerts=True)
-        elif finding.condition.level != known.condition.level:
-            await self._repeat(known, finding.condition, alerts=False)
-        await self._announce(finding)
+        is_untold = not known.has_alerted or (is_due and _has_spread(present.condition, known))
+        if present.alerts and present.is_lasting and is_untold:
+            await self._repeat(known, present.condition, alerts=True)
+        elif present.condition.level != known.condition.level:
+            await self._repeat(known, present.condition, alerts=False)
+        await self._announce(present)
 
     async def _repeat(self, known: OpenCondition, condition: Coded, *, alerts: bool) -> None:
         began = ConditionBegan(
@@ -179,24 +181,24 @@ class ConditionRecorder:
         )
         await self._record(began, known.node_id)
 
-    async def _announce(self, finding: Finding) -> None:
+    async def _announce(self, present: PresentCondition) -> None:
         """Record only the condition's own event, at first sight and then as a reminder."""
         now = self._clock.now()
-        is_due = now - self._announced_at.get(finding.key, -math.inf) >= REMINDER_SECONDS
-        if not (finding.event and is_due) or self._is_recent(finding):
+        is_due = now - self._announced_at.get(present.key, -math.inf) >= REMINDER_SECONDS
+        if not (present.event and is_due) or self._is_recent(present):
             return
-        if await self._history.record(finding.event, self._node_of(finding)):
-            self._announced_at[finding.key] = now
+        if await self._history.record(present.event, self._node_of(present)):
+            self._announced_at[present.key] = now
 
-    def _node_of(self, finding: Finding) -> str:
+    def _node_of(self, present: PresentCondition) -> str:
         """An own event always names a node."""
-        return finding.node_id or (self._replica.raft.node_id if finding.event else "")
+        return present.node_id or (self._replica.raft.node_id if present.event else "")
 
-    def _is_recent(self, finding: Finding) -> bool:
+    def _is_recent(self, present: PresentCondition) -> bool:
         """Return whether the condition's own event was recorded within `REPEAT_MS`."""
-        if finding.event is None:
+        if present.event is None:
             return False
-        wanted = finding.event.stored_kind, self._node_of(finding)
+        wanted = present.event.stored_kind, self._node_of(present)
         since_ms = self._now_ms - REPEAT_MS
         lines = self._replica.applier.machine.history_after(0)
         return any((it.kind, it.node_id) == wanted and it.time_ms > since_ms for it in lines)
@@ -207,7 +209,9 @@ class ConditionRecorder:
         self, key: ConditionKey, known: OpenCondition, clear_seconds: float = CLEAR_SECONDS
     ) -> bool:
         """Return whether a condition that nobody reports is known to be gone."""
-        node_id, code, now = known.node_id, known.condition.code, self._clock.now()
+        node_id = known.node_id
+        code = known.condition.code
+        now = self._clock.now()
         is_of_member = node_id in known.subject and node_id in self._health.members
         is_member_away = is_of_member and node_id not in self._members.alive()
         if is_member_away or self._reports.cannot_check(known.condition):
@@ -217,11 +221,12 @@ class ConditionRecorder:
             return True
         if is_of_member and code == NodeUnfit.code():
             return self._members.is_fit(node_id)
-        if is_of_member and self._reports.findings_of(node_id) is None:
+        if is_of_member and self._reports.holding_on(node_id) is None:
             return False
-        is_replicated = declaration_of(known.condition).is_replicated
-        is_known = key in self._last_seen or known.condition.level == "fault" or is_replicated
-        seconds = clear_seconds if is_known else RELEARN_SECONDS
+        is_replicated = known.kind.is_replicated
+        # A new leader sees faults and replicated conditions at once, but may miss a warning.
+        would_be_seen = key in self._last_seen or known.condition.level == "fault" or is_replicated
+        seconds = clear_seconds if would_be_seen else RELEARN_SECONDS
         return now >= self._gone_since.setdefault(key, now) + seconds
 
     def _may_end(self, key: ConditionKey) -> bool:
@@ -252,7 +257,7 @@ class ConditionRecorder:
         return self._replica.raft.log.configuration.features >= CONDITIONS_LEVEL
 
     async def _record(self, change: ConditionChange, node_id: str) -> None:
-        """If that fails, the next comparison finds the same difference."""
+        """A failed write needs no retry here: the next comparison finds the same difference."""
         if self._keeps_conditions:
             await self._history.record(fitted(change), node_id)
         elif change.event is not None:

@@ -14,7 +14,7 @@ import structlog
 from msgspec import Meta, Struct
 
 from nefia.api.history import ConditionKey, MemoryLow
-from nefia.api.remarks import Coded
+from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
@@ -22,7 +22,7 @@ from nefia.base.text import nesting
 from nefia.net.call import Call, Form
 from nefia.net.calls import Calls
 from nefia.node.conditions import own_events
-from nefia.node.conditions.finding import Finding, declaration_of, shortened
+from nefia.node.conditions.present import PresentCondition, shortened
 from nefia.node.conditions.sources import Conditions
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.placement.member_health import MemberHealth
@@ -39,19 +39,21 @@ MAX_CONDITIONS = 64
 MAX_REPORT_BYTES = 1024 * 1024
 MAX_NESTING = 16
 JUDGED_BY_LEADER = (MemberUnreachable.code(), NodeUnfit.code())
-"""See `member_faults`."""
+"""No member reports these conditions. The leader finds them itself (`member_faults`)."""
 
 _log = structlog.get_logger("nefia.node")
 
 
-class Reported(Struct):
+class ReportEntry(Struct):
+    """The part of a `PresentCondition` that is sent. The leader works out the rest."""
+
     condition: Coded
     is_lasting: bool
 
 
 class Report(Struct):
     term: int
-    conditions: Annotated[list[Reported], Meta(max_length=MAX_CONDITIONS)]
+    conditions: Annotated[list[ReportEntry], Meta(max_length=MAX_CONDITIONS)]
 
 
 def _decode(data: bytes) -> Report:
@@ -89,27 +91,27 @@ class ConditionReports:
         self._limiter = limiter
         self._since: dict[ConditionKey, float] = {}
         """When each of this node's conditions was first seen."""
-        self._findings: dict[str, tuple[int, list[Finding]]] = {}
-        """The newest findings of each member, and the term in which it has made them."""
+        self._holding: dict[str, tuple[int, list[PresentCondition]]] = {}
+        """For each member, the term of its newest report and the conditions in that report."""
         self._sent: object = None
-        """What the leader knows."""
+        """A summary of the last report to the leader, or None if a report has to be sent."""
         calls.serve(REPORT_CONDITIONS, self._receive)
 
     async def run(self) -> None:
         """Keep the leader informed until cancelled."""
-        findings: list[Finding] = []
+        holding: list[PresentCondition] = []
         while True:
-            is_idle = all(each.is_lasting for each in findings)
+            is_idle = all(each.is_lasting for each in holding)
             await tick(self._clock, IDLE_CHECK_SECONDS if is_idle else CHECK_SECONDS)
-            findings = self.renew_own()
-            self._tell_all_members(findings)
-            await self._tell_leader(findings)
+            holding = self.renew_own()
+            self._tell_all_members(holding)
+            await self._tell_leader(holding)
 
-    def renew_own(self) -> list[Finding]:
+    def renew_own(self) -> list[PresentCondition]:
         """Ask this node's sources now."""
-        findings = self._examine()
-        self._store(self._raft.node_id, self._raft.term, findings)
-        return findings
+        holding = self._examine()
+        self._store(self._raft.node_id, self._raft.term, holding)
+        return holding
 
     def cannot_check(self, condition: Coded) -> bool:
         """Return whether it is a suspected outage of a service that does not run here now.
@@ -127,55 +129,66 @@ class ConditionReports:
         if peer == self._raft.leader_id:
             self._sent = None
 
-    def findings_of(self, node_id: str) -> list[Finding] | None:
+    def holding_on(self, node_id: str) -> list[PresentCondition] | None:
         """Return a member's conditions, or None if it has not reported them in this term."""
         member = self._raft.log.configuration.get(node_id)
-        term, findings = self._findings.get(node_id, (None, []))
+        term, holding = self._holding.get(node_id, (None, []))
         if term == self._raft.term:
-            return findings
+            return holding
         if member and member.features < CONDITIONS_LEVEL and node_id != self._raft.node_id:
-            return [*self._findings_of_earlier_release(node_id)]
+            return [*self._holding_on_earlier_release(node_id)]
         return None
 
-    def _findings_of_earlier_release(self, node_id: str) -> Iterator[Finding]:
+    def _holding_on_earlier_release(self, node_id: str) -> Iterator[PresentCondition]:
         report = self._health.report_of(node_id)
         for event in own_events.events_in(report.problems if report else {}, node_id):
             if event.stored_kind != MemoryLow.kind():  # The leader itself warns of that.
                 condition = Coded(event.stored_kind, "warning", str(event))
-                yield Finding(condition, node_id, (node_id,), event, is_lasting=True, alerts=False)
+                yield PresentCondition(
+                    node_id=node_id,
+                    condition=condition,
+                    subject=(node_id,),
+                    event=event,
+                    is_lasting=True,
+                    alerts=False,
+                )
 
-    def _examine(self) -> list[Finding]:
-        now, node_id = self._clock.now(), self._raft.node_id
+    def _examine(self) -> list[PresentCondition]:
+        now = self._clock.now()
+        node_id = self._raft.node_id
         since: dict[ConditionKey, float] = {}
-        findings = []
+        holding = []
         for condition in self._conditions.current():
             kind = declaration_of(condition)
             if not kind.alerts or condition.code in JUDGED_BY_LEADER:
                 continue
             if kind.is_replicated and self._raft.leader_id != node_id:
-                continue  # The data of a report are not renewed, and would outlive the leader's.
-            key = Finding.of(condition, node_id, is_lasting=False).key
+                continue  # The leader reads it from the state. This node's report would go stale.
+            key = PresentCondition.of(condition, node_id, is_lasting=False).key
             if key not in since:
                 since[key] = self._since.get(key, now)
                 remark = condition.read(kind)
                 is_lasting = remark is None or remark.has_lasted(now - since[key])
-                findings.append(Finding.of(condition, node_id, is_lasting=is_lasting))
+                holding.append(PresentCondition.of(condition, node_id, is_lasting=is_lasting))
         self._since = since
-        return findings[:MAX_CONDITIONS]
+        return holding[:MAX_CONDITIONS]
 
-    def _tell_all_members(self, findings: list[Finding]) -> None:
-        """All members warn of some problems of the others, also while there is no leader."""
+    def _tell_all_members(self, holding: list[PresentCondition]) -> None:
+        """Put some problems into the health report, so that others warn even without a leader."""
         node_id = self._raft.node_id
-        own = (each.event for each in findings if each.is_lasting and each.node_id == node_id)
+        own = (each.event for each in holding if each.is_lasting and each.node_id == node_id)
         problems = own_events.problems_of(own, self._replica.feature_level)
         self._health.update(problems=problems | self._limiter.differing_limit())
 
-    async def _tell_leader(self, findings: list[Finding]) -> None:
-        leader, term = self._raft.leader_id, self._raft.term
-        summary = leader, term, _summary(findings)
+    async def _tell_leader(self, holding: list[PresentCondition]) -> None:
+        leader = self._raft.leader_id
+        term = self._raft.term
+        summary = leader, term, _summary(holding)
         if summary == self._sent or not leader or not self._calls.knows(leader, REPORT_CONDITIONS):
             return
-        report = Report(term, [Reported(shortened(it.condition), it.is_lasting) for it in findings])
+        report = Report(
+            term, [ReportEntry(shortened(it.condition), it.is_lasting) for it in holding]
+        )
         self._sent = summary
         try:
             await self._calls.ask(leader, REPORT_CONDITIONS, report, SEND_SECONDS)
@@ -184,20 +197,20 @@ class ConditionReports:
             _log.debug("conditions_not_told", peer=leader, reason=error.message)
 
     def _receive(self, peer: str, report: Report) -> bool:
-        findings = [
-            Finding.of(shortened(each.condition), peer, is_lasting=each.is_lasting)
+        holding = [
+            PresentCondition.of(shortened(each.condition), peer, is_lasting=each.is_lasting)
             for each in report.conditions
             if each.condition.code not in JUDGED_BY_LEADER
         ]
-        self._store(peer, report.term, findings)
+        self._store(peer, report.term, holding)
         return True
 
-    def _store(self, node_id: str, term: int, findings: list[Finding]) -> None:
-        _, former = self._findings.get(node_id, (None, []))
-        self._findings[node_id] = term, findings
-        if _summary(findings) != _summary(former):
+    def _store(self, node_id: str, term: int, holding: list[PresentCondition]) -> None:
+        _, former = self._holding.get(node_id, (None, []))
+        self._holding[node_id] = term, holding
+        if _summary(holding) != _summary(former):
             self._health.notify()  # This wakes the recorder.
 
 
-def _summary(findings: list[Finding]) -> list[tuple[ConditionKey, bool, bool]]:
-    return [(each.key, each.is_lasting, each.alerts) for each in findings]
+def _summary(holding: list[PresentCondition]) -> list[tuple[ConditionKey, bool, bool]]:
+    return [(each.key, each.is_lasting, each.alerts) for each in holding]

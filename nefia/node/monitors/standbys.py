@@ -2,8 +2,8 @@
 
 The leader judges whether another voter could take over. Every node judges whether the virtual IPs
 would work on all members (`virtual_ip_networks`), and whether all members advance (`standstills`).
-Starts, joins, restarts and switchovers pass through the same states as faults do, so a fault is
-only a notice until it has lasted.
+Starts, joins, restarts and switchovers pass through the same states as failures do, so a problem
+is only a notice until it has lasted.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ LASTING_SECONDS = 10.0
 """This is longer than a daemon takes to restart, find its guard and run its checks."""
 
 Subject = tuple[str, str]
-"""Identifies a fault while its wording changes. For a virtual IP it is the service and the node.
+"""Identifies a problem while its wording changes. For a virtual IP it is the service and the node.
 For a takeover it is "" and the silent voters, so a node that returns has time for its checks."""
 MAINTENANCE_SECONDS = 24 * 3600.0
 """How long drains may leave no standby before somebody is told."""
@@ -57,14 +57,14 @@ class StandbyMonitor:
         self._standstills = Standstills(health)
         self.takeover = Takeover(raft, health, clock)
         self._since: dict[Subject, float] = {}
-        """When each current fault was first seen."""
+        """When each current problem was first seen."""
 
     async def run(self) -> None:
-        """Time the faults, and report which voters this node does not reach, until cancelled."""
+        """Time the problems, and report the voters that are out of reach, until cancelled."""
         health = self._health
         while True:
             with self._clock.deadline_scope(next_tick(self._clock, CHECK_SECONDS)) as timer:
-                # Even a short recovery must end a fault, or two restarts would add up.
+                # Even a short recovery must end a problem, or two restarts would add up.
                 await (health.changed if self._since else trio.Event()).wait()
             if timer.cancelled_caught:  # Not at once, which would add messages to a failover.
                 health.update(unreached=tuple(sorted(self._others - {*health.connected()})))
@@ -81,7 +81,7 @@ class StandbyMonitor:
             yield PendingWarning(remark.coded()) if is_new else remark
 
     def _findings(self) -> Iterator[tuple[Subject | None, Remark]]:
-        """Yield each finding with its subject, or with None if it is no fault."""
+        """Yield each finding with its subject, or with None if it need not last first."""
         if self._raft.leader is not None:
             yield from self._takeover()
         yield from misplaced(self._health)
@@ -99,7 +99,9 @@ class StandbyMonitor:
         return self._raft.log.configuration.voters - {self._raft.node_id}
 
     def _takeover(self) -> Iterator[tuple[Subject | None, Remark]]:
-        health, others, takeover = self._health, sorted(self._others), self.takeover
+        health = self._health
+        others = sorted(self._others)
+        takeover = self.takeover
         reasons = takeover.obstacles()
         servers = [each for each in others if not takeover.is_witness(each)]
         standbys = [each for each in servers if each not in health.placement.drained]

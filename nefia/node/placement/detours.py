@@ -49,7 +49,7 @@ FETCH_REPORT = Call(29, ReportWanted, FetchedReport, level=4, max_answer_bytes=M
 
 
 class Detours:
-    """One node's side of it, as the leader and as a member that is asked."""
+    """Searches for detours while this node leads, and answers the searches of other leaders."""
 
     def __init__(
         self, member_health: MemberHealth, clock: NodeClock, calls: Calls, options: Options
@@ -89,7 +89,10 @@ class Detours:
         self._next_search_at = -math.inf
 
     def back_off(self) -> None:
-        """Count a detour as a strike, in case the lead returns. Each one stops the services."""
+        """Delay the next search, in case the lead returns: each detour stops the services.
+
+        The delay grows like the suspicion after strikes, but only this node knows of it.
+        """
         self._taken = self._taken.with_another(round(self._clock.now() * 1000), is_suspect=True)
         self._next_search_at = self._taken.suspect_until_ms / 1000
 

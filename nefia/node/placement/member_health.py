@@ -2,7 +2,7 @@
 
 Each node checks itself (`services.checks.eligibility`). It sends its report to every other member
 whenever the report changes or a connection is new, and receives that member's report as the answer.
-Drains and past failures come from the replicated state (`state.cluster.placement`). The result goes
+Drains and strikes come from the replicated state (`state.cluster.placement`). The result goes
 into `Raft.eligibility`, the one measure of fitness for `rule` and for the order of campaigns.
 """
 
@@ -340,7 +340,10 @@ class MemberHealth:
         """Return whether all voters have reported, and all but witnesses have these services."""
         voters = self.replica.raft.log.configuration.voters
         reports = [self.report_of(voter) for voter in voters]
-        return all(c is not None and (c.services == services or not c.may_lead) for c in reports)
+        return all(
+            report is not None and (report.services == services or not report.may_lead)
+            for report in reports
+        )
 
     def failed_services(self, node_id: str) -> list[str]:
         """Return the services that the member, as it is configured now, has given up on."""

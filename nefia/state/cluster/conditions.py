@@ -14,7 +14,7 @@ from msgspec.structs import asdict
 from nefia.api import history
 from nefia.api.conditions import Condition
 from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
-from nefia.api.remarks import Coded, Fault, StatusWarning, kind_of
+from nefia.api.remarks import Coded, Fault, Remark, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.text import format_instant
 from nefia.state.cluster.events import decode_detail
@@ -25,13 +25,33 @@ CONDITIONS_LEVEL = 7
 
 
 @frozen
-class OpenCondition:
-    """A condition that has begun, and not ended."""
+class LocatedCondition:
+    """A condition, and what it is about. `node.conditions` explains the types of a condition."""
 
     node_id: str
     """The member that it concerns, or "" if it concerns the whole cluster."""
     condition: Coded
-    subject: tuple[str, ...]
+    subject: tuple[str, ...] = ()
+    """The names that tell it from other conditions with its code, such as `("node-1", "wg0")`."""
+
+    @property
+    def key(self) -> ConditionKey:
+        """Identifies the condition while its figures and its sentence change."""
+        return self.condition.code, *self.subject
+
+    @property
+    def kind(self) -> type[Remark]:
+        return declaration_of(self.condition)
+
+    @property
+    def is_dead_machine(self) -> bool:
+        return self.kind is MemberUnreachable
+
+
+@frozen(kw_only=True)
+class OpenCondition(LocatedCondition):
+    """The history has its beginning, and no end yet. It may not hold any more."""
+
     since_utc_ms: int
     has_alerted: bool
     """True if somebody was told of it, and so has to be told of its end."""
@@ -40,24 +60,19 @@ class OpenCondition:
     time_ms: int
     """The cluster time of that event."""
 
-    @property
-    def key(self) -> ConditionKey:
-        return self.condition.code, *self.subject
-
     def shown(self, *, is_gone: bool = False) -> Condition:
-        kind = kind_of(self.condition.code) or StatusWarning
         return Condition(
             node_id=self.node_id if self.node_id in self.subject else "",
             since=format_instant(self.since_utc_ms),
             **asdict(self.condition),
-            remedy=kind.remedy,
-            is_outage=kind.is_outage,
+            remedy=self.kind.remedy,
+            is_outage=self.kind.is_outage,
             is_gone=is_gone,
         )
 
 
 class OpenConditions:
-    """The open conditions, as far as the events that `read` was given say."""
+    """The open conditions, according to the events that `read` has been given so far."""
 
     def __init__(self) -> None:
         self.by_key: dict[ConditionKey, OpenCondition] = {}
@@ -74,8 +89,7 @@ class OpenConditions:
                 case ConditionEnded():
                     self.by_key.pop(what.key, None)
                 case history.Removed():
-                    kept = self.by_key.items()
-                    self.by_key = {key: it for key, it in kept if line.node_id not in it.subject}
+                    self._forget_member(line.node_id)
                 # A leader below `CONDITIONS_LEVEL` records only these beginnings with their ends.
                 case history.Unreachable():
                     self._begin_unless_open(line, MemberUnreachable(line.node_id))
@@ -85,6 +99,9 @@ class OpenConditions:
                     self.by_key.pop((MemberUnreachable.code(), line.node_id), None)
                 case history.FitAgain():
                     self.by_key.pop((NodeUnfit.code(), line.node_id), None)
+
+    def _forget_member(self, node_id: str) -> None:
+        self.by_key = {key: it for key, it in self.by_key.items() if node_id not in it.subject}
 
     def _begin(self, line: Event, began: ConditionBegan) -> None:
         known = self.by_key.get(began.key)

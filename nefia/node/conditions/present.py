@@ -1,4 +1,4 @@
-"""One condition as a member reports it, and how it is fitted into an event."""
+"""A condition that holds now, and how it is cut to fit into an event of the history."""
 
 from __future__ import annotations
 
@@ -9,36 +9,35 @@ import msgspec
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.history import ConditionChange, ConditionKey, OwnEvent
-from nefia.api.remarks import Coded, Remark, StatusWarning, kind_of
+from nefia.api.history import ConditionChange, OwnEvent
+from nefia.api.remarks import Coded, declaration_of
 from nefia.node.conditions.own_events import beginning_of
+from nefia.state.cluster.conditions import LocatedCondition
 from nefia.state.limits import MAX_CODED_CHARACTERS
 
 MAX_NAME_CHARACTERS = 64
 CUTS = ((400, 20), (200, 10), (100, 5), (MAX_NAME_CHARACTERS, 2))
-"""The characters of each text and the items of each list that are kept, until the whole fits."""
+"""How many characters of each text, and items of each list, are kept. `fitted` tries each pair."""
 
 C = TypeVar("C", bound=ConditionChange)
 
 
-@frozen
-class Finding:
-    """A condition that holds now."""
+@frozen(kw_only=True)
+class PresentCondition(LocatedCondition):
+    """A member sees it now. The history may not have it yet."""
 
-    condition: Coded
-    node_id: str
-    """The member that it concerns, or "" if it concerns the whole cluster."""
-    subject: tuple[str, ...]
-    """Tells it from the other conditions with its code."""
     event: OwnEvent | None
     """The event that earlier releases record for its beginning."""
     is_lasting: bool
     """False while it may be only a step of a restart or a switchover."""
     alerts: bool
+    """False if it is ignored, or if a member's silence is still excused as maintenance."""
 
     @classmethod
-    def of(cls, condition: Coded, reporter: str, *, is_lasting: bool) -> Finding:
-        kind, data = declaration_of(condition), condition.data
+    def of(cls, condition: Coded, reporter: str, *, is_lasting: bool) -> PresentCondition:
+        """Work out what the condition is about. `reporter` is the member that has seen it."""
+        kind = declaration_of(condition)
+        data = condition.data
         names = [str(data[field]) for field in kind.subject_fields if field in data]
         node_id = _name(str(data.get("node", "")))
         if kind.scope == "node":
@@ -52,15 +51,6 @@ class Finding:
             is_lasting=is_lasting,
             alerts=condition.level != "ignored",
         )
-
-    @property
-    def key(self) -> ConditionKey:
-        return self.condition.code, *self.subject
-
-
-def declaration_of(condition: Coded) -> type[Remark]:
-    """A code that only a later version knows is treated like a plain warning."""
-    return kind_of(condition.code) or StatusWarning
 
 
 def _name(text: str) -> str:
@@ -83,7 +73,7 @@ def fitted(change: C) -> C:
 
 
 def shortened(condition: Coded) -> Coded:
-    """Return the condition without what no event could hold."""
+    """Return the condition with its long texts and lists cut, so that a report stays small."""
     return msgspec.convert(_cut(msgspec.to_builtins(condition), *CUTS[0]), Coded)
 
 
