@@ -22,7 +22,9 @@ NFTABLES_NEEDED = (
     f"which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms needs; make nftables work on this "
     "node, or raise heartbeat_timeout"
 )
-OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
+OK = "ok"
+MISSING = "missing"
+TOO_SLOW = "too_slow"
 
 
 @frozen
@@ -99,15 +101,21 @@ def _of_processes(means: FencingSupport, budget: float, delay: float) -> Iterato
 
 
 def _killed(budget: float) -> float:
-    """A guard that freezes just after it has noticed the lease's end is killed the latest."""
+    """Return the longest time from the lease's end until a frozen guard is killed.
+
+    The worst case is a guard that freezes just after it has noticed that end.
+    """
     return (FENCE_AT + FENCE_TAKES) * budget
 
 
 def _shown(mechanism: Mechanism, budget: float) -> Fencing:
-    within_ms, budget_ms = round(mechanism.seconds * 1000), round(budget * 1000)
-    state, reason = OK, None
+    within_ms = round(mechanism.seconds * 1000)
+    budget_ms = round(budget * 1000)
+    state = OK
+    reason = None
     if mechanism.missing:
-        state, reason = MISSING, mechanism.missing
+        state = MISSING
+        reason = mechanism.missing
     elif within_ms > budget_ms:
         state = TOO_SLOW
         reason = f"it takes up to {within_ms} ms, and the stop budget is {budget_ms} ms"

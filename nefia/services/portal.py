@@ -54,9 +54,11 @@ if TYPE_CHECKING:
     from nefia.config.parsing.portal_files import Certificate
 
 STOP_SECONDS = 0.2
-"""It has nothing to save, and a switchover waits for it."""
-SILENT_SECONDS, HUNG_SECONDS = 2.0, 10.0
-"""Without a pulse, status warns early. The restart is late, since a busy machine starves it too."""
+"""The portal has nothing to save, and a switchover waits for it."""
+SILENT_SECONDS = 2.0
+"""Status warns after this long without a pulse."""
+HUNG_SECONDS = 10.0
+"""The portal is restarted only after this long, since a busy machine delays its pulses too."""
 MAX_UNREAD_PULSES = 4096
 EXPIRY_WARNING = timedelta(days=14)
 EXPIRY_WARNING_SHARE = 0.25
@@ -112,8 +114,10 @@ class PortalService(ExternalService[PortalConfig]):
     async def _await_ready(self, listener: trio.socket.SocketType) -> None:
         """Any user can connect to an abstract socket, so those of other users are dropped."""
         try:
-            while peer_uid(connection := (await listener.accept())[0]) != os.geteuid():
+            connection, _ = await listener.accept()
+            while peer_uid(connection) != os.geteuid():
                 connection.close()
+                connection, _ = await listener.accept()
         except OSError as error:
             self.has_failed(f"its reports cannot be received: {error.strerror}")
         else:
@@ -130,7 +134,8 @@ class PortalService(ExternalService[PortalConfig]):
     async def _monitor(self) -> None:
         while True:
             await self._guard.sleep(PULSE_SECONDS / 2)  # A flood of pulses must cost nothing.
-            if await _first(self._await_pulse, self._time_silence):
+            has_hung = await _first(self._await_pulse, self._time_silence) == 1
+            if has_hung:
                 return self.has_failed(f"it has hung for {HUNG_SECONDS:g} s")
             self._is_silent = False
 
@@ -150,7 +155,8 @@ class PortalService(ExternalService[PortalConfig]):
 
     async def refresh(self) -> bool:
         """Files that would not work cause no restart, so the old ones stay in use."""
-        if (await self._read(_read_files, self.config))[0] == self._digest:
+        digest, _ = await self._read(_read_files, self.config)
+        if digest == self._digest:
             return True
         if problem := await self._read(_first_problem, self.config):
             raise ServiceFailed(problem)
@@ -166,21 +172,25 @@ class PortalService(ExternalService[PortalConfig]):
             return self._with_acme(detail)
         if (certificate := self._certificate) is None:
             return detail
-        begin, end = certificate.not_before.timestamp(), certificate.not_after.timestamp()
+        begin = certificate.not_before.timestamp()
+        end = certificate.not_after.timestamp()
         detail = replace(detail, certificate_expires_at=format_second(end))
         if not _ends_soon(begin, end):
             return detail
         left = certificate.not_after - datetime.now(UTC)
-        file, days = str(self.config.tls_cert_file), math.floor(left / timedelta(days=1))
+        file = str(self.config.tls_cert_file)
+        days = math.floor(left / timedelta(days=1))
         return detail.with_remarks(PortalCertificateExpires(self.config.name, file, days))
 
     def _with_acme(self, detail: ServiceDetail) -> ServiceDetail:
-        name, acme = self.config.name, self.acme
+        name = self.config.name
+        acme = self.acme
         if not acme.certificate:
             return detail.with_remarks(
                 PortalHasNoCertificate(name, printable(acme.error, MAX_ERROR_CHARACTERS))
             )
-        detail = replace(detail, certificate_expires_at=(end := format_second(acme.not_after)))
+        end = format_second(acme.not_after)
+        detail = replace(detail, certificate_expires_at=end)
         if not (acme.error or _ends_soon(acme.not_before, acme.not_after)):
             return detail
         why = printable(acme.error, MAX_ERROR_CHARACTERS) or "no attempt has ended"

@@ -36,8 +36,9 @@ from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 
 DROP_INS = Path("/etc/systemd/system")
 MISSING_UNIT = "nefia-start-gate-was-reset.service"
-"""While a later drop-in does that, the unit requires this one, which does not exist. systemd then
-refuses every start, and no drop-in can remove a dependency: systemd.unit(5)."""
+"""A later drop-in can remove the gate, by resetting ExecCondition=. The gated unit is then made to
+require this unit, which does not exist. So systemd refuses every start, and no drop-in can remove a
+dependency: systemd.unit(5)."""
 POLL_SECONDS = 1.0
 """The pause between checks of the drop-ins and of the running units."""
 
@@ -348,7 +349,8 @@ def _parts_of(shown: _Shown) -> set[str]:
     def services(*names: str) -> set[str]:
         return {unit for name in names for unit in _words(shown[name]) if unit.endswith(".service")}
 
-    pulled_in, stopped_with = services(*_PULLED_IN), services("ConsistsOf", "BoundBy")
+    pulled_in = services(*_PULLED_IN)
+    stopped_with = services("ConsistsOf", "BoundBy")
     programs = {Path(each).name for each in re.findall(r"\{ path=(\S+)", shown["ExecStart"])}
     if shown["Type"] == "oneshot" and programs <= {"true", "echo"}:
         return stopped_with or pulled_in

@@ -132,7 +132,8 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
     def _issue(self, directory: str, more: dict[str, str]) -> list[str]:
         days, rest = divmod(self.lifetime_s, 86_400)
         lasts = f"--lifetime {self.lifetime_s}s" if rest else f"--days {days}"
-        role, out = "--witness" if self.is_witness else "--no-witness", f"renewed-{self.node}"
+        role = "--witness" if self.is_witness else "--no-witness"
+        out = f"renewed-{self.node}"
         issue = f"nefia cert issue --node {self.node} {role} {lasts} --replace --out {out}"
         commands = [f"  {issue} --directory {shlex.quote(directory)}"]
         files = {"cluster-cert.pem": self.cert_file, "cluster-key.pem": self.key_file}
@@ -197,7 +198,8 @@ class ClockOverruled(StatusWarning, tag="clock_overruled"):
     """It is negative if this machine's clock is behind."""
 
     def __str__(self) -> str:
-        hours, side = abs(self.ahead_hours), "ahead of" if self.ahead_hours > 0 else "behind"
+        hours = abs(self.ahead_hours)
+        side = "ahead of" if self.ahead_hours > 0 else "behind"
         by = f"{round(hours / 24)} days" if hours >= 48 else f"{hours} h"
         return (
             f"this machine's clock is {by} {side} those of most voters, whose time it uses for "

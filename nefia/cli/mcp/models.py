@@ -61,13 +61,15 @@ def fields_of(declared: type, **types: Any) -> dict[str, tuple[Any, Any]]:
     info: Any = inspect.type_info(declared)
     found = {}
     for each in info.fields:
-        kind, default = types.get(each.name) or _annotation(each.type), each.default
+        kind = types.get(each.name) or _annotation(each.type)
+        default = each.default
         if each.required:
             default = ...
         elif each.default_factory is list:
             default = []
         elif default in (NODEFAULT, None, ""):
-            kind, default = kind | None, None
+            kind = kind | None
+            default = None
         found[each.name] = Annotated[kind, Field(description=field_doc(declared, each))], default
     return found
 

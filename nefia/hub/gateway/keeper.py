@@ -55,9 +55,9 @@ SHUTDOWN_SECONDS = 3.0
 MAX_REMOVALS = 5
 """The most attempts at removing a gateway. What is left then matches no link."""
 BLOCKED_PACKETS = 3
-"""Status warns if this many have tried to open a connection, and none has passed."""
+"""Status warns if this many packets have tried to open a connection, and none has passed."""
 DENIED_PACKETS = 50
-"""The same where nefia has admitted the tunnel everywhere. A few are then denied on purpose."""
+"""The limit if nefia has admitted the tunnel in every firewall. A few may be denied on purpose."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -140,13 +140,14 @@ class _Gateway:
 
 
 class Gateways:
-    """The gateways of one node. No fault of theirs is raised: `remarks` has it."""
+    """The gateways of one node. Their failures are not raised, but shown by `remarks`."""
 
     def __init__(
         self, clock: NodeClock, run: Execute = execute, foreign_links: ForeignLinks | None = None
     ) -> None:
         self._foreign_links = foreign_links or ForeignLinks()
-        self._clock, self._run = clock, run
+        self._clock = clock
+        self._run = run
         self._open: dict[str, _Gateway] = {}
         self._left: dict[str, int] = {}
         """The interfaces whose gateways are to be removed, with the failed attempts."""
@@ -239,7 +240,7 @@ class Gateways:
                 await self._woken.wait()
 
     async def _take_turn(self) -> bool:
-        """Do what is due, and return whether that took programs."""
+        """Do what is due, and return whether any firewall had to be visited."""
         left = [*self._left]
         due = [each for each in self._open.values() if each.is_due(self._clock.now())]
         for gateway in [*self._open.values()]:
@@ -306,9 +307,12 @@ class Gateways:
         gateway.failures = gateway.failures + 1 if errors else 0
         if gateway.failures == 2:
             _log.warning("gateway_not_admitted", interface=gateway.interface, error=errors[0])
-        pause = PASS_PAUSE_SECONDS * 2 ** min(gateway.failures - 1, 16) if errors else math.inf
+        pause = RECHECK_SECONDS
+        if errors:
+            doublings = min(gateway.failures - 1, 16)
+            pause = min(PASS_PAUSE_SECONDS * 2**doublings, RECHECK_SECONDS)
         gateway.last_pass = self._clock.now()
-        gateway.due = min(gateway.due, gateway.last_pass + min(pause, RECHECK_SECONDS))
+        gateway.due = min(gateway.due, gateway.last_pass + pause)
 
     async def _remove(self, interface: str) -> None:
         def remove_table() -> None:

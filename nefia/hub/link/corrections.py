@@ -14,14 +14,14 @@ from nefia.config.tunnel.wg_quick import WireguardPeer, name_for
 from nefia.hub.link.device import PeerStatus, is_as_told
 
 EDIT_SECONDS = 600.0
-"""How long after a change with wg the file is watched, since people may edit that second."""
+"""How long after a change with wg the file is watched, since people may edit it afterwards."""
 NOTICE_SECONDS = 3600.0
 
 _log = structlog.get_logger("nefia.services")
 
 
 class Corrections:
-    """Those of one tunnel since its start."""
+    """The corrections of one tunnel since its start."""
 
     def __init__(self, service: str, clock: NodeClock) -> None:
         self._service = service
@@ -42,7 +42,7 @@ class Corrections:
         found: Mapping[str, PeerStatus],
         wanted: Mapping[str, WireguardPeer],
     ) -> None:
-        """Log which of the `changed` peers were `found` otherwise than they are now."""
+        """Log the `changed` peers that the hub has reset from what it `found` to `wanted`."""
         undone = sorted(key for key in changed if not is_as_told(wanted.get(key), found.get(key)))
         if not undone:
             return

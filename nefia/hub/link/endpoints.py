@@ -134,7 +134,8 @@ class EndpointRecorder:
                 await self._remember(heard, kept)
 
     async def _record(self, heard: list[PeerStatus], kept: Container[str], now: float) -> None:
-        memory, known = self._memory, self._memory.sightings()
+        memory = self._memory
+        known = self._memory.sightings()
         are_due = now >= self._handshakes_due
 
         def is_new(peer: PeerStatus) -> bool:
@@ -179,7 +180,8 @@ def _changes(
 
     def rank(key: str) -> tuple[int, bool]:
         """Connected peers rank equally, so that they do not displace each other all the time."""
-        return min(heard[key].latest_handshake, lately) if key in heard else 0, key in known
+        handshake = min(heard[key].latest_handshake, lately) if key in heard else 0
+        return handshake, key in known
 
     kept = nlargest(MAX_ENDPOINTS, [key for key in {**known, **heard} if key in admitted], rank)
     found = {key: heard[key].endpoint for key in kept if key in heard}

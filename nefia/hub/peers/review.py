@@ -30,7 +30,9 @@ class Review:
         people: rule.PersonRecords,
         access: TunnelAccess,
     ) -> Review:
-        lost, pinned, copied = [], [], []
+        lost = []
+        pinned = []
+        copied = []
         ungrouped: defaultdict[Identity, list[str]] = defaultdict(list)
         with_group = set()
         for peer, profile, terms in devices:
@@ -48,9 +50,10 @@ class Review:
                 ungrouped[profile.identity].append(peer.name)
             elif terms.group != LOST:
                 with_group.add(profile.identity)
-        missing = [name for who in with_group for name in ungrouped.get(who, ())]
-        default_opens = bool(access.rules_of(""))
-        return cls(tuple(lost), tuple(pinned), tuple(copied), (*missing,) if default_opens else ())
+        missing = []
+        if access.rules_of(""):  # A missing group matters only if the default opens something.
+            missing = [name for who in with_group for name in ungrouped.get(who, ())]
+        return cls(tuple(lost), tuple(pinned), tuple(copied), tuple(missing))
 
     def warnings(self, service: str) -> Iterator[Remark]:
         yield from GroupLost.of(service, self.lost)

@@ -130,7 +130,8 @@ class PlacementRequests:
         """
         self._require_member(node_id)
         if is_drained:
-            command, what = Remember(DRAINED, node_id, BY_PORTAL), Drained(node_id)
+            command = Remember(DRAINED, node_id, BY_PORTAL)
+            what = Drained(node_id)
             return Changed(await self._set(command, what, "", require))
         resumption = Remember(DRAINED, node_id, "")
         return Changed(await self._set(resumption, Undrained(node_id), "", require))

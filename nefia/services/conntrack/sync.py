@@ -74,7 +74,8 @@ class ConntrackSync:
         """Return the result of the last poll, or None if no service has `flows`."""
         if not with_flows(self._configs):
             return None
-        link, stats = self._link, self._stats
+        link = self._link
+        stats = self._stats
         return Flows(
             interface=link.interface if link else None,
             group=str(link.group) if link else None,
@@ -90,8 +91,10 @@ class ConntrackSync:
 
     async def serve(self, task_status: trio.TaskStatus[None]) -> None:
         """Commit the cached flows, report the start, and resend all flows until cancelled."""
-        term, outcome = self._node.term, None
-        if with_flows(self._configs) and term != self._served_term:  # Else it still has them.
+        term = self._node.term
+        outcome = None
+        # If this node has already served in this term, its kernel still has the flows.
+        if with_flows(self._configs) and term != self._served_term:
             outcome = await self._commit_flows()
         self._served_term = term
         task_status.started()
@@ -193,7 +196,8 @@ class ConntrackSync:
         conntrackd's own timer is not used: while no other node serves, these flows are the only
         copy.
         """
-        node, now = self._node, self._clock.now()
+        node = self._node
+        now = self._clock.now()
         service_lease = node.machine.service_lease
         follows = node.leader_id not in (None, node.node_id)
         if not (follows and service_lease.held and service_lease.term == node.term):

@@ -110,7 +110,7 @@ class ExternalService(Generic[C]):
     async def _take_name(self) -> None:
         """Wait until an earlier run under this name is gone, since its stop may have timed out.
 
-        Until then `started` must describe that run, which is fenced by it if the guard dies.
+        Until then `started` must describe that run, so that it can be fenced if the guard dies.
         """
         if self.config.name in self._guard.started and (error := await self._stop("it restarts")):
             raise ServiceFailed(error)
@@ -144,7 +144,7 @@ class ExternalService(Generic[C]):
         return await self._read(reading.digests, self.config) if uses_files else {}
 
     async def _has_its_files(self) -> bool:
-        """A path that has left `files` is no change."""
+        """Return whether its `files` are unchanged. A path that has left the list is no change."""
         return (await self._file_digests()).items() <= self._files.items()
 
     async def _read(self, read: Callable[..., T], *arguments: object) -> T:
@@ -311,7 +311,9 @@ class UnitService(ExternalService[SystemdConfig]):
         # systemctl reports success for a start that a condition has skipped.
         error = error or (await systemd_units.why_ended(self.config.unit))[0]
         # systemctl's own message only points to the journal.
-        unit, seconds, mask = self.config.unit, self.config.start_timeout, Mask(self.config.env)
+        unit = self.config.unit
+        seconds = self.config.start_timeout
+        mask = Mask(self.config.env)
         if error and (cause := await systemd_units.logged_cause(unit, seconds, mask)):
             return f"{unit} says: {cause}"
         return error
@@ -321,7 +323,10 @@ class UnitService(ExternalService[SystemdConfig]):
 
     async def refresh(self) -> bool:
         """A failed reload causes no restart, which the same files would probably fail too."""
-        return (not self._is_outdated and await self._has_its_files()) or not await self.reload()
+        if not self._is_outdated and await self._has_its_files():
+            return True
+        why_not = await self.reload()
+        return not why_not
 
     async def reload(self) -> str | None:
         files = await self._file_digests()
@@ -331,7 +336,8 @@ class UnitService(ExternalService[SystemdConfig]):
             self._is_outdated |= not files.items() <= self._files.items()
             raise
         if why_not is None:
-            self._files, self._is_outdated = files, False
+            self._files = files
+            self._is_outdated = False
         return why_not
 
     def status(self) -> ServiceDetail:

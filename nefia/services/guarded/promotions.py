@@ -171,7 +171,8 @@ def _load(state_dir: Path, configs: Sequence[ServiceConfig]) -> list[Promotion]:
     try:
         recorded = promotion_file.read(state_dir)
     except promotion_file.Unusable as error:
-        recorded, doubt = [], str(error)
+        recorded = []
+        doubt = str(error)
     exited = last_clean_exit(state_dir)
     hooks = [each for each in recorded if each.guard != exited]
     if doubt:

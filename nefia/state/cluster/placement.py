@@ -148,10 +148,6 @@ class PlacementState:
     services: tuple[str, ...] = ()
     """The services that the last eligible leader ran."""
 
-    @property
-    def faults(self) -> Mapping[str, Strikes]:
-        return self.strikes
-
     @classmethod
     def of(cls, service_lease: ServiceLease) -> PlacementState:
         served = service_lease.remembered(SERVED)
@@ -201,9 +197,6 @@ class PlacementState:
         found = [(name, it) for name, it in self.attempts.items() if it.nodes.keys() & node_ids]
         return [each.without(node_ids).stored_for(name) for name, each in found]
 
-
-Faults = Strikes
-FAULTS = STRIKES
 
 T = TypeVar("T", Strikes, Attempts, tuple[str, ...])
 

@@ -22,7 +22,8 @@ from nefia.hub.commands.probe import note_test
 from nefia.hub.commands.setup.network import floating_among
 from nefia.hub.commands.tunnel.requests import describe_hub
 
-CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
+CERTIFICATE_SECONDS = 45.0
+POLL_SECONDS = 0.3
 CHALLENGE_PORT = 80
 ROUTES_ARE_IN_FILES = (
     "A network that you add later needs a new file on each device, unless its routes cover that "
@@ -54,10 +55,14 @@ def show_summary(
     warnings = [*degradations(setup.call(GetStatus())), *ClientFile.of(hub).warnings()]
     file = read_tunnel_file(tunnel.config)
     listens = file.listen_port or 0
-    ports = {f"{parse_address(hub.endpoint)[1] if hub.endpoint else listens}/udp": listens}
-    ports |= {f"{port}/tcp": port for port in (portal.port, *[CHALLENGE_PORT] * bool(portal.acme))}
+    dialled = parse_address(hub.endpoint)[1] if hub.endpoint else listens
+    # Maps each port that clients dial to the port on which the hub or the portal listens.
+    ports = {f"{dialled}/udp": listens, f"{portal.port}/tcp": portal.port}
+    if portal.acme:
+        ports[f"{CHALLENGE_PORT}/tcp"] = CHALLENGE_PORT
     own, raft_port = parse_address(config.cluster.advertise_addr)
-    forward = {at: format_address((*tunnel.sources, own)[0], port) for at, port in ports.items()}
+    target = tunnel.sources[0] if tunnel.sources else own
+    forward = {outer: format_address(target, port) for outer, port in ports.items()}
     if floating := floating_among(tunnel.sources):
         lines = [f"\nLet {portal.host} point at {floating}, and admit {', '.join(ports)}."]
         warnings.append(
@@ -92,5 +97,6 @@ def show_summary(
 
 
 def _join_command(invitation: dict[str, str]) -> str:
-    address, token = invitation["address"], invitation["token"]
+    address = invitation["address"]
+    token = invitation["token"]
     return shlex.join(("nefia", "cluster", "join", address, "--start", "--token", token))
