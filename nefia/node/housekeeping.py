@@ -55,8 +55,8 @@ class Housekeeping:
     async def _until_due(self) -> None:
         """Wait until something is due to expire, or the last time entry is too old."""
         applier = self.replica.applier
-        machine = self.replica.applier.machine
         while True:
+            machine = applier.machine  # A rebuild of the state replaces it.
             now = self.clock.now()
             due_ms = machine.next_expiry_ms()
             latest_ms = machine.time_ms + TIME_ENTRY_SECONDS * 1000

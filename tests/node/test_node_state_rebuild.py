@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from nefia.base.errors import Internal
 from nefia.state.queue.index import TaskIndex
@@ -75,3 +76,13 @@ async def test_several_failing_entries_are_found_one_after_the_other(cluster: Cl
             await cluster.ask("n1", "queue_claim", worker=POISON)
     await cluster.restart("n3")
     await all_hold(cluster, tasks=3)
+
+
+async def test_leases_still_expire_in_an_idle_cluster(cluster: Cluster) -> None:
+    await cluster.push("n1", 1)
+    await trio.sleep(2)
+    await poisoned(cluster, "n1")
+    await trio.sleep(2)
+    await cluster.ask("n1", "queue_claim", worker="gone", lease="3s")
+    await trio.sleep(5)
+    assert cluster.up["n1"].machine.queue_stats()["default"].leased == 0
