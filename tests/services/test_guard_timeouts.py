@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
-from nefia.guard.ipc import FromGuard, GuardHello
+from nefia.guard.ipc import Ask, FromGuard, GuardHello
 from nefia.linux.syscalls import boottime
 from nefia.services.guard_client import connection as guard_connection
 from nefia.services.guard_client.client import RECEIVE_SECONDS, UNIT_ONLY, open_guard
@@ -132,3 +133,15 @@ async def test_the_pid_that_it_reports_may_belong_to_another_process(
             guard.end("the lease is over")
             await eventually(lambda: not (lives(unit.process.pid) and lives(stranger.pid)))
             assert lives(stranger.pid)
+
+
+async def test_a_guard_that_does_not_read_ends_only_its_connection() -> None:
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    connection = GuardConnection(ours, pid=0)
+    with theirs:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(connection.run, pytest.fail)
+            while not connection.lost_because:
+                connection.send(Ask())
+                await trio.lowlevel.checkpoint()
+    assert connection.lost_because == "it does not read"

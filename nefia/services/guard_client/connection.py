@@ -162,7 +162,10 @@ class GuardConnection:
         while True:
             await self._can_send.wait()
             self._can_send = trio.Event()
-            await trio.lowlevel.wait_writable(self._socket)
+            if self.lost_because:
+                return
+            with suppress(trio.ClosedResourceError):  # `_receive` reports the end.
+                await trio.lowlevel.wait_writable(self._socket)
             self._flush()
 
     async def _receive(self) -> FromGuard:
