@@ -37,6 +37,7 @@ Python.
 PEER_NAME = rf"[{PEER_NAME_LETTERS}][{PEER_NAME_LETTERS}._@-]{{0,{MAX_PEER_NAME_CHARACTERS - 1}}}"
 
 _NANOSECONDS = {
+    "d": 86_400_000_000_000,
     "h": 3_600_000_000_000,
     "m": 60_000_000_000,
     "s": 1_000_000_000,
@@ -67,6 +68,8 @@ _EPOCH = datetime(1970, 1, 1)  # In UTC. It is naive so that it is formatted wit
 def parse_duration(text: str) -> float:
     """Return the seconds, never negative, in Go-style text such as "500ms", "1.5h" or "1m30s".
 
+    Unlike Go, it also takes days of 24 hours, as in "90d".
+
     Raises ValueError with a message that says what is wrong and what to write instead.
     """
     total = (
@@ -93,7 +96,7 @@ def format_duration(seconds: float) -> str:
 
 
 def format_days(seconds: float) -> str:
-    """Like `format_duration`, but write whole days as "30d", as the options for a hub take them."""
+    """Like `format_duration`, but write whole days as "30d"."""
     days, rest = divmod(seconds, 24 * 3600)
     return format_duration(seconds) if rest else f"{days:.0f}d"
 

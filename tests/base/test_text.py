@@ -32,6 +32,8 @@ DURATIONS = {
     "500ms": 0.5,
     "1m30s": 90.0,
     "1h": 3600.0,
+    "90d": 90 * 86_400.0,
+    "1d12h": 36 * 3600.0,
     "1h2m3s4ms5us6ns": 3723.004005006,
     "1.5h": 5400.0,
     ".5s": 0.5,
@@ -51,7 +53,7 @@ WRONG_DURATIONS = {
     "5": "has a number without a unit",
     "1m30": "has a number without a unit",
     "00": "has a number without a unit",
-    "1d": 'has the unknown unit "d"',
+    "1w": 'has the unknown unit "w"',
     "1S": 'has the unknown unit "S"',
     "1 s": 'has the unknown unit " s"',
     "1s ": 'has the unknown unit "s "',
@@ -118,7 +120,7 @@ SHOWN_SIZES = {
 
 
 @pytest.mark.parametrize(("text", "seconds"), DURATIONS.items())
-def test_durations_are_read_as_go_reads_them(text: str, seconds: float) -> None:
+def test_durations_are_read_as_in_go_and_may_have_days(text: str, seconds: float) -> None:
     assert parse_duration(text) == seconds
 
 
