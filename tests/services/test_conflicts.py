@@ -46,6 +46,21 @@ class Segment:
         monkeypatch.setattr(conflict_monitor, "announce", self._announce)
         monkeypatch.setattr(self.monitor, "_name", lambda _: "eth0")
 
+    async def serve(self) -> None:
+        with trio.CancelScope() as self.tenure:
+            async with trio.open_nursery() as services:
+                for name, address in VIPS.items():
+                    config = AddressConfig(name=name, address=str(address))
+                    services.start_soon(self.monitor.defend, config)
+
+    async def announced_after_lapse(self) -> set[bytes]:
+        self.tenure.cancel()
+        lapsed_at = trio.current_time()
+        await trio.sleep(0.1)
+        with trio.move_on_after(5):
+            await self.serve()
+        return set(self.announced_since(lapsed_at))
+
     def claim(self, mac: bytes, ip: bytes = V4) -> None:
         self.claimed_at = trio.current_time()
         self.monitor._on_claim(Claim(ip, mac, "eth0"))
@@ -70,17 +85,8 @@ class Segment:
 @pytest.fixture
 async def segment(monkeypatch, nursery) -> Segment:
     made = Segment(monkeypatch)
-    made.tenure = trio.CancelScope()
-
-    async def serve() -> None:
-        with made.tenure:
-            async with trio.open_nursery() as services:
-                for name, address in VIPS.items():
-                    config = AddressConfig(name=name, address=str(address))
-                    services.start_soon(made.monitor.defend, config)
-
     nursery.start_soon(made.monitor._conflicts.forget_members, made.is_member)
-    nursery.start_soon(serve)
+    nursery.start_soon(made.serve)
     await trio.sleep(1)
     return made
 
@@ -169,3 +175,26 @@ async def test_the_number_of_conflicts_is_bounded(segment) -> None:
         segment.claim(number.to_bytes(6))
     await trio.sleep(1)
     assert warning_of(segment.monitor).count("has claimed") == MAX_CONFLICTS
+
+
+@pytest.mark.parametrize(("seconds", "repeated"), [(0.01, {V4, V6}), (5, set())])
+@simulated
+async def test_a_lapse_repeats_only_unfinished_announcements(segment, seconds, repeated) -> None:
+    segment.monitor.reclaim()
+    await trio.sleep(seconds)
+    assert await segment.announced_after_lapse() == repeated
+
+
+@simulated
+async def test_a_member_that_returns_during_a_lapse_is_not_missed(segment) -> None:
+    segment.tenure.cancel()
+    await trio.sleep(0.1)
+    segment.monitor.reclaim()
+    assert await segment.announced_after_lapse() == {V4, V6}
+
+
+@simulated
+async def test_a_lapse_during_a_conflict_does_not_cost_the_last_word(segment) -> None:
+    segment.claim(MEMBER)
+    await trio.sleep(0.1)
+    assert await segment.announced_after_lapse() == {V4, V6}

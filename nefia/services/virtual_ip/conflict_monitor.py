@@ -97,10 +97,17 @@ class AddressMonitor:
         self._findings = _Findings(clock)
         self._conflicts = Conflicts(clock, self.reclaim)
         self._reclaim_wanted = trio.Event()
+        """Set and replaced by each call of `reclaim`."""
+        self._next_reclaim: dict[str, trio.Event] = {}
+        """For each service, the first `_reclaim_wanted` that it has not fully answered.
+
+        A lapse of the lease cancels `defend`, although the addresses stay. The next `defend` finds
+        here whether it still owes announcements.
+        """
         self._held: dict[bytes, list[_Held]] = {}
         self._running: dict[str, dict[bytes, int]] = {}
         """For each service that runs here, when each of its addresses was created."""
-        self._wanted = {ETH_ARP: trio.Event(), ETH_IPV6: trio.Event()}
+        self._listener_wanted = {ETH_ARP: trio.Event(), ETH_IPV6: trio.Event()}
         self._suspects: set[tuple[bytes, int]] = set()
         """Short-lived copies in the last scan. The guard may have been removing them."""
         self._chosen: dict[str, list[int] | str] = {}
@@ -133,10 +140,12 @@ class AddressMonitor:
         """Scan this node's addresses until cancelled. `is_serving` returns True during a tenure."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._conflicts.forget_members, is_member)
-            for protocol in self._wanted:
+            for protocol in self._listener_wanted:
                 nursery.start_soon(self._listen, protocol)
             while True:
                 self._reconfigured = trio.Event()
+                if not is_serving():
+                    self._next_reclaim.clear()  # The next start announces the addresses anyway.
                 await self._scan(is_serving=is_serving())
                 await self._await_next_scan()
 
@@ -176,8 +185,8 @@ class AddressMonitor:
     ) -> tuple[list[Address], list[Address], dict[str, list[int] | str], tuple[Attachment, ...]]:
         """Remove the stray copies. Raises OSError.
 
-        Returns them, the addresses that the guard has had to put back, the new `_chosen`, and the
-        argument of `on_scan`.
+        Returns the removed copies, the addresses that the guard has had to put back, the interfaces
+        of the services that name none, and the networks in which the virtual IPs would be.
         """
         if not is_serving and DIRECTORY.exists():
             # Imported late, since it would slow the daemon's start down.
@@ -207,6 +216,7 @@ class AddressMonitor:
                 for each in filter(is_leased, _copies(netlink, table, config))
                 if _was_recreated(each, created)
             ]
+            # A copy with a lease may be on its way out, so it is a stray only at the second scan.
             strays = [e for e in copies if not is_leased(e) or (e.ip, e.link) in self._suspects]
             self._suspects = {(each.ip, each.link) for each in copies if each not in strays}
             try:
@@ -245,7 +255,7 @@ class AddressMonitor:
 
         claims, waiting = trio.open_memory_channel[tuple[Claim, _Held]](MAX_CLAIMS_WAITING)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch, config, claims)
+            nursery.start_soon(self._probe_regularly, config, claims)
             nursery.start_soon(self._reclaim_when_asked, config, has_lease)
             async for claim, held in waiting:
                 if not has_lease():
@@ -265,23 +275,24 @@ class AddressMonitor:
     async def _reclaim_when_asked(
         self, config: AddressConfig, has_lease: Callable[[], bool]
     ) -> None:
-        wanted = self._reclaim_wanted
         while True:
-            await wanted.wait()
-            wanted = self._reclaim_wanted
+            await self._next_reclaim.setdefault(config.name, self._reclaim_wanted).wait()
+            asked_again = self._reclaim_wanted
             for seconds in RECLAIM_PAUSES_SECONDS:
-                with suppress(OSError):  # The next announcement may get through.
-                    present, _ = await trio.to_thread.run_sync(
-                        _locate, config, abandon_on_cancel=True
-                    )
-                    for link, ips in _in_batches(present):
-                        announce(link, ips, has_lease)
-                        await sleep(self._clock, PAUSE_SECONDS)
+                await self._announce_all(config, has_lease)
                 with self._clock.deadline_scope(self._clock.now() + seconds):
-                    await wanted.wait()
-                    break
+                    await asked_again.wait()
+                    break  # The series starts over.
+            self._next_reclaim[config.name] = asked_again
 
-    async def _watch(
+    async def _announce_all(self, config: AddressConfig, has_lease: Callable[[], bool]) -> None:
+        with suppress(OSError):  # The next announcement may get through.
+            present, _ = await trio.to_thread.run_sync(_locate, config, abandon_on_cancel=True)
+            for link, ips in _in_batches(present):
+                announce(link, ips, has_lease)
+                await sleep(self._clock, PAUSE_SECONDS)
+
+    async def _probe_regularly(
         self, config: AddressConfig, claims: trio.MemorySendChannel[tuple[Claim, _Held]]
     ) -> None:
         self._running[config.name] = {}
@@ -312,11 +323,11 @@ class AddressMonitor:
 
     def _hold(self, ip: bytes, held: _Held) -> None:
         self._held.setdefault(ip, []).append(held)
-        self._wanted[ETH_ARP if len(ip) == IPV4_BYTES else ETH_IPV6].set()
+        self._listener_wanted[ETH_ARP if len(ip) == IPV4_BYTES else ETH_IPV6].set()
 
     async def _listen(self, protocol: int) -> None:
         """The socket stays open from the first tenure on: closing it would stall the event loop."""
-        await self._wanted[protocol].wait()
+        await self._listener_wanted[protocol].wait()
         while True:
             try:
                 await listen(protocol, self._clock, self._on_claim)
@@ -341,7 +352,8 @@ def _in_batches(addresses: Sequence[Address]) -> Iterator[tuple[int, list[bytes]
 
 def _was_recreated(address: Address, created: dict[bytes, int]) -> bool:
     """Return True if the address was recreated since the last scan, and update `created`."""
-    before, created[address.ip] = created.get(address.ip), address.created
+    before = created.get(address.ip)
+    created[address.ip] = address.created
     return before not in (None, address.created)
 
 

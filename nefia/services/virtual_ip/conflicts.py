@@ -27,7 +27,8 @@ WARNING_SECONDS = 300.0
 MAX_CONFLICTS = 8
 SILENT_PROBES = 3
 """A machine that has not answered this many probes has given the address up."""
-FIRST_PROBE_SECONDS, LAST_PROBE_SECONDS = 0.1, 1.0
+FIRST_PROBE_SECONDS = 0.1
+LAST_PROBE_SECONDS = 1.0
 PROBE_SLOWDOWN = 0.025
 """The pause between probes is this fraction of the conflict's age, within the two limits above."""
 MAX_LAST_WORDS = 3
@@ -77,7 +78,8 @@ class Conflicts:
 
     def note(self, claim: Claim, probe: Callable[[], None], nursery: trio.Nursery) -> None:
         """Note a claim. Unless its sender is being probed, begin that in `nursery`."""
-        now, recent = self._clock.now(), self._recent()
+        now = self._clock.now()
+        recent = self._recent()
         conflict = recent.get(claim.mac)
         if conflict is None:
             if len(recent) >= MAX_CONFLICTS:
@@ -86,11 +88,14 @@ class Conflicts:
             _log.error("address_conflict", what=str(conflict.remark))
         conflict.claimed_at = now
         if not conflict.is_open:
-            conflict.claim, conflict.is_open = claim, True
+            conflict.claim = claim
+            conflict.is_open = True
             nursery.start_soon(self._outlast, conflict, probe)
 
     async def _outlast(self, conflict: _Conflict, probe: Callable[[], None]) -> None:
-        began, unanswered = self._clock.now(), 0
+        """Probe the other machine until it is silent, and then have the last word."""
+        began = self._clock.now()
+        unanswered = 0
         try:
             while unanswered < SILENT_PROBES:
                 asked_at = self._clock.now()
@@ -102,6 +107,9 @@ class Conflicts:
             if conflict.last_words < MAX_LAST_WORDS:
                 conflict.last_words += 1
                 self._last_word()
+        except trio.Cancelled:
+            self._last_word()  # If the lease has only lapsed, it is sent when the lease returns.
+            raise
         finally:
             conflict.is_open = False
             self._closed.set()
