@@ -12,7 +12,8 @@ from nefia.hub.link import forwarding
 from nefia.services.checks.eligibility import Condition
 
 INTERVAL_SECONDS = 3.0
-FAILURES, SUCCESSES = 1, 1
+FAILURES = 1
+SUCCESSES = 1
 
 
 def conditions(services: Sequence[ServiceConfig]) -> Iterator[Condition]:

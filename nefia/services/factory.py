@@ -91,7 +91,7 @@ class ServiceFactory:
         self._nursery = nursery
         self._configs = services if node.may_lead else ()
         self._own = own if node.may_lead else ()
-        self._health = Health(node.node_id, clock, hold)
+        self._health = Health(node.node_id, clock, hold, node.failovers.note_outage)
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)

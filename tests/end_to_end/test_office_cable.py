@@ -2,12 +2,11 @@
 
 import pytest
 
-from nefia.hub.gateway.uplinks import IN_A_ROW, INTERVAL_SECONDS
 from tests.lab.hosts import Host, Switch
 from tests.lab.laptops import Tunnel
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP
-from tests.lab.observer import FAR_SECONDS, Check
+from tests.lab.observer import FAR_SECONDS
 from tests.lab.services import virtual_ip
 from tests.lab.site import Site
 from tests.lab.tcp import listen
@@ -57,12 +56,10 @@ def test_the_hub_leaves_a_pulled_cable_unless_all_have_one(workdir):
 
         site.observer.check()
         earlier = len(client.outages)
-        because = "the record begins when a service stops, 4 s after the cable has lost its carrier"
-        site.observer.waive(Check.WRONG_DOWNTIME, because=because)
         office.set_port(ports[leader], "down")
         successor = site.serving(but=leader)
         client.await_service()
         seen = sum(each.seconds for each in client.outages[earlier:])
         recorded = site.record_of_move(successor)["data"]["downtime_ms"] / 1000
-        assert seen - recorded == pytest.approx(IN_A_ROW * INTERVAL_SECONDS, abs=FAR_SECONDS)
+        assert recorded == pytest.approx(seen, abs=FAR_SECONDS)
         assert warns(leader)

@@ -531,7 +531,12 @@ class ServiceCluster:
             inner = InnerService(process, self.lives, self._nursery, self._stops)
             self._inner[process.name] = inner
             services.append(inner)
-        health = Health(process.name, process.clock, lambda: self.holds[process.name])
+        health = Health(
+            process.name,
+            process.clock,
+            lambda: self.holds[process.name],
+            node.failovers.note_outage,
+        )
         health.links = health.addresses.links = StubLinks(
             process.clock, self.links_down[process.name]
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -90,6 +91,14 @@ async def test_a_closed_port_fails_a_running_service(health) -> None:
     config = HookConfig(name="web", check_tcp=at, check_interval=0.01, check_timeout=30)
     said = await health.failure(config, TENURE)
     assert said == f"its check has failed 3 times: {at}: connection refused"
+
+
+async def test_an_outage_begins_with_the_first_of_the_failures_in_a_row(autojump_clock) -> None:
+    outages = []
+    health = Health("node-1", TrioNodeClock(), note_outage=outages.append)
+    health._ask = AsyncMock(side_effect=["refused", "", "refused", "refused", "refused"])
+    await health.failure(HookConfig(name="web", check=("false",), check_interval=10), TENURE)
+    assert outages == [30]
 
 
 async def test_ready_counts_only_at_the_start(autojump_clock) -> None:

@@ -28,7 +28,8 @@ from nefia.state.records import ClientSettings, TunnelDns
 
 Network: TypeAlias = IPv4Network | IPv6Network
 
-INTERVAL_SECONDS, IN_A_ROW = 1.0, 4
+INTERVAL_SECONDS = 1.0
+IN_A_ROW = 4
 """The ports of one switch may go down, or come back, two seconds apart without moving anything."""
 MAX_NETWORKS = 256
 FEATURE_LEVEL = 5
@@ -73,13 +74,14 @@ class Ways:
             ]
             wide = [each for each in given if each.prefixlen]
             inner = [it for it in (*self._known, *attached) if _is_inside(it, wide)]
-            networks, ips = dict.fromkeys((*given, *inner)), {at.ip for _, at in own}
+            networks = dict.fromkeys((*given, *inner))
+            own_ips = {at.ip for _, at in own}
             self._known = {it: way for it, way in self._known.items() if it in networks}
             found = []
             for network in networks:
                 # The first address may be a broadcast or anycast address.
                 middle = network.num_addresses // 2
-                ip = network[middle - 1] if network[middle] in ips else network[middle]
+                ip = network[middle - 1] if network[middle] in own_ips else network[middle]
                 moves = any(ip in each for each in moving)
                 if why := self._why_lost(netlink, network, way_to(netlink, ip.packed), moves):
                     found.append(f"{network}, since {why}")
@@ -90,6 +92,10 @@ class Ways:
         return {Exit(way.link, network.version) for network, way in self._known.items()}
 
     def _why_lost(self, netlink: Netlink, network: Network, now: Way | None, moves: bool) -> str:
+        """Compare the way to a network with the last known way, and return the loss or "".
+
+        If the route `moves` with the services, a standby does not miss it.
+        """
         before = self._known.get(network)
         if before and (link := link_state(netlink, before.link)):
             if link.fault and (now is None or (now.is_default and not before.is_default)):
@@ -110,10 +116,14 @@ class Uplinks:
     """The check of one hub, on the leader and on standbys. It looks only after a change."""
 
     def __init__(self, service: str, replica: Replica, clock: NodeClock) -> None:
-        self._service, self._replica, self._clock = service, replica, clock
-        self._ways, self._thread = Ways(), trio.CapacityLimiter(1)
+        self._service = service
+        self._replica = replica
+        self._clock = clock
+        self._ways = Ways()
+        self._thread = trio.CapacityLimiter(1)
         self._watch = RouteWatch("lo")  # A standby has no link of the tunnel.
         self._seen: tuple[object, object, object] = (None, None, None)
+        """The defaults, profiles and DNS settings at the last look. A change replaces them."""
         self._given: list[Network] = []
         self._lost: list[str] = []
         self.exits: set[Exit] = set()
@@ -123,7 +133,13 @@ class Uplinks:
         moving = [it for each in services for it in each.destinations(str(MAIN_TABLE), but="lo")]
         moving += (it for each in services for it in getattr(each, "all_addresses", ()))
         return Condition(
-            "uplink", self._service, lambda: self._ask(moving), INTERVAL_SECONDS, IN_A_ROW, IN_A_ROW
+            "uplink",
+            self._service,
+            lambda: self._ask(moving),
+            INTERVAL_SECONDS,
+            failures=IN_A_ROW,
+            successes=IN_A_ROW,
+            shows_outage=True,
         )
 
     async def _ask(self, of_leader: Collection[str]) -> str:
@@ -141,10 +157,13 @@ class Uplinks:
             given = given_networks(own, dns)
             return given, self._ways.losses(given, of_leader), self._ways.exits()
 
-        has_changed = bool(self._given) and self._watch.take_change()
+        has_new_settings = any(map(operator.is_not, (*tables, dns), self._seen))
+        has_new_routes = bool(self._given) and self._watch.take_change()
         if not any(tables):
-            self._given, self._lost, self.exits = [], [], set()
-        elif has_changed or self._lost or any(map(operator.is_not, (*tables, dns), self._seen)):
+            self._given = []
+            self._lost = []
+            self.exits = set()
+        elif has_new_settings or has_new_routes or self._lost:
             self._seen = (None, None, None)
             # If the kernel does not answer, the last result stands.
             with (

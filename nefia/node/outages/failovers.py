@@ -48,6 +48,9 @@ DEVICES_SECONDS = 15.0
 BRIEF_RUN_SECONDS = 2.0
 """If a service fails again this soon, the outage has not ended. A command without `ready` counts
 as running from its start, even if it exits before it serves anybody."""
+REACTION_SECONDS = 5.0
+"""If the services stop this soon after a check has found an outage, they stop because of it.
+Otherwise the check has moved nothing, as when all nodes lack one network for days."""
 CONGESTED_LEASES = 0.4
 """A link is congested if packets wait for this fraction of the lease. The lease ends at 0.8, but
 the kernel's average lags behind a queue that grows."""
@@ -99,6 +102,14 @@ class _Sighting:
     """They may still run."""
 
 
+@frozen
+class _Outage:
+    """The services run, but a check has failed often enough to show that they do not work."""
+
+    began_at: float
+    confirmed_at: float
+
+
 class FailoverRecorder:
     """Start `run` on every node, and `record` in the leadership scope."""
 
@@ -130,6 +141,7 @@ class FailoverRecorder:
         self._count_devices: CountDevices | None = None
         self._waiting: dict[int, Failover] = {}
         """The record that waits for the devices, by its term. A lapse can cancel that wait."""
+        self._outage: _Outage | None = None
         calls.serve(LAST_SEEN, lambda _, request: self._last_seen(request.term))
 
     def count_devices_with(self, count: CountDevices) -> None:
@@ -144,6 +156,11 @@ class FailoverRecorder:
             self._before_run = self._sightings.get(raft.term)
             self._see(raft.term, raft.node_id, self._clock.now())
             self._member_health.update(serving_term=raft.term)
+            self._outage = None
+
+    def note_outage(self, since: float) -> None:
+        """Note that the services have not worked `since` then. They are probably about to stop."""
+        self._outage = _Outage(began_at=since, confirmed_at=self._clock.now())
 
     def services_down(self, since: float, *, failed: Collection[str] = ()) -> None:
         """Note that they do not all run here. `since` is in the past if this process was frozen.
@@ -151,6 +168,8 @@ class FailoverRecorder:
         `failed` names the services that are down through a failure, and not for a planned stop.
         """
         if term := self._member_health.own.serving_term:
+            if self._outage and since - self._outage.confirmed_at < REACTION_SECONDS:
+                since = min(since, self._outage.began_at)
             up_since = self._sightings[term].at
             since = max(since, up_since)
             has_failed_again = any(name in self._failed for name in failed)
@@ -176,6 +195,7 @@ class FailoverRecorder:
             self._observe()
 
     def _observe(self) -> None:
+        """Advance the sighting of another leader with its heartbeats, until its services stop."""
         raft = self._replica.raft
         report = self._member_health.report_of(raft.leader_id or "")
         serves = report is not None and report.serving_term == raft.term
@@ -266,7 +286,9 @@ class FailoverRecorder:
 
     async def _record_outage(self, term: int, queues: Mapping[str, float]) -> None:
         """In a resumed term, record the lapse if it kept the services down as a failover would."""
-        health, raft, last = self._member_health, self._replica.raft, self._sightings.get(term)
+        health = self._member_health
+        raft = self._replica.raft
+        last = self._sightings.get(term)
         if last is None or last.is_open:
             return
         while health.own.serving_term != term:
@@ -346,7 +368,8 @@ def describe(
     `down` are the services that do not run yet.
     """
     earlier = [each for each in events if each.term < term]
-    ran, recorded = _newest(earlier, ServicesRunning), _newest(earlier, Failover)
+    ran = _newest(earlier, ServicesRunning)
+    recorded = _newest(earlier, Failover)
     newest_term = max([ran.term if ran else 0, *(each.term for each in sightings)])
     sightings = [each for each in sightings if each.term == newest_term]
     leaders = [(each.term, each.node_id) for each in (*sightings, ran, recorded) if each]
@@ -398,7 +421,8 @@ def _downtime_ms(sightings: Sequence[LastSeen]) -> int:
 def _causes(events: Sequence[Event], old_term: int) -> tuple[Cause, ...]:
     """Return why the leadership of `old_term` has ended, and any later one that failed."""
     found: list[Cause] = []
-    term, is_planned = old_term, False
+    term = old_term
+    is_planned = False
     since = [(each.term, what_happened(each)) for each in events if each.term >= old_term]
     resignations = {at: what.cause for at, what in since if isinstance(what, Resigned)}
     for at, what in since:
@@ -410,7 +434,8 @@ def _causes(events: Sequence[Event], old_term: int) -> tuple[Cause, ...]:
                 found.append(causes.ByResignation(resignations[at]))
             elif not is_planned:
                 found.append(_unplanned(what.cause))
-            term, is_planned = at, False
+            term = at
+            is_planned = False
     distinct = [cause for number, cause in enumerate(found) if cause not in found[:number]]
     return tuple(distinct[:2]) or (causes.NoHeartbeat(),)
 

@@ -85,6 +85,8 @@ class Condition:
     failures: int
     successes: int
     weight: int = 0
+    shows_outage: bool = False
+    """While it fails on the leader, clients are cut off, so that time counts as downtime."""
 
     @property
     def name(self) -> str:
@@ -98,12 +100,21 @@ class _Verdict:
     error: str
     contrary: int = 0
     """The results in a row that have contradicted the verdict."""
+    contrary_since: float = 0.0
+    """When the latest such run of results began."""
 
-    def add(self, error: str, condition: Condition) -> None:
-        self.contrary = self.contrary + 1 if bool(error) != bool(self.error) else 0
+    def add(self, error: str, condition: Condition, now: float) -> None:
+        if bool(error) == bool(self.error):
+            self.error = error
+            self.contrary = 0
+            return
+        if self.contrary == 0:
+            self.contrary_since = now
+        self.contrary += 1
         needed = condition.failures if error else condition.successes
-        if not 0 < self.contrary < needed:
-            self.error, self.contrary = error, 0
+        if self.contrary >= needed:
+            self.error = error
+            self.contrary = 0
 
 
 class EligibilityCheck:
@@ -156,7 +167,8 @@ class EligibilityCheck:
         """Restart the checks for a new configuration."""
         if guard is not self._guard:
             self._has_seen_guard = False
-        self._configs, self._guard = configs, guard
+        self._configs = configs
+        self._guard = guard
         self._reconfigured.set()
 
     def remarks(self) -> Iterator[Remark]:
@@ -231,6 +243,7 @@ class EligibilityCheck:
             self._report(what, reason)
 
     def _report(self, what: str, reason: str) -> None:
+        """Take one check's result, and report what follows from all results together."""
         self._reasons[what] = reason
         self._pending.discard(what)
         if not self._pending:
@@ -246,6 +259,7 @@ class EligibilityCheck:
         }
         fatal = sum(what in FATAL for what in vital)
         can_run = sum(what in self._verdicts for what in vital)
+        # The priority keeps its last weights until every check has a result.
         lost = self._member_health.own.failed.weight
         if not self._pending:
             weights = {WEIGHTED + it.service: it.weight for it in self._conditions if it.weight}
@@ -315,9 +329,11 @@ class EligibilityCheck:
         self._missing_links = []
 
     async def _lasting_hold(self) -> str:
-        hold, now = self._health.hold(), self._clock.now()
+        hold = self._health.hold()
+        now = self._clock.now()
         self._held_since = min(self._held_since, now) if hold else math.inf
-        grace, members = HOLD_GRACE_SECONDS, self._member_health
+        grace = HOLD_GRACE_SECONDS
+        members = self._member_health
         if hold and members.leader_id == members.node_id:
             grace = INSTALL_GRACE_SECONDS if self._is_installing() else LEADER_GRACE_SECONDS
         return hold if now >= self._held_since + grace else ""
@@ -340,7 +356,8 @@ class EligibilityCheck:
 
     async def _can_run(self, condition: Condition) -> str:
         """Run the check once, report that as the latest result, and return its error."""
-        members, seen = self._member_health, self._member_health.turns_of_others()
+        members = self._member_health
+        seen = members.turns_of_others()
         error = await condition.ask()
         has_turned = bool(error) != (condition.name in self._last_failed)
         if has_turned:
@@ -358,9 +375,12 @@ class EligibilityCheck:
 
     def _judge(self, condition: Condition, error: str) -> str:
         """Add a result to the condition's verdict, and return that."""
+        now = self._clock.now()
         had_failed = condition.name in self._verdicts and bool(self._verdicts[condition.name].error)
-        verdict = self._verdicts.setdefault(condition.name, _Verdict(error))
-        verdict.add(error, condition)
+        verdict = self._verdicts.setdefault(condition.name, _Verdict(error, contrary_since=now))
+        verdict.add(error, condition, now)
+        if condition.shows_outage and verdict.error and not had_failed:
+            self._health.note_outage(verdict.contrary_since)
         if condition.weight and had_failed != bool(verdict.error):
             result = verdict.error or "it passes again"
             _log.warning("weighted_check_changed", service=condition.service, result=result)

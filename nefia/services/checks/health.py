@@ -27,8 +27,14 @@ class Health(HealthSource):
     """The health of this node's services. Start `run` in a nursery."""
 
     def __init__(
-        self, node_id: str, clock: NodeClock, hold: Callable[[], str] = lambda: ""
+        self,
+        node_id: str,
+        clock: NodeClock,
+        hold: Callable[[], str] = lambda: "",
+        note_outage: Callable[[float], None] = lambda since: None,
     ) -> None:
+        self.note_outage = note_outage
+        """Takes the time since which the services have not worked, once a check is sure of it."""
         self._hold = hold
         self.links = Links(clock)
         self.addresses = AddressMonitor(clock, self.links)
@@ -44,16 +50,15 @@ class Health(HealthSource):
             nursery.start_soon(self._checks.run)
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
-        environment, ready = tenure.environment("leader"), kind_of(config).ready
+        environment = tenure.environment("leader")
+        ready = kind_of(config).ready
         if not isinstance(config, ServiceBase):
             return ""
         error = await self._run(config, "ready", ready, config.start_timeout, environment)
         return error or await self._ask(config, "check", environment)
 
     async def can_run(self, config: ServiceBase) -> str:
-        """Run the service's `can_run` checks. Return the reason why it could not run here, or
-        "".
-        """
+        """Run the service's `can_run` checks. Return why it could not run here, or ""."""
         error = await self._ask(config, "can_run", {NODE_ID: self._node_id})
         if config.can_run and error.startswith(f"{config.can_run[0]} {CANNOT_START}"):
             self.unstartable[config.name] = error
@@ -90,7 +95,8 @@ class Health(HealthSource):
     ) -> str:
         if not argv:
             return ""
-        (user, group), environment = config.account, dict(config.env) | environment
+        user, group = config.account
+        environment = dict(config.env) | environment
         what = f"{name} of {config.name}"
         return await self._checks.ask(
             what, argv, timeout, environment, user=user, group=group, masked=config.env
@@ -119,10 +125,16 @@ class Health(HealthSource):
 
     async def _check_failure(self, config: ServiceBase, tenure: Tenure) -> str:
         """Wait until the check has failed `check_failures` times in a row, and return the error."""
-        failed = 0
+        failed_at: list[float] = []
         while True:
             await sleep(self._clock, config.check_interval)
+            asked_at = self._clock.now()
             error = await self._ask(config, "check", tenure.environment("leader"))
-            failed = failed + 1 if error else 0
-            if failed >= config.check_failures:
-                return f"its check has failed {failed} times: {error}"
+            if not error:
+                failed_at.clear()
+                continue
+            failed_at.append(asked_at)
+            if len(failed_at) >= config.check_failures:
+                if config.is_vital:
+                    self.note_outage(failed_at[0])
+                return f"its check has failed {len(failed_at)} times: {error}"
