@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from functools import partial
 from heapq import nlargest
 from operator import attrgetter
-from typing import TypeAlias, TypeVar
+from typing import TypeVar
 
 import structlog
 import trio
@@ -17,16 +17,14 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.api import services as shown
-from nefia.api.people import LOST
 from nefia.api.remarks import Remark
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
 from nefia.base.execute import Execute, execute
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
-from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
-from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, without_keys
 from nefia.hub import ports
 from nefia.hub.access.enforcer import Enforcer
 from nefia.hub.access.member_ports import MemberPorts
@@ -51,9 +49,10 @@ from nefia.hub.link.resolver import Resolver
 from nefia.hub.link.roll_call import RollCall
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
+from nefia.hub.link.settings_file import SettingsFile, changed_peers, with_reloaded
 from nefia.hub.link.shared_files import SharedFiles
-from nefia.hub.peers import claims
-from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
+from nefia.hub.peers.admission import Admission, named_endpoints
+from nefia.hub.peers.admitter import Admitter, Inputs
 from nefia.hub.peers.free_addresses import FreeAddresses
 from nefia.hub.peers.probes import Probes
 from nefia.hub.peers.replicated_state import TunnelStore
@@ -80,8 +79,6 @@ RECORD_SECONDS = 0.5
 """How long a tunnel goes on serving so that its newest endpoints are committed before it stops."""
 HAND_OVER_SHARE = 0.25
 """The most of `stop_timeout` that each of the two steps of a hand-over may take."""
-MAX_READS = 2
-"""The most threads that wait for the tunnel's file at a time."""
 MAX_SHOWN_PEERS = 100
 ROUTE_EXISTS = "File exists"
 """What ip says about a route that is there already. Hooks run in the C locale."""
@@ -91,8 +88,6 @@ LIVE_KEYS = ("endpoint", "gateway", "nat", "nat_source", "replicate_connections"
 """The keys that a reload changes while the tunnel runs."""
 
 T = TypeVar("T")
-_Inputs: TypeAlias = tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]
-"""Everything that decides which peers are admitted."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -133,8 +128,9 @@ class Tunnel:
         self._await_later_services = await_later_services
         self.roll_call = RollCall(self, clock, connected=(), others=())
         """The calls of its last start."""
-        self._reads = trio.CapacityLimiter(MAX_READS)
-        self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
+        self._on_disk = SettingsFile(self.config.config)
+        self._device_lock = trio.Lock()
+        self._sync_lock = trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
         """The link's peers by public key, as last read. The probes are not among them."""
         self.shared_files = SharedFiles()
@@ -143,11 +139,7 @@ class Tunnel:
         """The term in which the tunnel was started, or 0 if it is stopped."""
         self.started_at = -math.inf
         """When its last start began."""
-        self._admission = Admission()
-        self._last_inputs: _Inputs | None = None
-        """The inputs from which `_admission` was computed."""
-        self._newest: tuple[_Inputs, Admission] | None = None
-        """The last result of `admit`. On a standby it is not in force, and no status shows it."""
+        self._admitter = Admitter(self.config.name)
         self.overrides = HookOverrides()
         self._forwarding_off: list[str] = []
         self._recorder = EndpointRecorder(store)
@@ -156,8 +148,14 @@ class Tunnel:
         """The link's MTU if it is less than usual. Clients get it unless the file has an MTU."""
         self._resolver = Resolver()
         self._corrections = Corrections(self.config.name, clock)
-        self._needs_restart = self._has_routes_for_post_up = False
-        self._unanswered_since = self._last_endpoints_deadline = math.inf
+        self._needs_restart = False
+        """The file has changes that a reload cannot apply."""
+        self._has_routes_for_post_up = False
+        """PostUp runs, or has failed, after nefia has added routes that it may add too."""
+        self._unanswered_since = math.inf
+        """Since when wg has been hanging."""
+        self._last_endpoints_deadline = math.inf
+        """When the peers that have not answered get their configured endpoint back."""
         self._error = ""
         """The error of wg or ip while they fail."""
         self._has_warned = False
@@ -174,12 +172,15 @@ class Tunnel:
     @property
     def last_file(self) -> TunnelFile | None:
         """The settings as they were last read, also on a standby."""
-        return self._newest[0][0] if self._newest else None
+        return self._admitter.last_file
+
+    # Starting.
 
     async def prepare(self) -> None:
         """Work out what a start would admit now. Nothing on this machine is changed."""
         with suppress(OSError, ValueError):  # The start would report it.
-            await self._decide((await self._read(), self.store.registry(), {}, HookOverrides()))
+            file = await self._on_disk.read()
+            await self._admitter.compute(Inputs(file, self.store.registry(), {}, HookOverrides()))
 
     async def start(self, tenure: Tenure) -> None:
         deadline = self._clock.now() + self.config.start_timeout
@@ -198,18 +199,22 @@ class Tunnel:
             _log.warning("hook_adds_route", service=self.config.name, error=failure.message)
 
     async def _start(self, tenure: Tenure, *, routes_first: bool) -> None:
-        config, self.peer_status, self._term = self.config, {}, 0
+        config = self.config
+        self.peer_status = {}
+        self._term = 0
         self.started_at = self._clock.now()
         self._connections.end()
-        self._error, self._forwarding_off = "", []
-        self._needs_restart = self._has_routes_for_post_up = False
+        self._error = ""
+        self._forwarding_off = []
+        self._needs_restart = False
+        self._has_routes_for_post_up = False
         self._unanswered_since = math.inf
         self._resolver.keep(())
         self.probes.clear()
         self.overrides = HookOverrides()
         self._corrections = Corrections(config.name, self._clock)
         try:
-            self._file = self._hub = await self._read()
+            self._file = self._hub = await self._on_disk.read()
             await require_free_name(config)  # The access rules would apply to a foreign link.
             with self._enforcer.starting():
                 await self._restrict()  # PreUp may already configure the link.
@@ -260,7 +265,8 @@ class Tunnel:
 
     async def _bring_up(self, *, routes_first: bool) -> Mapping[str, PeerStatus]:
         """Configure the link and run PostUp. Return the peers that the link has afterwards."""
-        file, device = self._file, self._device
+        file = self._file
+        device = self._device
         blocked = self.store.registry().blocked_keys(self.config.name)
         if file.pre_up:
             await self._adopt_hook_changes({}, blocked)
@@ -326,6 +332,8 @@ class Tunnel:
         await self._device.remove(out)
         return {key: status for key, status in present.items() if key not in out}
 
+    # Running.
+
     async def failed(self) -> ServiceFailed:
         """Keep the peers in sync until the tunnel fails, and return the failure."""
         failures: list[ServiceFailed] = []
@@ -377,8 +385,8 @@ class Tunnel:
                 if wrong := ports.why_wrong(self._hub.listen_port, self._device.port):
                     self.fence()  # No client would find it, and its lease covers the other port.
                     return ServiceFailed(f"{self.config.name} has stopped: {wrong}")
-                heard, known = self.peer_status.values(), self._admission.known
-                await self._recorder.update(heard, known, self._clock.now())
+                heard = self.peer_status.values()
+                await self._recorder.update(heard, self._admission.known, self._clock.now())
                 await self._free_addresses.update(
                     self._hub, self.overrides, self.store.registry(), self._clock.now()
                 )
@@ -390,7 +398,7 @@ class Tunnel:
                 name = self.config.name
                 return ServiceFailed(f"{name} hangs: wg has not answered for {HUNG_SECONDS:g} s")
             await sleep(self._clock, POLL_SECONDS)
-            self._warn_once()
+            self._warn_of_missing_kernel_lease()
 
     async def _follow_state(self) -> None:
         """Apply changes for which no request waits: expiries, and those whose client has gone."""
@@ -437,7 +445,7 @@ class Tunnel:
 
     async def _sync_if_changed(self) -> None:
         async with self._sync_lock:
-            if self._last_inputs != self._admission_inputs(self._hub):
+            if self._admitter.inputs != self._admission_inputs(self._hub):
                 await self.sync_peers()
 
     def is_left_out(self, public_key: str) -> bool:
@@ -463,6 +471,7 @@ class Tunnel:
             await self._device.send_keepalives(key for key in peers if peers[key].latest_handshake)
 
     async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
+        """Make a change to a running link, and return whether it worked. Status shows an error."""
         if not self.is_up:
             return False
         try:
@@ -494,7 +503,8 @@ class Tunnel:
     async def _sync_peers(self, call_again: Collection[str] = ()) -> None:
         async with self._device_lock:
             found = await self._read_peers()
-            before, self.peer_status = self.peer_status, self.probes.hidden_in(found)
+            before = self.peer_status
+            self.peer_status = self.probes.hidden_in(found)
             self.shared_files.update(before, self.peer_status, self._clock.now())
             changed = await self._device.changed_by_others(found)
             if self._corrections.expects_edit(changed):
@@ -528,8 +538,8 @@ class Tunnel:
             self._clock.deadline_scope(self._clock.now() + REREAD_SECONDS),
             suppress(OSError, ValueError),
         ):
-            file = await self._read()
-            peers = await trio.to_thread.run_sync(_changed_peers, file, self._file, found)
+            file = await self._on_disk.read()
+            peers = await trio.to_thread.run_sync(changed_peers, file, self._file, found)
             if peers is not None:
                 self._file = evolve(self._file, peers=peers, reserved=file.reserved)
                 self._hub = evolve(self._hub, peers=peers, reserved=file.reserved)
@@ -555,11 +565,11 @@ class Tunnel:
         Raises ServiceFailed.
         """
         try:
-            return self._hub if self.is_up else await self._with_timeout(self._read)
+            return self._hub if self.is_up else await self._with_timeout(self._on_disk.read)
         except (OSError, ValueError) as error:
             raise self._failure("cannot use its file", error) from None
 
-    def _warn_once(self) -> None:
+    def _warn_of_missing_kernel_lease(self) -> None:
         # It is None until the guard has been asked.
         if self._inner.status().lease_in_kernel is False and not self._has_warned:
             self._has_warned = True
@@ -569,6 +579,8 @@ class Tunnel:
                 hint="if the daemon and its guard froze together, the tunnel would keep sending; "
                 "load the kernel module nf_tables",
             )
+
+    # Stopping.
 
     async def stop(self, reason: str) -> None:
         """Hand the newest connections and endpoints to the standbys, and stop."""
@@ -597,6 +609,8 @@ class Tunnel:
         self._inner.fence()
         self._connections.end()
 
+    # Reloading.
+
     def adopt(self, config: ServiceConfig) -> bool:
         """A change of `endpoint`, which is only for clients, or of the gateway needs no restart."""
         if not isinstance(config, WireguardConfig):
@@ -621,12 +635,12 @@ class Tunnel:
             raise self._failure("was not reloaded", error) from None
 
     async def _reload_file(self) -> None:
-        file = await self._read()
+        file = await self._on_disk.read()
         if mistake := next(file.peer_errors(), ""):
             raise ValueError(mistake)
         has_new_key = file.private_key not in ("", self._file.private_key)
         key = file.private_key if has_new_key else self._hub.private_key
-        hub = evolve(_with_reloaded(self._hub, file), private_key=key)
+        hub = evolve(with_reloaded(self._hub, file), private_key=key)
         names = {*named_endpoints(file).values()}
         with self._clock.deadline_scope(self._clock.now() + RESOLVE_SECONDS):
             async with trio.open_nursery() as nursery:
@@ -637,9 +651,12 @@ class Tunnel:
             if has_new_key:
                 await self._device.set_key(key)
                 self._file = evolve(self._file, private_key=key)
-            self._file = _with_reloaded(self._file, file)
-            self._hub, self._needs_restart = hub, self._file != file
+            self._file = with_reloaded(self._file, file)
+            self._hub = hub
+            self._needs_restart = self._file != file
             self._resolver.keep(names)
+
+    # Admitting peers.
 
     async def _apply_peers(self, hub: TunnelFile, present: Mapping[str, PeerStatus]) -> None:
         """Make the link's peers, routes and access rules match.
@@ -659,29 +676,17 @@ class Tunnel:
             sightings = last_sightings(self.store)
             await self._device.set_peers(wanted, present, sightings, self.roll_call.uncalled)
 
-    def _admission_inputs(self, hub: TunnelFile) -> _Inputs:
-        return hub, self.store.registry(), self._resolver.addresses, self.overrides
+    def _admission_inputs(self, hub: TunnelFile) -> Inputs:
+        return Inputs(hub, self.store.registry(), self._resolver.addresses, self.overrides)
 
     async def _admit(self, hub: TunnelFile) -> None:
-        by = self._admission_inputs(hub)
-        if by != self._last_inputs:
-            self._admission, self._last_inputs = await self._decide(by), by
+        await self._admitter.put_in_force(self._admission_inputs(hub))
 
-    async def _decide(self, by: _Inputs) -> Admission:
-        if self._newest is None or self._newest[0] != by:
-            decide = partial(admit, self.config.name, *by)
-            self._newest = by, await trio.to_thread.run_sync(decide, abandon_on_cancel=True)
-        return self._newest[1]
+    @property
+    def _admission(self) -> Admission:
+        return self._admitter.in_force
 
-    async def _read(self) -> TunnelFile:
-        """Read the file in a thread, since a disk may hang. Raises OSError and ValueError."""
-        hub = await trio.to_thread.run_sync(
-            read_tunnel_file, self.config.config, abandon_on_cancel=True, limiter=self._reads
-        )
-        # A full disk leaves an empty file. wg-quick would bring up a tunnel without peers.
-        if hub == TunnelFile():
-            raise ValueError("is empty")
-        return hub
+    # Errors and status.
 
     async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
         """Await `do` with a time limit. Raises TimeoutError, which is an OSError."""
@@ -693,7 +698,8 @@ class Tunnel:
         return ServiceFailed(f"{self.config.name} {what}: {self.config.config}: {error}")
 
     def _remarks(self) -> Iterator[Remark]:
-        name, admitted = self.config.name, self._admission
+        name = self.config.name
+        admitted = self._admission
         if self._enforcer.problem:
             yield shown.AccessNotApplied(name, self._enforcer.problem)
         elif self._error:
@@ -704,7 +710,7 @@ class Tunnel:
             yield shown.FileNamesLockedOut(file, listed(admitted.locked_out_names))
         if not self.is_up:
             return
-        yield from self._access_remarks()
+        yield from self._admitter.access_remarks(self.store.configured())
         if self._inner.status().lacks_nat:
             yield shown.NatMissing(name)
         yield from missing_source(self.config, self.peer_status, admitted.peers)
@@ -728,19 +734,6 @@ class Tunnel:
         yield from self._free_addresses.notices()
         yield from shown.EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
         yield from shown.RoutesMissing.of(name, self._routes.missing)
-
-    def _access_remarks(self) -> Iterator[Remark]:
-        name, restriction = self.config.name, self._admission.restriction
-        if restriction:
-            mistyped = restriction.without_rules - {UNMATCHED, LOST}
-            yield from shown.GroupsWithoutRules.of(name, mistyped)
-            yield from self._admission.review.warnings(name)
-            ungrouped = self._admission.ungrouped_people
-            yield from claims.warnings(ungrouped, restriction.access, self.store.configured())
-        elif self._last_inputs and (stored := {*self._last_inputs[1].access}):
-            tunnels = {it.name for it in self.store.configured() if isinstance(it, WireguardConfig)}
-            for former in sorted(stored - tunnels):
-                yield shown.AccessRulesOrphaned(name, former)
 
     def status(self) -> shown.ServiceDetail:
         """Return the guard's status, and the peers as last read, newest handshake first."""
@@ -769,27 +762,6 @@ async def attendance(tunnels: Iterable[Tunnel], since: float, deadline: float) -
     started = [each for each in tunnels if each.started_at >= since]
     counts = [await each.roll_call.attendance(deadline) for each in started]
     return [each for each in counts if each is not None]
-
-
-def _with_reloaded(in_force: TunnelFile, file: TunnelFile) -> TunnelFile:
-    """Return `in_force` with what a reload takes from `file`, apart from the private key."""
-    return evolve(in_force, peers=file.peers, reserved=file.reserved, former_keys=file.former_keys)
-
-
-def _changed_peers(
-    file: TunnelFile, before: TunnelFile, found: Container[str]
-) -> tuple[WireguardPeer, ...] | None:
-    """Return the peers to serve after an edit, or None if they are the same.
-
-    A file with a new mistake only revokes the keys that neither it nor the link has.
-    """
-    peers = file.peers
-    if not {*file.peer_errors()} <= {*before.peer_errors()}:
-        if evolve(file, peers=before.peers, reserved=before.reserved) != before:
-            return None  # Even its [Interface] differs, so it may be no more than a fragment.
-        kept = {peer.public_key for peer in peers}
-        peers = tuple([p for p in before.peers if p.public_key in kept or p.public_key in found])
-    return None if peers == before.peers else peers
 
 
 async def _hiding_keys(hooks: Awaitable[None]) -> None:

@@ -128,10 +128,14 @@ class Device:
         """What wg was last told, by public key."""
         self._staged: set[str] = set()
         """Peers with an endpoint whose keepalive is off. The next `set_peers` calls them."""
-        self._without_keepalive: set[str] = set()
+        self._awaiting_endpoint: set[str] = set()
         """Peers whose keepalive is held back until their endpoint is known."""
-        self._uncalled: frozenset[str] = frozenset()
-        """Peers whose keepalive is held back until it is their turn to be called."""
+        self._awaiting_call: frozenset[str] = frozenset()
+        """Peers whose keepalive wg has as off, because it was not their turn to be called.
+
+        The roll call decides whose turn it is, and never learns whether wg has obeyed. If wg fails,
+        the next `set_peers` finds here which calls it has to make up for.
+        """
 
     async def bring_up(self, hub: TunnelFile) -> int:
         """Apply the [Interface] of `hub`. Returns the link's MTU."""
@@ -246,11 +250,12 @@ class Device:
         in `uncalled`. All three mappings are by public key.
         """
         # Their turn has come, but `send_keepalives` has not got to them.
-        self._staged |= self._uncalled - uncalled
-        self._uncalled = uncalled
+        self._staged |= self._awaiting_call - uncalled
+        self._awaiting_call = uncalled
 
         def compose() -> tuple[set[str], set[str], str]:
-            due, held = dict(self._updates(wanted, present, sightings)), set()
+            due = dict(self._updates(wanted, present, sightings))
+            held = set()
             for key, peer in due.items():
                 # A keepalive without an endpoint would start a handshake that goes nowhere.
                 has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
@@ -266,8 +271,9 @@ class Device:
             # If wg fails halfway, the state of these peers is unknown.
             self._forget(due)
             await self._add(sections)
-        self._configured, self._staged = wanted, set()
-        self._without_keepalive = (self._without_keepalive - due) | held
+        self._configured = wanted
+        self._staged = set()
+        self._awaiting_endpoint = (self._awaiting_endpoint - due) | held
 
     def _updates(
         self,
@@ -292,7 +298,7 @@ class Device:
         return (
             not is_as_told(peer, status)
             or not _is_equivalent(self._configured.get(peer.public_key), peer)
-            or (peer.public_key in self._without_keepalive and bool(status.endpoint))
+            or (peer.public_key in self._awaiting_endpoint and bool(status.endpoint))
         )
 
     async def _add(self, sections: str) -> None:
@@ -307,8 +313,8 @@ class Device:
         """
         peers = [self._configured[key] for key in keys if key in self._configured]
         intervals = {each.public_key: each.keepalive or self._keepalive for each in peers}
-        are_on = intervals.keys() - self._uncalled
-        self._uncalled = self._uncalled.difference(intervals)
+        are_on = intervals.keys() - self._awaiting_call
+        self._awaiting_call = self._awaiting_call.difference(intervals)
         self._staged |= intervals.keys()  # If wg fails, `set_peers` turns them on again.
         await self._set(dict.fromkeys(are_on, ("persistent-keepalive", "off")))
         await self._set({key: ("persistent-keepalive", it) for key, it in intervals.items()})
@@ -351,7 +357,7 @@ def _mtu_towards(peers: Iterable[WireguardPeer]) -> int | None:
 
 
 def default_route_mtu(said: str) -> int:
-    """Read it from ip's JSON for `link show` and `route show default`."""
+    """Return the default route's MTU, from ip's JSON for `link show` and `route show default`."""
     with suppress(ValueError, LookupError):
         links, routes = map(json.loads, said.splitlines())
         route = routes[0]

@@ -78,6 +78,7 @@ class RollCall:
         self._others = others
         in_order = [*connected, *others]
         self.uncalled = frozenset(in_order[WINDOW:])
+        """The peers whose turn for a first call has not come yet."""
         self._window = deque(in_order[:WINDOW], maxlen=WINDOW)
         """The newest calls. The hub works in order, so a device that has not answered an older call
         is away, and must not hold up the others."""

@@ -14,10 +14,10 @@ from trio.to_thread import run_sync as in_real_thread
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub import service
 from nefia.hub.access import enforcer
 from nefia.hub.access.member_ports import member_ports
 from nefia.hub.access.restriction import Restriction
+from nefia.hub.peers import admitter
 from nefia.state.commands import AllowAccess, SetKeyDisabled
 from nefia.state.records import TunnelAccess
 from tests.hub.access.fake_tables import GUEST, Hub
@@ -47,7 +47,7 @@ async def test_a_start_uses_what_a_standby_prepared_unless_it_is_outdated(
     inner, monkeypatch, revoked_in
 ) -> None:
     hub, file = Hub(inner, monkeypatch), inner.config.config
-    monkeypatch.setattr(service, "admit", admit := Mock(wraps=service.admit))
+    monkeypatch.setattr(admitter, "admit", admit := Mock(wraps=admitter.admit))
     hub.store.driver.do(RULE)
     async with hub.running():
         for _ in range(2):

@@ -1,0 +1,82 @@
+"""Keeps a tunnel's `Admission`, and computes it again only when its inputs change.
+
+With thousands of peers `admit` is slow. So it runs in a thread, and a standby runs it in advance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from nefia.api import services as shown
+from nefia.api.people import LOST
+from nefia.api.remarks import Remark
+from nefia.config import ServiceConfig
+from nefia.config.schema.portal import UNMATCHED
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import TunnelFile
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers import claims
+from nefia.hub.peers.admission import Admission, PeerRegistry, admit
+
+
+class Inputs(NamedTuple):
+    """Everything that decides which peers are admitted."""
+
+    file: TunnelFile
+    registry: PeerRegistry
+    addresses: Mapping[str, str]
+    """The address of each endpoint that the file gives by host name."""
+    overrides: HookOverrides
+
+
+class _Result(NamedTuple):
+    inputs: Inputs
+    admission: Admission
+
+
+class Admitter:
+    """Decides for one tunnel. It changes nothing on the link."""
+
+    def __init__(self, service: str) -> None:
+        self._service = service
+        self.in_force = Admission()
+        self.inputs: Inputs | None = None
+        """The inputs from which `in_force` was computed."""
+        self._newest: _Result | None = None
+        """The last result of `admit`. On a standby it is not in force, and no status shows it."""
+
+    @property
+    def last_file(self) -> TunnelFile | None:
+        return self._newest.inputs.file if self._newest else None
+
+    async def compute(self, inputs: Inputs) -> Admission:
+        """Return who would be admitted, and keep the result for `put_in_force`."""
+        if self._newest is None or self._newest.inputs != inputs:
+            decide = partial(admit, self._service, *inputs)
+            admission = await trio.to_thread.run_sync(decide, abandon_on_cancel=True)
+            self._newest = _Result(inputs, admission)
+        return self._newest.admission
+
+    async def put_in_force(self, inputs: Inputs) -> None:
+        if inputs != self.inputs:
+            self.in_force = await self.compute(inputs)
+            self.inputs = inputs
+
+    def access_remarks(self, services: Iterable[ServiceConfig]) -> Iterator[Remark]:
+        """Yield the warnings about the access rules in force, or about a renamed tunnel's rules."""
+        name = self._service
+        restriction = self.in_force.restriction
+        if restriction:
+            mistyped = restriction.without_rules - {UNMATCHED, LOST}
+            yield from shown.GroupsWithoutRules.of(name, mistyped)
+            yield from self.in_force.review.warnings(name)
+            ungrouped = self.in_force.ungrouped_people
+            yield from claims.warnings(ungrouped, restriction.access, services)
+        elif self.inputs and self.inputs.registry.access:
+            tunnels = {it.name for it in services if isinstance(it, WireguardConfig)}
+            for former in sorted(set(self.inputs.registry.access) - tunnels):
+                yield shown.AccessRulesOrphaned(name, former)
