@@ -39,6 +39,8 @@ RESTORE_PAUSE_SECONDS = 0.05
 """The shortest pause between looks at the table after a change of the ruleset."""
 RETRY_SECONDS = 10.0
 """The pause after the kernel has refused the table, or a watch on the ruleset."""
+SUCCESSOR_SECONDS = 3.0
+"""How long the table of an exiting leader stays, so that its successor can take the virtual IPs."""
 SHUTDOWN_SECONDS = 3.0
 """How long a daemon that stops waits for the removal of the table."""
 
@@ -210,6 +212,11 @@ class Replication:
                         await sleep(self.clock, RETRY_SECONDS)
                         self._update_wanted.set()
         finally:
+            if self._is_successor_starting():
+                # Servers still send here. Without the table, their packets would follow the default
+                # route, and a router that rejects them would end their connections.
+                with trio.CancelScope(shield=True):
+                    await sleep(self.clock, SUCCESSOR_SECONDS)
             with self.clock.deadline_scope(self.clock.now() + SHUTDOWN_SECONDS) as scope:
                 scope.shield = True
                 if self._has_used_table:
@@ -278,6 +285,14 @@ class Replication:
             step = how_to_turn_on(["net.netfilter.nf_conntrack_events"])
             return f"nefia cannot turn on conntrack's events ({error.strerror or error}); {step}"
         return ""
+
+    def _is_successor_starting(self) -> bool:
+        node = self._node
+        if node.leader_id == node.node_id:
+            return False
+        if len(node.configuration.voters) <= 2:
+            return False  # The successor has no majority until this node is back.
+        return any(each.awaits_successor for each in self._successions.values())
 
     async def _follow_ruleset(self) -> None:
         """A firewall's reload may delete the table, so update it after each change of nftables."""

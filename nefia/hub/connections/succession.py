@@ -34,7 +34,8 @@ PREPARE_SECONDS = 1.0
 """How long a tunnel goes on serving so that the standbys can catch up."""
 FINISH_SECONDS = 0.1
 """How long a switchover waits for the last changes to arrive. Nothing is forwarded meanwhile."""
-DELAY_PER_ENTRY, MAX_DELAY_SECONDS = 10e-6, 0.5
+DELAY_PER_ENTRY = 10e-6
+MAX_DELAY_SECONDS = 0.5
 """A new leader with a large table leaves the CPU to the peers' handshakes before it reads that."""
 SHOWN_ERROR_SECONDS = 3600.0
 
@@ -68,7 +69,10 @@ class Connections:
 
 
 class Succession(Connections):
-    """It outlives its `Tunnel`, which a reload may replace. No fault of the kernel's is raised."""
+    """Carries a tunnel's connections from one leader to the next.
+
+    It outlives its `Tunnel`, which a reload may replace. The kernel's errors become warnings.
+    """
 
     def __init__(self, service: str, node: Surroundings, nursery: trio.Nursery) -> None:
         self._service = service
@@ -94,6 +98,11 @@ class Succession(Connections):
     def is_serving(self) -> bool:
         """True if the tunnel runs here, and is not about to stop."""
         return self._serving is not None and not self._serving.is_stopping
+
+    @property
+    def awaits_successor(self) -> bool:
+        """True if the tunnel has stopped with open connections, and no later hub has been heard."""
+        return bool(self._copy.connections) and self._copy.term == self._served_term
 
     @property
     def own_sources(self) -> Mapping[bytes, int]:

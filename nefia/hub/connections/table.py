@@ -47,7 +47,9 @@ from nefia.linux.nftables import UNEQUAL
 
 NAME = "nefia_connections"
 _BEFORE_ACCESS_RULES = -10_020
-_UNREACHABLE, _FRAGMENTATION_NEEDED, _UNREACHABLE_V6 = b"\3", b"\4", b"\1"
+_UNREACHABLE = b"\3"
+_FRAGMENTATION_NEEDED = b"\4"
+_UNREACHABLE_V6 = b"\1"
 
 
 @frozen
@@ -117,7 +119,8 @@ def _refusing(rules: Rules) -> Iterator[bytes]:
 
 def _resets() -> Iterator[bytes]:
     """Yield a match for each kind of packet that says that a connection does not exist."""
-    icmp_type, icmp_code = (nft.load_payload(nft.TRANSPORT_HEADER, at, 1) for at in (0, 1))
+    icmp_type = nft.load_payload(nft.TRANSPORT_HEADER, 0, 1)
+    icmp_code = nft.load_payload(nft.TRANSPORT_HEADER, 1, 1)
     yield matches.has_tcp_flags(matches.RST, among=matches.RST | matches.ACK)
     is_unreachable = matches.is_protocol(socket.IPPROTO_ICMP) + icmp_type + nft.equals(_UNREACHABLE)
     yield is_unreachable + icmp_code + nft.compare(UNEQUAL, _FRAGMENTATION_NEEDED)

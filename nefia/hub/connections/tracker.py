@@ -23,10 +23,12 @@ from nefia.hub.connections.ledger import Ledger
 
 ROUND_SECONDS = 0.2
 """The pause between reads of the events, in which the changes of a batch gather."""
-EVENTS_PER_SLICE, SLICES_PER_ROUND = 200, 20
+EVENTS_PER_SLICE = 200
+SLICES_PER_ROUND = 20
 MAX_DISCARDED_SLICES = 200
 """More than the socket's buffer holds."""
-MIN_DUMP_PAUSE_SECONDS, DUMP_PAUSE_PER_ENTRY = 1.0, 100e-6
+MIN_DUMP_PAUSE_SECONDS = 1.0
+DUMP_PAUSE_PER_ENTRY = 100e-6
 """An entry takes about 10 µs. The dump's own duration would be too long on a busy machine."""
 RETRY_SECONDS = 5.0
 
@@ -132,7 +134,7 @@ class Tracker:
 
 
 async def _discard(events: Conntrack) -> None:
-    """An event from before a lost one could bring back a connection that has ended."""
+    """Drop the waiting events. They could bring back a connection whose end the kernel has lost."""
     for _ in range(MAX_DISCARDED_SLICES):
         try:
             if not all(events.next_event() for _ in range(EVENTS_PER_SLICE)):

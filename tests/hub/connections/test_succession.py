@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, call
+from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 import trio
@@ -19,6 +19,7 @@ from nefia.hub.connections.replication import Replication
 from nefia.hub.connections.succession import Succession
 from tests.hub.connections.samples import DEVICES, VIRTUAL_IP, peers, tcp
 from tests.hub.connections.stub_node import Node
+from tests.raft.raft_cluster import members
 
 SERVED_TERM = 5
 CONNECTION = tcp(1, 40_000)
@@ -135,3 +136,23 @@ async def test_a_batch_is_refused_by_a_leader_and_in_a_later_term(leads, term):
     replication.configure([tunnel])
     with pytest.raises(Conflict):
         handlers[COPY_CONNECTIONS]("b", Batch("wg0", SERVED_TERM, 0, 0, [], [], is_complete=True))
+
+
+@pytest.mark.parametrize(
+    ("voters", "successor_serves", "stays"),
+    [("abc", False, True), ("abc", True, False), ("ab", False, False)],
+)
+async def test_the_table_of_an_exiting_leader_stays_while_its_successor_starts(
+    autojump_clock, voters, successor_serves, stays
+):
+    node = Mock(node_id="a", leader_id="b", configuration=members(voters))
+    replication = Replication(node, TrioNodeClock(), NO_TASKS)
+    succession = replication._successions["wg0"] = former_leader(Node(), NO_TASKS)
+    if successor_serves:
+        succession.take(Batch("wg0", SERVED_TERM + 1, 0, 0, [CONNECTION], [], is_complete=True))
+    removed_at = []
+    replication._put = AsyncMock(side_effect=lambda _: removed_at.append(trio.current_time()))
+    replication._has_used_table = True
+    with trio.move_on_at(0):
+        await replication.run()
+    assert [at > 0 for at in removed_at] == [stays]
