@@ -54,9 +54,8 @@ from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
-from nefia.hub.service import Tunnel, attendance
+from nefia.hub.service import Tunnel
 from nefia.hub.standby import stay_prepared
-from nefia.node.outages.attendance import Attendance
 from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
@@ -124,7 +123,6 @@ class HubServices:
         self._diverted = DivertedPorts(site.node, site.clock)
         self._resolvers = Resolvers(site.node, site.clock, site.guarded)
         site.node.conditions.add_source(self._remarks)
-        site.node.failovers.count_devices_with(self._attendance)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
         site.nursery.start_soon(self._replication.run)
@@ -167,9 +165,6 @@ class HubServices:
         later = [*dropwhile(lambda each: each.name != name, vital)][1:]
         for each in later:
             await each.unblocks_next.wait()
-
-    async def _attendance(self, since: float, deadline: float) -> list[Attendance]:
-        return await attendance(self._running(), since, deadline)
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._replication.configure(services)

@@ -352,6 +352,12 @@ class Tunnel:
                 nursery.start_soon(self.roll_call.run, self._await_later_services)
         return failures[0]
 
+    async def attendance(self, since: float, deadline: float) -> Attendance | None:
+        """See `CallsDevices`. A tunnel that was kept through the outage has called nobody."""
+        if not self.is_up or self.started_at < since:
+            return None
+        return await self.roll_call.attendance(deadline)
+
     # The next three methods are the `roll_call.Link`. If wg fails, `_monitor` reports that.
 
     async def peers_with_handshake(self) -> set[str]:
@@ -755,13 +761,6 @@ class Tunnel:
 def tunnels_among(services: Iterable[Service]) -> dict[str, Tunnel]:
     """Return the tunnels by name."""
     return {each.config.name: each for each in services if isinstance(each, Tunnel)}
-
-
-async def attendance(tunnels: Iterable[Tunnel], since: float, deadline: float) -> list[Attendance]:
-    """Return the counts for an outage. A tunnel that was kept through it has called nobody."""
-    started = [each for each in tunnels if each.started_at >= since]
-    counts = [await each.roll_call.attendance(deadline) for each in started]
-    return [each for each in counts if each is not None]
 
 
 async def _hiding_keys(hooks: Awaitable[None]) -> None:

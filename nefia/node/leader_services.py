@@ -13,6 +13,7 @@ from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoQuorum, NotFound, ServiceFailed
 from nefia.node.job_wait import JobWait, Workers
+from nefia.node.outages.attendance import Attendance
 from nefia.node.replication.replica import Replica
 from nefia.state.commands import AdvanceTime
 
@@ -80,6 +81,10 @@ class LeaderServices:
     def running_seconds(self, name: str) -> float:
         """Return for how long the service has been running here without a break, or 0."""
         return 0.0
+
+    async def attendance(self, since: float, deadline: float) -> list[Attendance]:
+        """Return the count of each tunnel that has called devices `since` then, by `deadline`."""
+        return []
 
     def status(self) -> list[ServiceStatus]:
         """Return the status of each service, in the configured order."""

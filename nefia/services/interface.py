@@ -20,6 +20,7 @@ from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
+from nefia.node.outages.attendance import Attendance
 
 
 class ServiceState(Enum):
@@ -137,6 +138,14 @@ class Interruptible(Protocol):
 
     def interrupt(self, reason: str) -> None:
         """Give up that work, without waiting. `stop` may be in progress, or else has to follow."""
+
+
+@runtime_checkable
+class CallsDevices(Protocol):
+    """A service that calls its clients' devices when it starts: a tunnel."""
+
+    async def attendance(self, since: float, deadline: float) -> Attendance | None:
+        """Count the answers by `deadline`. Return None if it has called nobody `since` then."""
 
 
 class HealthSource:

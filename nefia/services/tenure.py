@@ -49,8 +49,10 @@ from nefia.guard.state_machine import extension_of
 from nefia.node.job_wait import JobWait, State
 from nefia.node.leader_services import LeaderServices
 from nefia.node.node import Node
+from nefia.node.outages.attendance import Attendance
 from nefia.services import fencing_status
 from nefia.services.interface import (
+    CallsDevices,
     Guard,
     HealthSource,
     Remains,
@@ -638,6 +640,11 @@ class TenureManager(LeaderServices):
             if each.name == name and each.state is ServiceState.RUNNING:
                 return self._clock.now() - each.since
         return 0.0
+
+    async def attendance(self, since: float, deadline: float) -> list[Attendance]:
+        tunnels = [it.service for it in self.supervisor.all if isinstance(it.service, CallsDevices)]
+        counts = [await each.attendance(since, deadline) for each in tunnels]
+        return [each for each in counts if each is not None]
 
     def view(self, name: str) -> ServiceStatus:
         self.supervisor.find(name)

@@ -275,5 +275,5 @@ async def test_a_peer_gets_its_keepalive_in_its_turn(inner, link, monkeypatch, w
 async def test_a_tunnel_that_was_kept_through_an_outage_gives_no_count(inner, link):
     tunnel = await started(inner, link, connected_before(A))
     await watch(tunnel, 10)
-    assert await attendance([tunnel], tunnel.started_at, math.inf) == [Attendance(1, 0, None)]
-    assert await attendance([tunnel], trio.current_time(), math.inf) == []
+    assert await tunnel.attendance(tunnel.started_at, math.inf) == Attendance(1, 0, None)
+    assert await tunnel.attendance(trio.current_time(), math.inf) is None

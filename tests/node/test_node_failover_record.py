@@ -257,7 +257,7 @@ async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
         now = trio.current_time()
         return [Attendance(40, 40, now - 0.3), Attendance(8, 8, now), Attendance(1, 0, None)]
 
-    services.cluster.up["n2"].node.failovers.count_devices_with(count)
+    services.cluster.up["n2"].node.services.attendance = count
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     [record] = await records(services)
     failover = what_happened(record)
@@ -269,7 +269,7 @@ async def test_a_lapse_while_the_devices_are_counted_keeps_the_record(services):
     async def count(_since, _deadline):
         await trio.sleep_forever()
 
-    services.cluster.up["n2"].node.failovers.count_devices_with(count)
+    services.cluster.up["n2"].node.services.attendance = count
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     assert await records(services) == []
     services.cluster.isolate("n2")

@@ -57,10 +57,6 @@ the kernel's average lags behind a queue that grows."""
 CONGESTION_LEVEL = 7
 """The members below this feature level do not know `LinkCongested`."""
 
-CountDevices: TypeAlias = Callable[[float, float], Awaitable[Sequence[Attendance]]]
-"""Takes a time and a deadline. Returns the count of each tunnel that has started since that time,
-and had connected devices."""
-
 _log = structlog.get_logger("nefia.node")
 
 
@@ -138,14 +134,10 @@ class FailoverRecorder:
         """When the services last went down here in this term, before their present run."""
         self._failed: set[str] = set()
         """The services that have failed here during the latest downtime."""
-        self._count_devices: CountDevices | None = None
         self._waiting: dict[int, Failover] = {}
         """The record that waits for the devices, by its term. A lapse can cancel that wait."""
         self._outage: _Outage | None = None
         calls.serve(LAST_SEEN, lambda _, request: self._last_seen(request.term))
-
-    def count_devices_with(self, count: CountDevices) -> None:
-        self._count_devices = count
 
     # Every node.
 
@@ -306,12 +298,10 @@ class FailoverRecorder:
         """Add a congested link, and the devices' answers. The downtime has lasted `until` then."""
         if self._replica.feature_level >= CONGESTION_LEVEL:
             failover = with_congestion(failover, queues, self._replica.raft.options.leader_lease)
-        if self._count_devices is None:
-            return failover
         down_since = None if failover.downtime_ms is None else until - failover.downtime_ms / 1000
         since = -math.inf if down_since is None else down_since
         self._waiting = {term: failover}
-        tunnels = await self._count_devices(since, self._clock.now() + DEVICES_SECONDS)
+        tunnels = await self._services().attendance(since, self._clock.now() + DEVICES_SECONDS)
         self._waiting = {}
         return replace(failover, devices=devices_back(tunnels, down_since))
 

@@ -106,19 +106,18 @@ class World:
         self._started(process)
         process.node.conditions.add_source(warnings)
         self.service_on(process.name).status = self._detail
-        if hasattr(process.node.failovers, "count_devices_with"):
-            process.node.failovers.count_devices_with(self._call_devices)
+        self.service_on(process.name).attendance = self._call_devices
 
     def _detail(self) -> ServiceDetail:
         return ServiceDetail(connected_count=0 if self.truth().are_devices_lost else DEVICES)
 
-    async def _call_devices(self, since: float, deadline: float) -> list:
+    async def _call_devices(self, since: float, deadline: float):
         from nefia.node.outages.attendance import Attendance
 
         if self.truth().are_devices_lost:
             await trio.sleep_until(deadline)
-            return [Attendance(DEVICES, 0, None)]
-        return [Attendance(DEVICES, DEVICES, trio.current_time())]
+            return Attendance(DEVICES, 0, None)
+        return Attendance(DEVICES, DEVICES, trio.current_time())
 
     def service_on(self, name: str) -> StubService:
         return self.services.guards[name].services[0]
