@@ -16,8 +16,22 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.api import services as shown
 from nefia.api.remarks import Remark
+from nefia.api.remarks.access import AccessNotApplied
+from nefia.api.remarks.forwarding import ForwardingOff, OnlyHubReachesPeers
+from nefia.api.remarks.gateways import HookNatGone
+from nefia.api.remarks.tunnels import (
+    EndpointsNotKept,
+    EndpointsUnresolved,
+    FileNamesLockedOut,
+    NatMissing,
+    PeersLeftOut,
+    PeersNotSet,
+    RoutesMissing,
+    TunnelNeedsRestart,
+    TunnelsNearlyFull,
+)
+from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
 from nefia.base.execute import Execute, execute
@@ -707,41 +721,41 @@ class Tunnel:
         name = self.config.name
         admitted = self._admission
         if self._enforcer.problem:
-            yield shown.AccessNotApplied(name, self._enforcer.problem)
+            yield AccessNotApplied(name, self._enforcer.problem)
         elif self._error:
-            yield shown.PeersNotSet(name, self._error)
-        yield from shown.PeersLeftOut.of(name, admitted.problems)
+            yield PeersNotSet(name, self._error)
+        yield from PeersLeftOut.of(name, admitted.problems)
         if admitted.locked_out_names:
             file = str(self.config.config)
-            yield shown.FileNamesLockedOut(file, listed(admitted.locked_out_names))
+            yield FileNamesLockedOut(file, listed(admitted.locked_out_names))
         if not self.is_up:
             return
         yield from self._admitter.access_remarks(self.store.configured())
         if self._inner.status().lacks_nat:
-            yield shown.NatMissing(name)
+            yield NatMissing(name)
         yield from missing_source(self.config, self.peer_status, admitted.peers)
         if self._needs_restart:
-            yield shown.TunnelNeedsRestart(name)
+            yield TunnelNeedsRestart(name)
         if self._forwarding_off:
             is_meant = is_gateway(self._hub) and IPV4_FORWARDING in self._forwarding_off
             is_meant |= self.config.gateway
-            remark = shown.ForwardingOff if is_meant else shown.OnlyHubReachesPeers
+            remark = ForwardingOff if is_meant else OnlyHubReachesPeers
             yield remark(name, self._forwarding_off)
         yield from self._gateways.remarks(name, self.config.interface)
         yield from self._connections.remarks()
         if self._hook_nat.is_gone and not self.config.gateway:
-            yield shown.HookNatGone(name)
+            yield HookNatGone(name)
         yield from self._corrections.notices()
         if self._recorder.problem:
-            yield shown.EndpointsNotKept(name, self._recorder.problem)
+            yield EndpointsNotKept(name, self._recorder.problem)
         for count, most, what in self.store.usage():
             if count >= NEARLY_FULL * most:
-                yield shown.TunnelsNearlyFull(name, count, most, what)
+                yield TunnelsNearlyFull(name, count, most, what)
         yield from self._free_addresses.notices()
-        yield from shown.EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
-        yield from shown.RoutesMissing.of(name, self._routes.missing)
+        yield from EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
+        yield from RoutesMissing.of(name, self._routes.missing)
 
-    def status(self) -> shown.ServiceDetail:
+    def status(self) -> ServiceDetail:
         """Return the guard's status, and the peers as last read, newest handshake first."""
         admitted = self._admission.peers
         peers = [each for key, each in self.peer_status.items() if key in admitted]

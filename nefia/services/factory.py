@@ -11,7 +11,7 @@ import trio
 from attrs import frozen
 
 from nefia.api.remarks import Remark
-from nefia.api.services import ServiceCannotStart
+from nefia.api.remarks.portal import ServiceCannotStart
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig

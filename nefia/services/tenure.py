@@ -39,7 +39,8 @@ import structlog
 import trio
 
 from nefia.api.remarks import causes
-from nefia.api.services import FencingFailed, ServiceDetail, ServiceStatus
+from nefia.api.remarks.fencing import FencingFailed
+from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
@@ -212,7 +213,7 @@ class TenureManager(LeaderServices):
             if end not in (_End.LAPSED, _End.NO_GUARD):
                 break
         if end is _End.REFUSED:  # Otherwise a suspect successor would hand the lead straight back.
-            await self._node.placement.records.note_fault(self._node.node_id, is_suspect=True)
+            await self._node.placement.records.note_strike(self._node.node_id, is_suspect=True)
         if self._state.planned_stop is None:
             self._replica.resign(_CAUSES[end])
 

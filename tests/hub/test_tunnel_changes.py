@@ -13,7 +13,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from nefia.hub.link import roll_call
 from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
-from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS, attendance
+from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
 from nefia.node.outages.attendance import Attendance
 from nefia.state.commands import RecordSightings
 from nefia.state.records import PeerSighting

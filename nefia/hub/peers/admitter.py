@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import trio
 
-from nefia.api import services as shown
 from nefia.api.people import LOST
 from nefia.api.remarks import Remark
+from nefia.api.remarks.access import AccessRulesOrphaned, GroupsWithoutRules
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
@@ -72,11 +72,11 @@ class Admitter:
         restriction = self.in_force.restriction
         if restriction:
             mistyped = restriction.without_rules - {UNMATCHED, LOST}
-            yield from shown.GroupsWithoutRules.of(name, mistyped)
+            yield from GroupsWithoutRules.of(name, mistyped)
             yield from self.in_force.review.warnings(name)
             ungrouped = self.in_force.ungrouped_people
             yield from claims.warnings(ungrouped, restriction.access, services)
         elif self.inputs and self.inputs.registry.access:
             tunnels = {it.name for it in services if isinstance(it, WireguardConfig)}
             for former in sorted(set(self.inputs.registry.access) - tunnels):
-                yield shown.AccessRulesOrphaned(name, former)
+                yield AccessRulesOrphaned(name, former)

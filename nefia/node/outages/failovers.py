@@ -8,9 +8,8 @@ downtime counts from the last heartbeat that any member received from it.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeAlias
 
 import structlog
 import trio
@@ -34,7 +33,7 @@ from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.history import RETRY_SECONDS, EventRecorder
 from nefia.node.leader_services import LeaderServices
-from nefia.node.outages.attendance import Attendance, devices_back
+from nefia.node.outages.attendance import devices_back
 from nefia.node.placement.member_health import MemberHealth
 from nefia.state.cluster.events import what_happened
 from nefia.state.limits import MAX_TIME_MS

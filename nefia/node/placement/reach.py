@@ -1,4 +1,4 @@
-"""Lets every member try out whether it could commit and keep a lease, while there is a fault.
+"""Lets every member try out whether it could commit and keep a lease, during a failure.
 
 Heartbeats pass an MTU black hole, and a member with a stalled disk answers them. So in a survey, a
 node sends each member a large probe, and the answer says whether that member's disk works. A probe
@@ -7,7 +7,7 @@ result in a small note, which needs no new connection.
 
 A healthy cluster makes no surveys. A leader begins them when its results are bad (`results`), and
 any member when a request gets no connection to a peer whose lanes work. All members then repeat
-them for as long as any reports a fault, whoever leads.
+them for as long as any reports a failure, whoever leads.
 """
 
 from __future__ import annotations
@@ -166,7 +166,7 @@ class ReachSurvey:
     @property
     def _is_needed(self) -> bool:
         has_symptom = bool(self._lagging or self._lost or self._has_failed_connect)
-        return has_symptom or self._findings.has_fault
+        return has_symptom or self._findings.shows_failure
 
     @property
     def _is_urgent(self) -> bool:

@@ -23,8 +23,7 @@ from attrs import define, frozen
 
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import FailedCheck
-from nefia.api.remarks.hooks import HookLinkMissing
-from nefia.api.services import CheckCannotStart
+from nefia.api.remarks.hooks import CheckCannotStart, HookLinkMissing
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig

@@ -16,7 +16,7 @@ import trio
 from attrs import define, field
 
 from nefia.api.remarks import Remark
-from nefia.api.services import AddressRestored, StrayAddress, StrayAddressStays
+from nefia.api.remarks.virtual_ips import AddressRestored, StrayAddress, StrayAddressStays
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
