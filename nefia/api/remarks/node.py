@@ -176,7 +176,8 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
 
     remedy = (
         "Test the path between those members with `ping -M do -s SIZE`, and lower the MTU of their "
-        "interfaces to what passes."
+        "interfaces to what passes. A full conntrack table, or a firewall that drops new "
+        "connections, looks the same."
     )
     scope = "cluster"
     links: Public[list[list[str]]]
@@ -185,7 +186,7 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
         links = ", and between ".join(" and ".join(pair) for pair in self.links)
         return (
             f"large messages are lost between {links}, although small ones pass. Suspect the MTU, "
-            "and test it with ping -M do -s SIZE"
+            "and test it with ping -M do -s SIZE. A full conntrack table looks the same"
         )
 
 
