@@ -730,7 +730,7 @@ class Tunnel:
             yield FileNamesLockedOut(file, listed(admitted.locked_out_names))
         if not self.is_up:
             return
-        yield from self._admitter.access_remarks(self.store.configured())
+        yield from self._admitter.access_remarks(self.store)
         if self._inner.status().lacks_nat:
             yield NatMissing(name)
         yield from missing_source(self.config, self.peer_status, admitted.peers)

@@ -5,7 +5,7 @@ With thousands of peers `admit` is slow. So it runs in a thread, and a standby r
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -14,13 +14,13 @@ import trio
 from nefia.api.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import AccessRulesOrphaned, GroupsWithoutRules
-from nefia.config import ServiceConfig
 from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers import claims
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit
+from nefia.hub.peers.replicated_state import TunnelStore
 
 
 class Inputs(NamedTuple):
@@ -66,7 +66,7 @@ class Admitter:
             self.in_force = await self.compute(inputs)
             self.inputs = inputs
 
-    def access_remarks(self, services: Iterable[ServiceConfig]) -> Iterator[Remark]:
+    def access_remarks(self, store: TunnelStore) -> Iterator[Remark]:
         """Yield the warnings about the access rules in force, or about a renamed tunnel's rules."""
         name = self._service
         restriction = self.in_force.restriction
@@ -75,8 +75,8 @@ class Admitter:
             yield from GroupsWithoutRules.of(name, mistyped)
             yield from self.in_force.review.warnings(name)
             ungrouped = self.in_force.ungrouped_people
-            yield from claims.warnings(ungrouped, restriction.access, services)
+            yield from claims.warnings(ungrouped, restriction.access, store.configured())
         elif self.inputs and self.inputs.registry.access:
-            tunnels = {it.name for it in services if isinstance(it, WireguardConfig)}
+            tunnels = {it.name for it in store.configured() if isinstance(it, WireguardConfig)}
             for former in sorted(set(self.inputs.registry.access) - tunnels):
                 yield AccessRulesOrphaned(name, former)
