@@ -1,4 +1,11 @@
-"""`nefia alerts`: adds, lists, tests and removes the channels through which somebody is told."""
+"""`nefia alerts`: adds, lists, tests and removes the channels to which alerts are sent.
+
+A *channel* is a named URL, such as a chat's webhook. A *heartbeat* channel gets no messages: the
+leader calls its URL each minute, so that an outside monitor notices when the calls stop.
+
+The URLs are secrets, so they are not in the Raft log. `add` and `remove` edit a file beside
+nefia.yaml, and give it to the other servers in a configuration push.
+"""
 
 from __future__ import annotations
 
@@ -137,7 +144,10 @@ def add_channel(
 
 
 def offer(setup: Setup, *, may_ask: bool) -> None:
-    """End `nefia setup`. The hub works by then, so no mistake here fails that command."""
+    """Offer to add a channel, as the last step of `nefia setup`.
+
+    The hub works by then, so an error here does not fail that command.
+    """
     try:
         _offer(setup, may_ask=may_ask)
     except NefiaError as error:
@@ -317,7 +327,7 @@ def _free_name(service: str, others: list[Channel]) -> str:
 
 
 def _mails_only_its_sender(url: str) -> bool:
-    """That happens when a shell cuts an unquoted URL at its &."""
+    """Return True for a mail URL without a recipient, as after a shell has cut it at its &."""
     return bool(re.match("mailtos?://", url)) and not re.search(r"[?&]to=|\w/[^?]", url)
 
 
@@ -341,7 +351,7 @@ def _test_url(setup: Setup, request: AlertsTestUrl) -> str:
 
 
 def _test_existing(setup: Setup, channel: Channel) -> None:
-    """The channel stays after a failed test, so a repeated `add` must not succeed unchecked."""
+    """Test a channel that is added a second time, since its first test may have failed."""
     results = _ask(setup, AlertsTest(channel.name)).results
     _show_results(channel, results)
     _require_no_failure(results)
@@ -350,7 +360,10 @@ def _test_existing(setup: Setup, channel: Channel) -> None:
 
 
 def _test_other_servers(setup: Setup, channel: Channel) -> list[ServerTested]:
-    """The channel stays even if one of them fails, since it gets the alerts of the rest."""
+    """Have the other servers test a new channel. Raises NefiaError if a test fails.
+
+    The channel stays even then, since it still gets the alerts of the remaining servers.
+    """
     try:
         results = _ask(setup, AlertsTest(channel.name, only_others=True)).results
         _show_results(channel, results)
@@ -386,7 +399,10 @@ def _require_no_failure(results: list[ServerTested]) -> None:
 
 
 def _about_the_shell() -> str:
-    """Return a sentence for an operator whose curl works, because of the shell's variables."""
+    """Return a hint if this shell has proxy or CA variables, and otherwise "".
+
+    With those variables, curl may reach a URL that the daemons cannot reach.
+    """
     names = sorted(name for name in os.environ if name.lower() in SHELL_SETTINGS)
     if not names:
         return ""
@@ -398,7 +414,10 @@ def _shown(channel: Channel) -> dict[str, object]:
 
 
 def _backlog(setup: Setup, channel: Channel) -> dict[str, object]:
-    """Return the undelivered messages, as this node knows them. Both are null without a daemon."""
+    """Return the number of undelivered messages and an error, as this node knows them.
+
+    Both are None if the daemon does not answer.
+    """
     try:
         tasks = [
             task
@@ -458,7 +477,11 @@ def _require_nothing_to_push(setup: Setup, config: Config) -> None:
 
 
 def _push(setup: Setup, undo: ExitStack) -> None:
-    """Empties `undo` if the push may go on in the daemon, although this command fails."""
+    """Push this node's files, with the new channels.
+
+    After Ctrl-C or a lost answer, the daemon may still complete the push. `undo` is emptied then,
+    so that the new file stays.
+    """
     from nefia.cli.config import config_to_push, push_of
 
     push = push_of(setup, config_to_push(setup))

@@ -1,4 +1,11 @@
-"""`nefia backup`: write everything that a first node needs to one encrypted file."""
+"""`nefia backup`: write everything that a first node needs to one encrypted file.
+
+That is a snapshot of the replicated state, nefia.yaml, the keys and the services' files. `nefia
+restore` starts a new cluster from it.
+
+A node can make a backup even if, say, it does not have the CA key. The cluster's record of that
+backup then says what it *lacks*.
+"""
 
 from __future__ import annotations
 
@@ -121,14 +128,14 @@ def backup(
     summary = summarize(snapshot)
     content = Backup(manifest, snapshot, files, file_sets)
     digest = _write(target, content, encrypt) if target else _write_to_stdout(content, encrypt)
-    named = {path: path in each.entries for each in file_sets for path in each.paths}
-    paths = [*files, *(Path(path) for path in named if named[path])]
+    is_present = {path: path in each.entries for each in file_sets for path in each.paths}
+    paths = [*files, *(Path(path) for path in is_present if is_present[path])]
     say = line if target else note
     say(f"{target or 'The backup'} has the state of {summary.date}, and these files:")
     for path in paths:
         say(f"  {path}")
     say(f"SHA-256: {digest}")
-    if missing := [path for path in named if not named[path]]:
+    if missing := [path for path in is_present if not is_present[path]]:
         note(f"warning: files: names paths that this node does not have: {', '.join(missing)}.")
     mismatched = mismatched_keys(manifest, files)
     for why in mismatched.values():
@@ -172,7 +179,10 @@ def _is_ca_key_expected(
 
 
 def _record(setup: Setup, made: BackupMade) -> bool:
-    """A backup matters most when the cluster is broken, so a failure here fails no command."""
+    """Tell the cluster about the backup, and return whether it was recorded.
+
+    A backup matters most when the cluster is broken, so a failure here does not fail the command.
+    """
     try:
         setup.call(made, timeout=setup.timeout or RECORD_SECONDS)
     except UnknownAction:
@@ -314,7 +324,8 @@ def _require_replaceable(file: Path) -> None:
 def _manifest_of(config: Config) -> Manifest:
     from nefia.storage.backup.archive import Manifest
 
-    cluster, tls_files = config.cluster, None
+    cluster = config.cluster
+    tls_files = None
     if cluster.enabled and not cluster.may_lead:
         raise InvalidArgument(
             f"{config.node_id} is a witness, from which no working node could be restored",
@@ -337,10 +348,16 @@ def _manifest_of(config: Config) -> Manifest:
 def _paths_of(config: Config, manifest: Manifest) -> list[Path]:
     from nefia.config.service_files import files_of
 
-    paths = [Path(manifest.config), *files_of(config)]
+    config_file = Path(manifest.config)
+    paths = [config_file, *files_of(config)]
     if manifest.tls_files:
-        paths += map(Path, manifest.tls_files)
-        keys = [paths[-1].with_name(CA_KEY), *map(paths[0].with_name, (OPERATOR_KEY, OPERATOR_PIN))]
+        cert, key, ca = map(Path, manifest.tls_files)
+        paths += [cert, key, ca]
+        keys = [
+            ca.with_name(CA_KEY),
+            config_file.with_name(OPERATOR_KEY),
+            config_file.with_name(OPERATOR_PIN),
+        ]
         paths += filter(os.path.exists, keys)
     return [*dict.fromkeys(Path(os.path.abspath(path)) for path in paths)]
 
@@ -349,7 +366,9 @@ def _read(path: Path) -> ArchivedFile:
     from nefia.config.service_files import MAX_FILE_BYTES, File
     from nefia.storage.backup.archive import ArchivedFile
 
-    content, uid, user = read_limited(path, MAX_FILE_BYTES), path.stat().st_uid, ""
+    content = read_limited(path, MAX_FILE_BYTES)
+    uid = path.stat().st_uid
+    user = ""
     with suppress(KeyError):  # An id without a name means nothing on another machine.
         user = "" if uid == os.geteuid() else pwd.getpwuid(uid).pw_name
     copy = File.read(path)  # Its mode is safe in the open directories that a restore creates.

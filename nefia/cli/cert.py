@@ -1,4 +1,8 @@
-"""`nefia cert`: create, inspect and replace the CA, node certificates and the operator key."""
+"""`nefia cert`: create, inspect and replace the CA, node certificates and the operator key.
+
+The *operator key* signs configuration pushes and CA rotations. A node *pins* that key by keeping
+its public half beside nefia.yaml, and accepts only what the pinned key has signed.
+"""
 
 from __future__ import annotations
 
@@ -207,7 +211,8 @@ def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
     from nefia.tls import operator_key as keys
 
     directory = require_config(setup.config, os.environ).absolute().parent
-    has_pin, has_key = ((directory / name).exists() for name in (OPERATOR_PIN, OPERATOR_KEY))
+    has_pin = (directory / OPERATOR_PIN).exists()
+    has_key = (directory / OPERATOR_KEY).exists()
     if pin is not None:
         given = keys.parse_public_key(pin)
         if has_pin and not replace and keys.require_pin(directory) != given:
@@ -294,4 +299,6 @@ def _label(key: str) -> str:
 
 
 def _cell(value: object) -> object:
-    return ", ".join(value) or None if isinstance(value, list) else value
+    if isinstance(value, list):
+        return ", ".join(value) or None
+    return value

@@ -29,11 +29,14 @@ Names: TypeAlias = Iterable[tuple[str, str]]
 
 
 def _from_daemon(request: Request[R], names: Callable[[R], Names]) -> Completion:
+    """Return a completion callback that sends `request`, and offers the `names` in its result."""
+
     def complete(
         context: click.Context, parameter: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
         setup = context.find_object(Setup) or Setup()
-        setup.timeout, setup.consistency = TIMEOUT_SECONDS, "local"
+        setup.timeout = TIMEOUT_SECONDS
+        setup.consistency = "local"
         try:
             found = names(setup.call(request))
             return [

@@ -1,4 +1,10 @@
-"""`nefia config`: check nefia.yaml, push its services to all members, and roll a push back."""
+"""`nefia config`: check nefia.yaml, push its services to all members, and roll a push back.
+
+A push sends a *bundle*: the `services:` of nefia.yaml with the files that they name. The command
+signs the bundle's digest with the operator key twice. With the first signature, the members only
+check the bundle and report what would change. The second, after the operator's confirmation, lets
+them install it. A rollback pushes a kept bundle again, as a new version.
+"""
 
 from __future__ import annotations
 
@@ -40,9 +46,11 @@ if TYPE_CHECKING:
 
 PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
-CALM_SECONDS, WATCH_SECONDS, POLL_SECONDS = 2.0, 15.0, 0.1
-"""After a push, the services are watched until all have run for 2 s, or for 15 s if some start
-slowly."""
+CALM_SECONDS = 2.0
+"""After a push, the services are watched until all of them have run for this long."""
+WATCH_SECONDS = 15.0
+"""After this long, the command no longer waits for services that start slowly."""
+POLL_SECONDS = 0.1
 
 
 @click.group(cls=Group)
@@ -228,7 +236,11 @@ def _accept_unverified(name: str, *, yes: bool, force: bool) -> None:
 
 
 class SignedPush:
-    """Signs one bundle, and takes it through the daemon. `pack` gets its salt and origin."""
+    """One bundle on its way through the daemon: call `check`, `is_wanted` and then `commit`.
+
+    `pack` makes the bundle from a random salt and its `Origin`. The daemon gets the signed digest
+    and no files, and packs the same bytes itself.
+    """
 
     def __init__(
         self,
@@ -242,8 +254,12 @@ class SignedPush:
     ) -> None:
         from nefia.config.push.bundle import SALT_BYTES, Origin, digest_of
 
-        self._setup, self._config, self._status, self._force = setup, config, status, force
-        salt, user = os.urandom(SALT_BYTES), os.environ.get("SUDO_USER") or "root"
+        self._setup = setup
+        self._config = config
+        self._status = status
+        self._force = force
+        salt = os.urandom(SALT_BYTES)
+        user = os.environ.get("SUDO_USER") or "root"
         user = printable(user[:MAX_USER_CHARACTERS])
         self._bundle = pack(salt, Origin(user, status.node_id, rollback_of))
         self._digest = digest_of(self._bundle)
@@ -369,7 +385,8 @@ def _watch_services(setup: Setup) -> None:
             names = ", ".join(each.name for each in unsettled)
             note(f"Not running yet: {names}. See nefia service list.")
             return
-        calm_since = now if unsettled else calm_since
+        if unsettled:
+            calm_since = now
         time.sleep(POLL_SECONDS)
 
 

@@ -1,4 +1,9 @@
-"""`nefia config history` and `diff`. They read this node's disk, so they work without a daemon."""
+"""`nefia config history` and `diff`. They read this node's disk, so they work without a daemon.
+
+Each server keeps the recent pushed versions of the configuration, and the local edits that those
+pushes have overwritten (`config.push.history`). A kept version is *verified* if it has a valid
+signature of the operator key.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +78,9 @@ def _listed(history: History, kept: Kept) -> KeptVersion:
         listed.problem = error.message
         return listed
     if origin:
-        listed.by, listed.node, listed.rollback_of = origin.user, origin.node_id, origin.rollback_of
+        listed.by = origin.user
+        listed.node = origin.node_id
+        listed.rollback_of = origin.rollback_of
     listed.problem = history.why_unverified(kept)
     listed.verified = not listed.problem
     return listed
@@ -106,7 +113,8 @@ def diff(setup: Setup, old: str | None, new: str, show_secrets: bool) -> None:
     config = load_leniently(setup)
     kept = _history(setup, config)
     old = _in_force(kept) if old is None else old
-    before, after = _plan(config, kept, old), _plan(config, kept, new)
+    before = _plan(config, kept, old)
+    after = _plan(config, kept, new)
     changes = describe(
         before or PushPlan.present(config, after),
         after or PushPlan.present(config, before),

@@ -1,4 +1,8 @@
-"""Writes JSON and YAML that keep every value exactly, and that cannot control a terminal."""
+"""Writes the JSON and YAML of `-o json` and `-o yaml`.
+
+A parser gets every value back exactly. Control characters are escaped, so that a task's output, for
+example, cannot send commands to the terminal.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +33,8 @@ def to_json(value: object, encoding: str, indent: int | None = None) -> str:
 def to_yaml(value: object, encoding: str) -> str:
     """Return a JSON value as YAML in block style.
 
-    A YAML library writes for one version, whose plain `NO` or `12:30` the other reads as a boolean
-    or a number. Ansible reads 1.1, and most other tools 1.2.
+    Unquoted, `NO` and `12:30` are text in YAML 1.2, but a boolean and a number in YAML 1.1. Ansible
+    reads 1.1 and most other tools 1.2, while a YAML library quotes for only one version.
     """
     return "\n".join(_lines(value, encoding))
 

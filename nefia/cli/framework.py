@@ -62,9 +62,11 @@ def with_retries(
     transient: tuple[type[NefiaError], ...] = (*BETWEEN_LEADERS, OutcomeUnknown),
     decisive: tuple[type[NefiaError], ...] = (),
 ) -> T:
-    """Repeat `attempt` through a failover.
+    """Repeat `attempt` while it raises a `transient` error, as it does during a failover.
 
-    An unknown outcome stays unknown until an attempt succeeds, or raises one of `decisive`.
+    Suppose that the first attempt times out, and the second is refused. The first may still have
+    taken effect, so OutcomeUnknown is raised instead of the refusal. `decisive` lists the errors
+    that settle the outcome, and that are raised as they are.
     """
     deadline = time.monotonic() + (LEADER_WAIT_SECONDS if seconds is None else seconds)
     is_unknown = False
@@ -138,7 +140,8 @@ class Setup:
         is_slow = request.is_slow and self.timeout is None
         options.setdefault("timeout", SLOW_SECONDS if is_slow else self.timeout)
         if request.access is Access.READ:
-            options["forward"] = options.setdefault("consistency", self.consistency) != "local"
+            consistency = options.setdefault("consistency", self.consistency)
+            options["forward"] = consistency != "local"
         elif request.access is not Access.NODE:
             options.setdefault("forward", request.access is Access.CHANGE or self.forward)
             options.setdefault("request_id", self.request_id or new_request_id())

@@ -55,9 +55,10 @@ def become_guard(setup: Setup) -> NoReturn:
 
 
 def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:
-    """Return the settings of nefia.yaml or, if that file has a mistake, those of the last guard.
+    """Return the settings from nefia.yaml, and save a copy at `kept`.
 
-    Only the next guard removes what a killed one has left, so it has to start.
+    If nefia.yaml is invalid, the last copy is returned. The guard must start even then, because
+    nothing else removes the services that a killed guard has left behind.
     """
     try:
         settings = GuardSettings.of(setup.load())

@@ -81,8 +81,7 @@ def find_clients(
 
 def _is_node(client: NodeClient, node_id: str, cluster_id: str | None) -> bool:
     status = client.status(STATUS_SECONDS)
-    found = status is not None and (status.node_id, status.cluster_id)
-    return found == (node_id, cluster_id)
+    return status is not None and status.node_id == node_id and status.cluster_id == cluster_id
 
 
 def poll_until(condition: Callable[[], bool], seconds: float, pause_seconds: float) -> bool:

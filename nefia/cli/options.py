@@ -85,7 +85,8 @@ def parse_json(name: str, text: str) -> Json:
 
 def _json_hint(error: json.JSONDecodeError) -> str:
     """Guess from the text at the error's position how it came to be invalid."""
-    before, rest = error.doc[: error.pos], error.doc[error.pos :]
+    before = error.doc[: error.pos]
+    rest = error.doc[error.pos :]
     if not error.doc.strip():
         return "it is empty"
     if stray := invisible_character(rest[:1].strip("\r\n")):

@@ -36,8 +36,11 @@ SPINNER_JOIN_SECONDS = 5.0
 
 Cells = Sequence[object]
 
-_RED, _GREEN, _YELLOW = "\x1b[31m", "\x1b[32m", "\x1b[33m"
-_RESET, _CLEAR_LINE = "\x1b[0m", "\r\x1b[K"
+_RED = "\x1b[31m"
+_GREEN = "\x1b[32m"
+_YELLOW = "\x1b[33m"
+_RESET = "\x1b[0m"
+_CLEAR_LINE = "\r\x1b[K"
 _COLOURS = {
     "Leader": _GREEN,
     "Candidate": _YELLOW,
@@ -215,7 +218,8 @@ def show_table(
 
 
 def _show_row(headers: Sequence[str], row: Sequence[str], widths: Sequence[int]) -> None:
-    stream, gap = _text_stream(), 0
+    stream = _text_stream()
+    gap = 0
     for header, text, width in zip(headers, row, widths, strict=True):
         if text:  # No line ends with spaces.
             _write(stream, " " * gap)
@@ -259,7 +263,9 @@ def cell(value: object) -> str:
 
 def joined(value: object) -> object:
     """Return a list as comma-separated text, and any other value unchanged."""
-    return ", ".join(map(str, value)) or "-" if isinstance(value, list) else value
+    if isinstance(value, list):
+        return ", ".join(map(str, value)) or "-"
+    return value
 
 
 def shortened(value: object) -> str:

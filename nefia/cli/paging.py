@@ -44,17 +44,21 @@ def show_list(
             if page.result.cursor:
                 note(f"There are more: add --cursor {page.result.cursor}")
         return
-    opening, separator, left = f'{{"{name}": [\n', "", sys.maxsize if limit is None else limit
+    opening = f'{{"{name}": [\n'
+    separator = ""
+    left = sys.maxsize if limit is None else limit
     while True:
         page = setup.answer(replace(request, limit=min(PAGE_RECORDS, left)))
         write_data(opening, end="")  # An error before the first page leaves stdout empty.
         for record in page.json[name]:
             write_data(separator + json_line(record), end="")
-            separator, left = ",\n", left - 1
+            separator = ",\n"
+            left -= 1
         sys.stdout.flush()
         if page.result.cursor is None or left <= 0:
             break
-        opening, request = "", replace(request, cursor=page.result.cursor)
+        opening = ""
+        request = replace(request, cursor=page.result.cursor)
     write_data(f'\n], "cursor": {json_line(page.result.cursor)}}}')
 
 

@@ -1,4 +1,9 @@
-"""Names the people and devices that a push of other `openid` settings affects."""
+"""Warns whom a configuration push affects if it changes the portal's `openid` settings.
+
+A suspension, for example, is stored for a person at one OpenID provider. With a new `issuer`, the
+same human signs in as a new person, and the suspension is *left behind*. Refresh tokens can be left
+behind too, and a shorter `lifetime` ends devices earlier. The leader is asked for the names.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +21,7 @@ if TYPE_CHECKING:
 
 
 def show_left_behind(setup: Setup, config: Config, bundle: bytes) -> None:
+    """Compare the bundle's `openid` settings with the installed push, and print the warnings."""
     new = _openid_in(bundle)
     if not new:
         return
@@ -84,7 +90,10 @@ def _openid_in(bundle: bytes) -> dict[str, Any]:
 
 
 def _installed_openid(config: Config) -> dict[str, Any]:
-    """Return the block of the last push. This node's own files have the edits already."""
+    """Return the `openid` block of the last installed push, or {} if that is unknown.
+
+    This node's nefia.yaml cannot tell, since it already has the edits that are being pushed.
+    """
     from nefia.config.push.store import PushStore
 
     assert config.path is not None

@@ -211,7 +211,10 @@ def _change_one_or_all(
     task_id: str | None,
     **which: Any,
 ) -> None:
-    """Change the selected tasks. `done` says how, such as "cancelled"."""
+    """Send the request `one` for `task_id`, or `many` for the tasks that the options select.
+
+    `which` has the options of `_in_state`. `done` is the word for the summary, such as "cancelled".
+    """
     if task_id is not None and not any(which.values()):
         _show_state(setup.answer(one(task_id)))
         return
@@ -248,7 +251,8 @@ def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, 
                     f"{affected} tasks were {done}. The request for the rest ended with this error:"
                 )
             raise
-        matched, affected = matched + step.matched, affected + step.affected
+        matched += step.matched
+        affected += step.affected
         if step.cursor is None:
             return matched, affected
         sweep.cursor = step.cursor

@@ -1,4 +1,9 @@
-"""`nefia restore`: build a cluster's first node on a bare machine, from a backup."""
+"""`nefia restore`: build a cluster's first node on a bare machine, from a backup.
+
+The command decrypts the backup, and shows what comes back and what is lost. It refuses if this
+machine has conflicting files, or if a node of the old cluster still answers. Only then does it
+write the files, and the data directory of a new cluster with this node as its only member.
+"""
 
 from __future__ import annotations
 
@@ -110,7 +115,8 @@ def restore(
     shown = Path("the input" if file == STREAM else file)  # Only messages use it.
     with _source(file) as source:
         backup, digest = _open(source, shown, digest, identity, passphrase_file)
-    manifest, summary = backup.manifest, summarize(backup.snapshot)
+    manifest = backup.manifest
+    summary = summarize(backup.snapshot)
     _show(shown, manifest, summary)
     files = with_new_keys(backup, summary, line) | _with_config(backup, addr)
     line(f"Files: {', '.join(map(str, files))}")
@@ -228,6 +234,7 @@ def _decrypt(
     if identity is not None:
         raise InvalidArgument(f"{file} has a passphrase", hint="leave out --identity")
     header = sealed.header()
+    # This maps each way in which the passphrase may have been encoded to whether that garbles it.
     is_garbled = passphrase(passphrase_file, is_new=False).spellings()
     packed, spelling = sealed.with_passphrase(header, is_garbled)
     if is_garbled[spelling]:
@@ -239,7 +246,8 @@ def _decrypt(
 
 
 def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
-    info, active = summary.info, {*summary.active_peers(time.time_ns() // 1_000_000)}
+    info = summary.info
+    active = {*summary.active_peers(time.time_ns() // 1_000_000)}
     counts = {each.kind: each.count for each in info.kinds}
     kept = [peer.name for peer in active]
     expired = [peer.name for peer in summary.active_peers(summary.utc_ms) if peer not in active]
@@ -304,7 +312,8 @@ def _with_config(backup: Backup, addr: str | None) -> dict[Path, ArchivedFile]:
     from nefia.config.parsing.writer import with_cluster
 
     manifest = backup.manifest
-    path, values = Path(manifest.config), dict[str, object](peers=[])
+    path = Path(manifest.config)
+    values: dict[str, object] = {"peers": []}
     if not manifest.advertise_addr:
         if addr:
             raise InvalidArgument("the backup is of a node without a cluster, so it has no address")
@@ -435,7 +444,8 @@ def _install(
     from nefia.daemon.runtime import make_state_dir
     from nefia.storage.backup.archive import ArchivedFile
 
-    journal, left = Path(backup.manifest.config).with_name(JOURNAL), _journaled(backup.manifest)
+    journal = Path(backup.manifest.config).with_name(JOURNAL)
+    left = _journaled(backup.manifest)
     digests = left | {_digest(file.content) for file in files.values()}
     with ExitStack() as undo:
         _write(journal, ArchivedFile(b"\n".join(sorted(digests)), 0o600), undo)
@@ -483,7 +493,11 @@ def _write(
     *,
     directories: int = 0o755,
 ) -> None:
-    """Write a file unless it is there. One that a killed restore has `left` may lack its owner."""
+    """Write a file with its directories and its owner, and add the reverse steps to `undo`.
+
+    A file that has this content already is skipped, unless its digest is in `left`. A killed
+    restore has written such a file, and may not have set its owner.
+    """
     try:
         for directory in reversed(path.parents):
             if not directory.exists():

@@ -1,5 +1,4 @@
-"""Makes one change through a failover or a restart of the daemon, for commands that must not fail
-because of either."""
+"""Retries a change until a failover or a restart of the daemon is over."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ class Candidate:
     certificate: x509.Certificate
     issuer: str
     not_before: int
-    """The earliest start that no revocation covers, in UTC seconds."""
+    """The new certificate must not begin before this Unix time, or it would count as revoked."""
 
 
 def rotate_ca(
@@ -67,7 +67,8 @@ def rotate_ca(
 ) -> None:
     """Run the command. Any error before the plan is sent leaves everything as it was."""
     directory = require_config(setup.config, os.environ).absolute().parent
-    with suppress(NotFound):  # Tell another user than root so, before the configuration fails them.
+    # A user who is not root should get the error about the key, not a later one about nefia.yaml.
+    with suppress(NotFound):
         operator_key.require_key(directory)
     cluster = setup.load_cluster().cluster
     if not cluster.tls_enabled:
@@ -151,7 +152,8 @@ def _require_no_invitation(survey: Survey, without: Sequence[str]) -> None:
 
 def _candidate(member: SurveyedMember, cas: tuple[x509.Certificate, ...], pin: str) -> Candidate:
     """Check that the member can take part. Raises NefiaError."""
-    node_id, report = member.id, member.report
+    node_id = member.id
+    report = member.report
     assert report is not None, "the member is present"
     certificate = own_ca.parse_certificate(report.certificate.encode())
     if (issuer := own_ca.own_issuer(certificate, cas)) is None:
@@ -192,9 +194,13 @@ def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
 
 
 def _require_unchanged(before: Survey, after: Survey, without: Sequence[str]) -> None:
-    """The operator may have taken long, and a member that has joined since would be locked out."""
-    keys = [{m.id: m.key for m in survey.members} for survey in (before, after)]
-    if keys[0] != keys[1]:
+    """Raise Conflict if the members have changed while the operator compared their keys.
+
+    A member that has joined since would get no certificate, and be locked out.
+    """
+    keys_before = {member.id: member.key for member in before.members}
+    keys_after = {member.id: member.key for member in after.members}
+    if keys_before != keys_after:
         raise Conflict("the members have changed meanwhile", hint="run the command again")
     _require_no_invitation(after, without)
 
@@ -248,7 +254,8 @@ def _wait(setup: Setup, plan: RotationPlan) -> None:
             return False
         return plan.is_finished(member.id, member.report.progress)
 
-    waiting, deadline = [*plan.certificates], time.monotonic() + WAIT_SECONDS
+    waiting = [*plan.certificates]
+    deadline = time.monotonic() + WAIT_SECONDS
     while waiting and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
         with suppress(NefiaError):  # This node's daemon may restart.

@@ -1,4 +1,9 @@
-"""`nefia snapshot`: back up, inspect and restore the replicated state."""
+"""`nefia snapshot`: back up, inspect and restore the replicated state.
+
+A restore must not give back VPN access that was taken away after the snapshot. So by default it
+keeps the cluster's present *rights*: the people, the access rules, and each peer's group and
+expiry.
+"""
 
 from __future__ import annotations
 
@@ -128,15 +133,18 @@ def _take(setup: Setup) -> Answer[SnapshotTaken]:
 
 def _catch_up(setup: Setup) -> str:
     """Wait until this node has applied all committed changes. Return "", or why it may not have."""
-    deadline, wanted_index = time.monotonic() + CATCH_UP_SECONDS, 0
+    deadline = time.monotonic() + CATCH_UP_SECONDS
+    wanted_index = 0
     while True:
         try:
             wanted_index = wanted_index or _leaders_last_index(setup)
             if setup.call(GetStatus()).applied_index >= wanted_index:
                 return ""
-            why, pause = "it has not caught up with the leader", POLL_SECONDS
+            why = "it has not caught up with the leader"
+            pause = POLL_SECONDS
         except (NoLeader, NoQuorum, OutcomeUnknown) as error:
-            why, pause = error.message, RETRY_SECONDS
+            why = error.message
+            pause = RETRY_SECONDS
         except NefiaError as error:
             return error.message
         if time.monotonic() >= deadline:
@@ -233,7 +241,8 @@ def restore(
         return
     if not yes and is_terminal():
         confirm("Replace all sessions, tasks and tunnel peers?")
-    restore_id, level = os.urandom(RESTORE_ID_BYTES).hex(), status.feature_level or 2
+    restore_id = os.urandom(RESTORE_ID_BYTES).hex()
+    level = status.feature_level or 2
     says_so = old_rights and present is not None  # An older daemon lacks the parameter.
     with opened(file) as (_, records):
         made = steps(restore_id, records, info.place.term, level, kept or ())
@@ -247,7 +256,11 @@ def restore(
 def _present_rights(
     setup: Setup, summary: Summary, *, dry_run: bool, old_rights: bool
 ) -> list[Rights] | None:
-    """Return the cluster's rights, or None if an older daemon cannot tell and need not."""
+    """Return the cluster's present rights.
+
+    An older daemon cannot list them. The result is then None if the restore does not need them, and
+    otherwise UnknownAction is raised.
+    """
     from nefia.state.tunnels.rights import decode_rights
 
     consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
@@ -327,7 +340,8 @@ def _await_epoch(setup: Setup, before: int) -> None:
 
 
 def _check_cluster(info: SnapshotInfo, status: Status, force: bool) -> None:
-    its, ours = info.described.cluster_id, status.cluster_id
+    its = info.described.cluster_id
+    ours = status.cluster_id
     if its != ours and not force:
         raise OtherCluster(
             f"the snapshot is from the cluster {its}, but this cluster is {ours}",

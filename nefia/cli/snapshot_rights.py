@@ -1,4 +1,12 @@
-"""Says where the rights in a snapshot differ from the cluster's, for the preview of a restore."""
+"""Says where the rights in a snapshot differ from the cluster's, for the preview of a restore.
+
+*Rights* are what decides who may reach what through a tunnel: the access rules, the state of each
+person, and each peer's group and expiry. A typical result is "laptop of wg0 has the group guests
+now, and the group staff in the snapshot."
+
+Throughout, `then` is from the snapshot and `now` from the cluster. Each `_of_...` function yields
+the differences of one kind of record.
+"""
 
 from __future__ import annotations
 
@@ -46,11 +54,11 @@ def differences(
     for person in (it.person for it in present if isinstance(it, PersonRights)):
         old = then.people.records.get((person.issuer, person.subject))
         cases = _of_person(old or _unrecorded(then, person), person)
-        stays = (
-            ""
-            if old
-            else " The snapshot has no record of this person, so this stays even with --old-rights."
-        )
+        stays = ""
+        if not old:
+            stays = (
+                " The snapshot has no record of this person, so this stays even with --old-rights."
+            )
         found += [f"{person.name} ({person.id}) {each}.{stays}" for each in cases]
     yield from sorted([*found, *_of_keys(then, present)])
 
@@ -70,7 +78,10 @@ def _of_keys(then: Tunnels, present: Sequence[Rights]) -> Iterator[str]:
 
 
 def _unrecorded(then: Tunnels, now: Person) -> Person:
-    """Return a person whom the snapshot knows at most by their devices, which have the group."""
+    """Return a stand-in for a person of whom the snapshot has no record.
+
+    The snapshot may still have the person's devices, so the group is taken from those devices.
+    """
     devices = People(then).devices(now.identity)
     groups = {then.profiles.of(each.service, each.public_key).group for each in devices}
     group = min(groups - {now.claimed_group}, default=now.claimed_group)
@@ -79,7 +90,8 @@ def _unrecorded(then: Tunnels, now: Person) -> Person:
 
 def _of_person(then: Person, now: Person) -> Iterator[str]:
     def facts(person: Person) -> tuple[str, ...]:
-        group, limit = person.group or person.claimed_group, person.device_limit
+        group = person.group or person.claimed_group
+        limit = person.device_limit
         return (
             "is suspended" if person.is_suspended else "is not suspended",
             "is refused by the provider" if person.is_refused else "is not refused",
@@ -100,7 +112,8 @@ def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
     if then.default != now.default:
         yield f"the default is {now.default} now, and {then.default} in the snapshot"
     for group in sorted(then.groups | now.groups):
-        old, new = then.shown_for(group), now.shown_for(group)
+        old = then.shown_for(group)
+        new = now.shown_for(group)
         for verb, these, others in (("lost", old, new), ("gained", new, old)):
             if rules := [part for rule in these for part in _beyond(rule, others)]:
                 yield f"the group {group} has since {verb} {described(rules)}"
@@ -109,7 +122,7 @@ def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
 
 
 def _beyond(rule: Rule, others: Sequence[Rule]) -> list[Rule]:
-    """Return what a rule opens, and those of `others` with its target and ports do not."""
+    """Return the parts of `rule` that no rule in `others` with the same target and ports opens."""
     alike = [each for each in others if (each.to, each.ports) == (rule.to, rule.ports)]
     if not alike:
         return [rule]
@@ -138,7 +151,11 @@ def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:
 
 
 def _group_of(peer: TunnelPeer, profile: PeerProfile) -> str:
-    """Describe a device's own group. An older version's copy of the claims is its person's."""
+    """Describe the group that was set for the device itself.
+
+    An older version copied a person's group from the OpenID claims into each device. Such a copy
+    counts as the person's group, and not as the device's.
+    """
     signs_in = profile.identity is not None and not profile.identity.is_local
     is_of_claims = signs_in and has_copy(profile) and not is_routed(peer)
     if profile.group and not is_of_claims:

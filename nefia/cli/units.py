@@ -16,11 +16,17 @@ from nefia.cli.framework import Setup
 from nefia.cli.node_client import poll_until
 
 UNIT = "nefia.service"
-START_SECONDS, READY_SECONDS, POLL_SECONDS = 120.0, 60.0, 0.2
+START_SECONDS = 120.0
+READY_SECONDS = 60.0
+POLL_SECONDS = 0.2
 
 
 def require_units(setup: Setup) -> Path:
-    """Return the nefia.yaml of the units, once it is certain that `start` can work with it."""
+    """Raise NefiaError unless `start` can work here. Return the nefia.yaml that the daemon reads.
+
+    The systemd units and the container always use the system's configuration, so a `--config` or
+    `--state-dir` that names something else is refused.
+    """
     from nefia.config.loader import SYSTEM_CONFIG, find_config
 
     if os.geteuid() != 0:
@@ -35,7 +41,7 @@ def require_units(setup: Setup) -> Path:
         starter = "the container" if is_container() else UNIT
         raise InvalidArgument(f"{starter} would not use {other}", hint=hint)
     if is_container():
-        _tell_supervisor(b"")
+        _tell_supervisor(b"")  # An empty message only proves that the supervisor listens.
     elif why := _systemctl("cat", UNIT):
         hint = "install nefia from its Debian package, or with scripts/install"
         raise ServiceFailed(f"systemd has no {UNIT}: {why}", hint=hint)
@@ -53,7 +59,9 @@ def start(setup: Setup, obstacles: Callable[[Status], Sequence[str]]) -> None:
     def left() -> str:
         return "; ".join(obstacles(setup.call(GetStatus())))
 
-    if not poll_until(lambda: not left(), READY_SECONDS, POLL_SECONDS) and (why := left()):
+    if poll_until(lambda: not left(), READY_SECONDS, POLL_SECONDS):
+        return
+    if why := left():
         raise ServiceFailed(f"nefia runs, but {why}", changed=True, hint="see nefia cluster why")
 
 
@@ -96,4 +104,6 @@ def _systemctl(*words: str) -> str:
         done = subprocess.run(argv, capture_output=True, text=True, timeout=START_SECONDS)
     except (OSError, subprocess.TimeoutExpired) as error:
         return str(error)
-    return (done.stderr.strip() or f"exit code {done.returncode}") if done.returncode else ""
+    if done.returncode == 0:
+        return ""
+    return done.stderr.strip() or f"exit code {done.returncode}"

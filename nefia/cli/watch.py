@@ -82,8 +82,10 @@ def watch(setup: Setup, events: tuple[str, ...]) -> None:
 
 def _described(sent: dict[str, Any]) -> str:
     """Return a line with all fields of any event, but only the main ones of a task or session."""
-    fields, known = dict(sent), None
-    topic, change = fields.pop("event"), fields.pop("change", "")
+    fields = dict(sent)
+    known = None
+    topic = fields.pop("event")
+    change = fields.pop("change", "")
     fields.pop("cause", None)  # Another field has it in words.
     with suppress(msgspec.ValidationError):
         known = msgspec.convert(sent, TaskEvent | SessionEvent | MembershipEvent)
@@ -97,7 +99,7 @@ def _described(sent: dict[str, Any]) -> str:
             fields = _filled(id=session.id, host=session.host, user=session.user, cwd=session.cwd)
         case MembershipEvent(members=members):
             fields |= _filled(
-                members=[each.id + " (learner)" * (not each.voter) for each in members]
+                members=[each.id if each.voter else f"{each.id} (learner)" for each in members]
             )
     now = datetime.now(UTC).strftime("%H:%M:%S.%f")[:-3]
     details = " ".join(f"{name}={_short(value)}" for name, value in fields.items())
@@ -130,7 +132,7 @@ def why(setup: Setup) -> None:
 
 
 def _fetch_conditions(setup: Setup, status: Status) -> list[Condition]:
-    """Ask the leader, which knows what is over. Failing that, read this node's own history."""
+    """Return the recorded faults and warnings, from the leader or else from this node's history."""
     if status.leader_id is not None:
         with suppress(NefiaError):
             return setup.call(GetConditions(), timeout=LEADER_SECONDS).conditions
@@ -141,7 +143,7 @@ def _fetch_conditions(setup: Setup, status: Status) -> list[Condition]:
 
 
 def with_code(text: str, code: str) -> str:
-    """Add the code of a warning or notice on a line of its own. Scripts may match the first."""
+    """Add a warning's or notice's code on a second line, since scripts may match the first."""
     return f"{text}\n  code: {code}" if code else text
 
 

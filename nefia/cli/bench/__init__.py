@@ -343,7 +343,8 @@ def _show(result: _Result) -> None:
 
 def _clean_up(path: str, made: list[bytes], pushes: Pushes, timeout: float, *, lost: int) -> None:
     """Remove the pushed tasks. `lost` more may exist, whose answers never came."""
-    ids, gone = [task.decode() for task in made], 0
+    ids = [task.decode() for task in made]
+    gone = 0
     try:
         with closing(NodeClient("", path, None)) as client, _bar("removing them") as progress:
             for count in remove([client], ids, timeout, pushes.payload_bytes):

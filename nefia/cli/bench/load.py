@@ -119,7 +119,8 @@ class Load:
         self.cpu_seconds = time.process_time() - cpu_begun
 
     def _run(self, begun: float) -> None:
-        plan, exchange = self._plan, self._exchange
+        plan = self._plan
+        exchange = self._exchange
         look_at = begun
         while True:
             now = time.perf_counter()

@@ -157,7 +157,8 @@ def certify(directory: Path, node_id: str) -> list[Path]:
     )
     from nefia.tls.own_ca import CLUSTER_CA_PREFIX
 
-    now, new = datetime.now(UTC), dict[str, bytes]()
+    now = datetime.now(UTC)
+    new: dict[str, bytes] = {}
     if (directory / CA_KEY).exists():
         ca = KeyPair(read_file(directory / CA), read_secret(directory / CA_KEY))
     else:

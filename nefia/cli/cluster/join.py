@@ -1,4 +1,9 @@
-"""`nefia cluster invite` and `join`: add a new machine to an mTLS cluster with one command."""
+"""`nefia cluster invite` and `join`: add a new machine to an mTLS cluster with one command.
+
+`invite` runs on a member, and prints a token. `join` runs on the new machine: it makes a key,
+presents the token (`join_client`), and writes the certificate and the configuration that it gets
+back. The node becomes a member later, once its daemon runs.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +63,9 @@ if TYPE_CHECKING:
 PENDING_KEY = f".{KEY}.joining"
 MAX_TOKEN_INPUT_BYTES = 4096
 DIRECTORY_MODE = 0o755
-"""As the package makes it. A service's user must reach its files, which have their own modes."""
+"""The mode that the package gives the directory of nefia.yaml. A service's user must be able to
+reach its files there, which have their own modes.
+"""
 HEADING = "# Written by nefia cluster join; raft: and services: are those of the cluster.\n"
 JOINED_WITH = "# Joined with the invitation "
 """By this line, `--if-needed` recognizes its token, even after the CA was replaced."""
@@ -188,7 +195,10 @@ def _start(setup: Setup) -> None:
 
 
 def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -> None:
-    """Report an earlier join, without using the token. Raises Conflict if it is not this one."""
+    """Report that this machine has joined already, without sending the token.
+
+    Raises Conflict if the earlier join does not fit this token or this address.
+    """
     from nefia.config.schema.top_level import tls_files
     from nefia.tls.certificates import describe
     from nefia.tls.credentials import load_credentials
@@ -197,7 +207,8 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
         hint = "to join again, remove the node, and move its nefia.yaml, *.pem files and data away"
         return Conflict(f"this machine is set up already, but {what}", hint=hint)
 
-    cluster, cluster_id = config.cluster, cluster_of(config.data_dir)
+    cluster = config.cluster
+    cluster_id = cluster_of(config.data_dir)
     if not (cluster.enabled and cluster.tls_enabled):
         raise differs(f"{config.path} is not for a cluster with mTLS")
     text = decode_text(_read(Path(str(config.path))) or b"", "replace")
@@ -220,7 +231,7 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
 
 
 def make_directory(directory: Path) -> None:
-    """Create it and its parents, whatever the umask is."""
+    """Create the directory and its parents with `DIRECTORY_MODE`, whatever the umask is."""
     for each in reversed((directory, *directory.parents)):
         if not each.exists():
             each.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
@@ -228,6 +239,7 @@ def make_directory(directory: Path) -> None:
 
 
 def _mark_of(token: Token) -> str:
+    """Return the comment line by which nefia.yaml records the token that the node joined with."""
     import hashlib
 
     return f"{JOINED_WITH}{hashlib.sha256(token.secret).hexdigest()[:16]}.\n"
@@ -251,7 +263,8 @@ def _read_token() -> str:
     from nefia.tls.invitation import Token
 
     # A mail client may have wrapped the token. Stop once it is whole, since a pipe may stay open.
-    content, text = b"", ""
+    content = b""
+    text = ""
     while len(content) < MAX_TOKEN_INPUT_BYTES:
         if not (more := sys.stdin.buffer.readline(MAX_TOKEN_INPUT_BYTES)):
             break
@@ -309,7 +322,8 @@ def _write_files(
     from nefia.provisioning.join_files import JoinedFiles, differs
 
     require_free_links(answer)
-    joined, directory = JoinedFiles.of(answer), config.parent
+    joined = JoinedFiles.of(answer)
+    directory = config.parent
     for name, content in _operator_files(answer.trust, answer.sealed_key, token).items():
         joined.files[directory / name] = File(content, MODES[name])
     # A returning node has older statements. They are the daemon's, so they are no conflict.
@@ -326,7 +340,8 @@ def _write_files(
         line(done)
     for path in joined.kept:
         note(f"warning: {path} differs from the inviting member's, and was kept.")
-    certificate, ca = answer.certificate.encode(), answer.authority.encode()
+    certificate = answer.certificate.encode()
+    ca = answer.authority.encode()
     write_files(directory, {CA: ca, CERT: certificate}, replace=True)
     if statements:
         statements.write(directory / STATEMENTS)
@@ -351,7 +366,8 @@ def _text_of(answer: JoinAnswer, directory: Path, address: str, state_dir: str |
 
     from nefia.config.parsing.writer import with_cluster, with_section
 
-    bind_host, port = answer.bind_host, parse_address(address)[1]
+    bind_host = answer.bind_host
+    port = parse_address(address)[1]
     values = {
         "enabled": True,
         "node_id": answer.node_id,

@@ -1,4 +1,11 @@
-"""What `remove-peer --revoke` says about a lost machine: the access made there, and its secrets."""
+"""What `remove-peer --revoke` tells the operator about a lost or stolen machine.
+
+A thief may have used the machine to make sign-in links, invitations, passkeys or VPN peers. Each of
+these records its *origin*, the member on which it was made, unless an older version made it.
+`show_access` lists what the revocation has ended, and what the operator still has to check.
+
+The thief also has the secrets on the disk. `show_secrets` says how to replace each of them.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +38,9 @@ _CURES = {
     "env": "any secret in env: replace it, " + _PUSH,
     "files": "any secret in its files: replace it, " + _PUSH,
 }
-"""By the end of a service's key, what a server holds if that key is set, and how it is replaced."""
+"""For each setting of a service that implies a secret: the secret, and how to replace it. A name
+here also matches a nested setting, so `recheck` matches `openid.recheck`.
+"""
 
 
 def access_made_on(setup: Setup, node_id: str) -> list[MadeAccess] | None:
@@ -88,7 +97,7 @@ def _command_to_end(made: MadeAccess) -> str:
 
 
 def show_secrets(setup: Setup, node_id: str) -> None:
-    """List what a server holds. This node's services stand for those of the lost one."""
+    """List the secrets of the lost server, assuming that it had the same services as this node."""
     from nefia.config.service_files import channels_file
 
     held = [

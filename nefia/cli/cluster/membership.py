@@ -72,7 +72,11 @@ def add_peer(
 
 
 def _change(setup: Setup, request: MemberChange[R], *, if_needed: bool) -> Answer[R]:
-    """A playbook knows neither who leads nor what other runs do, so it is forwarded, and waits."""
+    """Send a membership change. With `if_needed`, forward it to the leader, and retry it.
+
+    That option is for playbooks, which know neither who leads nor whether a parallel run is
+    changing the members.
+    """
     if not if_needed:
         return setup.answer(request)
     # An unknown outcome is not retried, because the retry would report that nothing has changed.
@@ -87,7 +91,8 @@ def _progress_of(setup: Setup, node_id: str) -> str:
     member = next((each for each in members if each.id == node_id), None)
     if member is None:
         return "checking it"
-    has, lag = member.match_index, member.lag
+    has = member.match_index
+    lag = member.lag
     if has is None or lag is None:
         return member.state
     remaining = f", about {member.estimate_ms / 1000:.0f} s left" if member.estimate_ms else ""
@@ -160,10 +165,10 @@ def _warn_of_ca_key(setup: Setup, node_id: str) -> None:
     members = setup.call(CertificateSurvey()).members
     holders = {each.id for each in members if each.report and each.report.signs_for}
     is_silent = any(each.id == node_id and each.report is None for each in members)
-    is_missed = status.ca_key_on == node_id or any(status.find(CaKeyMissing))
+    may_have_key = status.ca_key_on == node_id or any(status.find(CaKeyMissing))
     if holders == {node_id}:
         said = f"{node_id} is the only member with the CA key"
-    elif is_silent and is_missed and not holders:
+    elif is_silent and may_have_key and not holders:
         said = f"no member that answers has the CA key, so {node_id} may have the only one"
     else:
         return
@@ -175,7 +180,8 @@ def _warn_of_ca_key(setup: Setup, node_id: str) -> None:
 
 
 def _show_revocation(node_id: str, result: PeerRemoved) -> None:
-    locked, shared = result.locked_keys, result.shared_keys
+    locked = result.locked_keys
+    shared = result.shared_keys
     if locked or not shared:
         what = "key is" if locked else "certificates and invitations are"
         note(f"Its {what} revoked. To rejoin, {node_id} needs a new key.")

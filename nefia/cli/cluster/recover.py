@@ -128,7 +128,8 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
     from nefia.storage.recovery import execute as act
 
     config = setup.load_cluster()
-    asked, last_ips = act.RecoveryRequest(**request), read_addresses(config.state_dir)
+    asked = act.RecoveryRequest(**request)
+    last_ips = read_addresses(config.state_dir)
     recover = partial(act.recover, plan_only=plan_only, show=_show_survivors, last_ips=last_ips)
     outcome = trio.run(recover, config, asked)
     _show_plan(outcome)
@@ -145,7 +146,8 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
 
 
 def _described(outcome: RecoveryOutcome) -> dict[str, object]:
-    plan, ticket = outcome.plan, outcome.ticket
+    plan = outcome.plan
+    ticket = outcome.ticket
     return {
         "changed": ticket is not None,
         "recovery": ticket and ticket.lineage,
@@ -183,7 +185,8 @@ def _show_survivors(survivors: Sequence[Summary]) -> None:
 
 def _show_plan(outcome: RecoveryOutcome) -> None:
     plan = outcome.plan
-    now, then = plan.winner.configuration.voters, plan.configuration.voters
+    now = plan.winner.configuration.voters
+    then = plan.configuration.voters
     line(f"{plan.winner.node_id} wins: no survivor's log is newer.")
     line(f"Voters now:       {', '.join(sorted(now))}")
     line(f"Voters after:     {', '.join(sorted(then))}")

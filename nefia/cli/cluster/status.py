@@ -68,7 +68,9 @@ def status(setup: Setup, check: bool) -> int:
             raise
         note(f"degraded: {error.message}")
         return EXIT_DEGRADED
-    node, remarks, found = answer.result, remarks_of(answer.result), []
+    node = answer.result
+    remarks = remarks_of(answer.result)
+    found: list[str] = []
     if check:
         found = faults(node, fetch_leader_services(setup, node))
         found += [with_code(each.message, each.code) for each in remarks if each.level == "warning"]
@@ -97,7 +99,8 @@ def members(setup: Setup) -> None:
     answer = setup.answer(GetMembers())
     if show_data(answer):
         return
-    view, rows = answer.result, []
+    view = answer.result
+    rows = []
     for each, sent in zip(view.members, answer.json["members"], strict=True):
         local = "*" if each.local else ""
         shown: Row = {"id": each.id, "address": each.address, "state": each.state, "local": local}
@@ -138,6 +141,7 @@ def _rounded(value: object) -> object:
 
 
 def _remark(kind: str, *texts: str | None) -> None:
+    """Print each text that is not empty to stderr, after `kind`."""
     for text in filter(None, texts):
         note(f"{kind}: {text}")
 

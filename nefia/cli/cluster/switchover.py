@@ -40,7 +40,8 @@ def transfer_leader(setup: Setup, to: str | None, reason: str) -> None:
         f"{name.removesuffix('_ms').replace('_', ' ')} {ms} ms"
         for name, ms in answer.result.phases.items()
     )
-    leader, term = answer.result.leader_id, answer.result.term
+    leader = answer.result.leader_id
+    term = answer.result.term
     show(
         answer,
         f"{leader} is the leader in term {term} ({phases})."

@@ -92,13 +92,16 @@ def _introduction(
     cluster: Supervisor, portal: DemoPortal | None, root: Path, is_kept: bool
 ) -> Iterator[str]:
     """Yield the lines of the first screen. Its commands can be pasted into a shell, in order."""
-    leader, count = cluster.leader, len(cluster.nodes)
+    leader = cluster.leader
+    count = len(cluster.nodes)
     assert leader is not None, "the cluster has started"
     # A follower's page and socket keep answering when the leader is killed.
     follower = next((node for node in cluster.nodes if node is not leader), leader)
-    yield f"A cluster of {count} node{'s' * (count > 1)} is running on this machine:\n"
+    noun = "nodes" if count > 1 else "node"
+    yield f"A cluster of {count} {noun} is running on this machine:\n"
     for node in cluster.nodes:
-        yield f"  {node.id}  {node.address}  pid {node.pid}{'  leader' * (node is leader)}"
+        role = "  leader" if node is leader else ""
+        yield f"  {node.id}  {node.address}  pid {node.pid}{role}"
     yield ""
     if cluster.web:
         yield f"Web service:  {cluster.web.url}  (only the leader runs it)"

@@ -1,7 +1,9 @@
-"""The demo's portal. It is the real one, but its tunnel is stopped, since a tunnel needs root.
+"""Adds the real portal to the cluster of `nefia dev`, with a few sample devices.
 
-Only a service that exists can be stopped. So a hook that does nothing holds the tunnel's name at
-first, and the tunnel never starts, not even for root.
+A portal needs a tunnel service, but a running tunnel needs root. So the demo's tunnel is configured
+and stopped. Only a service that exists can be stopped, and a new service starts at once. The demo
+therefore first adds an empty hook under the tunnel's name, stops that service, and then replaces
+the hook with the tunnel.
 """
 
 from __future__ import annotations
@@ -31,7 +33,8 @@ from nefia.tls.tunnel_keys import new_private_key, public_key_of
 
 R = TypeVar("R")
 
-TUNNEL, PORTAL = "nefia-demo", "portal"
+TUNNEL = "nefia-demo"
+PORTAL = "portal"
 STAND_INS = ("wg", "ip")
 """A tunnel's configuration is valid only with these programs, although they are never run."""
 PEERS = (
@@ -51,7 +54,8 @@ class DemoPortal:
 
 def provide_programs(root: Path) -> None:
     """Put stand-ins for `STAND_INS` at the end of the daemons' PATH."""
-    (directory := root / "bin").mkdir(mode=0o700, exist_ok=True)
+    directory = root / "bin"
+    directory.mkdir(mode=0o700, exist_ok=True)
     for name in STAND_INS:
         (directory / name).write_text(f"#!/bin/sh\necho '{name} is not installed' >&2\nexit 1\n")
         (directory / name).chmod(0o700)
@@ -74,10 +78,11 @@ def start_portal(cluster: Supervisor, root: Path) -> DemoPortal:
         raise
     _reload(lacking, services)
     _ask(cluster, ServiceList(), lambda listed: _runs(listed.services))
-    for name, owner, group, expires in PEERS if is_new else ():
-        key = public_key_of(new_private_key())
-        add = TunnelAdd(name=name, public_key=key, owner=owner, group=group, expires=expires)
-        _ask(cluster, add)
+    if is_new:
+        for name, owner, group, expires in PEERS:
+            key = public_key_of(new_private_key())
+            add = TunnelAdd(name=name, public_key=key, owner=owner, group=group, expires=expires)
+            _ask(cluster, add)
     return DemoPortal(services[-1]["url"], _ask(cluster, SignInLink()).url)
 
 
@@ -86,11 +91,13 @@ def _file_of(node: DevNode) -> Path:
 
 
 def _own_services(text: str) -> list[dict[str, Any]]:
+    """Return the demo's tunnel and portal, as far as this nefia.yaml has them."""
     return [each for each in services_in(text) if each["name"] in (TUNNEL, PORTAL)]
 
 
 def _new_services(root: Path) -> list[dict[str, Any]]:
-    file, address = root / f"{TUNNEL}.conf", f"127.0.0.1:{free_ports(1)[0]}"
+    file = root / f"{TUNNEL}.conf"
+    address = f"127.0.0.1:{free_ports(1)[0]}"
     write_private(file, tunnel_text(new_private_key(), [ip_interface("10.77.0.1/24")], 51820))
     tunnel = {"config": str(file), "endpoint": "vpn.example.com:51820"}
     portal = {"url": f"http://{address}", "listen": address}
@@ -102,6 +109,7 @@ def _new_services(root: Path) -> list[dict[str, Any]]:
 
 
 def _reload(texts: dict[DevNode, str], added: list[dict[str, Any]]) -> None:
+    """Write each node's nefia.yaml as its text plus the `added` services, and have it reloaded."""
     for node, text in texts.items():
         write_private(_file_of(node), with_services(text, added) if added else text)
         if node.pid:

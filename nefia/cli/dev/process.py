@@ -112,8 +112,8 @@ class DevNode:
     def is_confirmed_leader(self) -> bool:
         """Return whether the node answers a linearizable read.
 
-        Only a leader does so that has committed an entry of its term and has been confirmed by a
-        majority since.
+        That proves that it has committed an entry of its term, and that a majority still follows
+        it.
         """
         try:
             self.client.call(QueueStats(limit=1), ANSWER_SECONDS)

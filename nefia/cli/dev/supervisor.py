@@ -185,7 +185,8 @@ class Supervisor:
         after = "" if died_at is None else f" after {time.monotonic() - died_at:.3f} s"
         sentence = f"{leader.id} is the leader{after} (term {term}, pid {leader.pid})"
         _say("leader", sentence, node_id=leader.id, term=term, pid=leader.pid)
-        self.term, self.leader = term, leader
+        self.term = term
+        self.leader = leader
         self._leader_died_at = None
 
     def _report_web_service(self) -> None:

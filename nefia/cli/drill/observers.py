@@ -51,6 +51,7 @@ class Pusher(threading.Thread):
         self._queue = queue
         self._stopping = threading.Event()
         self._unsettled: int | None = None
+        """The number of the write that was sent, but not acknowledged yet."""
 
     def stop(self) -> None:
         """Stop the thread. An unacknowledged write is abandoned after its current attempt."""
@@ -76,7 +77,7 @@ class Pusher(threading.Thread):
                 result = client.call(push, TRY_SECONDS, forward=True, request_id=request_id)
             except NefiaError as error:
                 self.error = error
-                # Ask the node that failed last from now on.
+                # From now on, this node is asked after all the others.
                 self._clients.append(self._clients.pop(self._clients.index(client)))
             else:
                 self.tasks.append(result.task.id)
@@ -92,7 +93,8 @@ class Pusher(threading.Thread):
         gone = sum(remove(self._clients, self.tasks, REMOVE_SECONDS))
         for client in self._clients:
             client.close()
-        return len(self.tasks) - gone + (not settled)
+        left = len(self.tasks) - gone
+        return left if settled else left + 1
 
 
 class Observer:

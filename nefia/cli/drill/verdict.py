@@ -193,7 +193,8 @@ def _check_manual_step(seen: Evidence) -> DrillFinding:
 
 
 def _check_new_leader(seen: Evidence) -> DrillFinding:
-    promise, after = "another leader takes changes", seen.after
+    promise = "another leader takes changes"
+    after = seen.after
     if after is None:
         return DrillFinding(promise, False, "none was seen in time")
     if after.node_id == seen.before.node_id:

@@ -15,7 +15,8 @@ instructions."""
 
 def runbook(symptom: str, named: Callable[[str], str], *, read_only: bool) -> str:
     """Return the prompt. `named` gives a tool's full name, and `symptom` may be empty."""
-    status, members = named("status"), named("members")
+    status = named("status")
+    members = named("members")
     seen = f"The operator reports: {symptom}\n\n" if symptom else ""
     changing = (
         "You have read-only access. Tell the operator which commands to run."

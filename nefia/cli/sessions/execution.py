@@ -1,4 +1,9 @@
-"""Runs a command in a session, keeps the session alive meanwhile, and stores its new directory."""
+"""Runs a command in a session, keeps the session alive meanwhile, and stores its new directory.
+
+A *session* is a replicated record of a host, a user and a working directory. Each command has its
+own ssh connection, and reports the directory in which it has ended. So a `cd /srv` in one command
+still applies to the next, even on another node.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,10 @@ def _kept_alive(setup: Setup, session: Session) -> Iterator[None]:
 
 
 def _store_directory(setup: Setup, session: Session, directory: bytes, code: int) -> None:
-    """A failure is an error, or the caller's next command would run in the wrong directory."""
+    """Store the directory in which the command has ended. Raises NefiaError.
+
+    If a failure were ignored, the session's next command would run in the wrong directory.
+    """
     if directory == session.cwd.encode():
         return  # Storing it could undo the `cd` of a command that has run meanwhile.
     try:

@@ -1,4 +1,8 @@
-"""Runs ssh with this process's input and output, and takes the host's report out of its stderr."""
+"""Runs ssh with this process's input and output, and takes the host's report out of its stderr.
+
+The *report* is what the script on the host (`remote_line`) prints between two copies of a random
+marker: usually the directory in which the command has ended. The user sees all the rest.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,9 @@ EXIT_SSH_FAILED = 255
 STDERR = 2
 READ_BYTES = 64 * 1024
 MAX_LAST_READS = 16
-"""After the exit of ssh, these empty the largest pipe, even if a child of ssh goes on writing."""
+"""The limit on reads after ssh has exited. It is enough to empty the largest pipe, and ends the
+copying even if a child of ssh goes on writing.
+"""
 MAX_REPORT_BYTES = 64 * 1024
 FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -41,6 +47,7 @@ class ReportFilter:
         data = self._held + data
         before, marker, rest = data.partition(self._marker)
         if not marker:
+            # Hold back the longest end of the data that could be the beginning of a marker.
             sizes = range(len(self._marker) - 1, -1, -1)
             size = next(size for size in sizes if data.endswith(self._marker[:size]))
             self._held = data[len(data) - size :]

@@ -25,13 +25,14 @@ RETRY_OF = "/retry-of-"
 
 
 def failed_tasks(setup: Setup, request: api.QueueList) -> list[api.Task]:
-    """Return the failures that still stand, oldest first.
+    """Return the failed tasks that nobody has run again, oldest first.
 
-    A failure is settled by a later task with the same queue, host, schedule and payload, unless
-    that was cancelled. So a command is not repeated where somebody has already run it again.
+    A task counts as run again if a later task has the same queue, host, schedule and payload, and
+    was not cancelled.
     """
     standing: dict[tuple[str, ...], api.Task] = {}
     for task in _all_tasks(setup, request):
+        # `queue push --period` makes keys of the form SCHEDULE@PERIOD.
         schedule = task.key.partition("@")[0] if "@" in task.key else ""
         work = task.queue, task.host, schedule, _payload_text(task.payload)
         if task.state != "cancelled":
@@ -83,7 +84,10 @@ def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_ru
 
 
 def _require_one_payload(tasks: list[api.Task]) -> None:
-    """A queue also holds the failures of other people's commands, and those of yesterday."""
+    """Raise Conflict if the tasks have different payloads.
+
+    The queue may also hold the failures of unrelated commands, which must not run again unasked.
+    """
     payloads = dict.fromkeys(json_line(task.payload) for task in tasks)
     if len(payloads) > 1:
         shown = [text[:MAX_SHOWN_PAYLOAD_CHARACTERS] for text in payloads]
@@ -94,7 +98,7 @@ def _require_one_payload(tasks: list[api.Task]) -> None:
 
 
 def _run_again(setup: Setup, tasks: list[api.Task]) -> None:
-    """Each task is a change of its own. After an error, the same command goes on with the rest."""
+    """Requeue the tasks, one request each. If that fails midway, the command can be repeated."""
     ids = []
     for task in tasks:
         host = f" for {task.host}" if task.host else ""
@@ -121,7 +125,10 @@ def _requeue(setup: Setup, task: api.Task) -> tuple[api.Task, bool]:
 
 
 def _copy_of(task: api.Task) -> api.QueuePush:
-    """A done task keeps its result. The key makes one copy, however many people ask for it."""
+    """Return the push that repeats a done task as a new task, so that the old result stays.
+
+    The key names the old task, so two people who retry it get the same copy.
+    """
     # A scheduled job finds its period at the start of its key.
     period = task.key.partition(RETRY_OF)[0] if "@" in task.key else ""
     return api.QueuePush(

@@ -1,4 +1,8 @@
-"""The periods of `nefia queue push --period`: which one a moment belongs to, and when it ends."""
+"""The periods of `nefia queue push --period`: which one a moment belongs to, and when it ends.
+
+A timer on every node may push the same nightly job. Each push has the period's name in its key, as
+in `backup@2026-12-22`, and the queue takes only one task for a key. So the job runs once.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ DAY_SECONDS = 24 * 3600
 @dataclass(frozen=True)
 class Period:
     name: str
-    """It ends the task's key. The names of a schedule's periods sort in their order."""
+    """The last part of the task's key. The names of a schedule's periods sort chronologically."""
     end: float
     """In Unix seconds."""
 
@@ -38,15 +42,19 @@ def calendar_period(now: float, unit: Unit, zone: ZoneInfo) -> Period:
         following = today + timedelta(days=8 - weekday)
     else:
         name = f"{today.year}-{today.month:02}"
-        following = date(today.year + today.month // 12, today.month % 12 + 1, 1)
+        if today.month == 12:
+            following = date(today.year + 1, 1, 1)
+        else:
+            following = date(today.year, today.month + 1, 1)
     midnight = datetime(following.year, following.month, following.day, tzinfo=zone)
     return Period(name, midnight.timestamp())
 
 
 def shifts_into_another_period(now: float, seconds: int) -> bool:
-    """Return True if this time of day, by the machine's clock, lies in another fixed period in
-    summer than in winter. A timer in local time then makes two pushes in one period when the clocks
-    go forward, so one run is lost.
+    """Return True if daylight saving time moves this local time of day into another fixed period.
+
+    In Berlin, 01:30 is 00:30 UTC in winter, but 23:30 UTC of the day before in summer. When the
+    clocks go forward, a daily timer at 01:30 fires twice in one UTC day, so one run is lost.
     """
     offset = time.localtime(now).tm_gmtoff
     months = (time.localtime(now + 30 * DAY_SECONDS * month) for month in range(12))

@@ -1,4 +1,7 @@
-"""`nefia queue push`."""
+"""`nefia queue push`: adds one task, a batch, or one task for each of several hosts.
+
+`periods` has the arithmetic of `--period`, and `outcomes` does the waiting for `--wait`.
+"""
 
 from __future__ import annotations
 
@@ -174,6 +177,7 @@ def _request(
 def _put_into_period(
     task: api.QueuePush, length: Unit | Duration, zone: ZoneInfo | None, only_newest: bool
 ) -> None:
+    """Give the task the key SCHEDULE@PERIOD, so that a second push in this period adds nothing."""
     now = time.time()
     if isinstance(length, Duration):
         if zone is not None:
@@ -188,7 +192,8 @@ def _put_into_period(
         period = calendar_period(now, length, zone)
     schedule = task.key or task.queue
     task.key = f"{schedule}@{period.name}"
-    # Any key outlasts a period of up to 24h, so that form also works below feature level 7.
+    # The queue keeps every key for 24 h anyway. So a fixed period needs no `PeriodParams`, and
+    # also works below feature level 7.
     if zone is not None or only_newest:
         ends_in = Duration(f"{max(math.ceil(period.end - now), 0)}s")
         task.period = api.PeriodParams(schedule, ends_in, only_newest)

@@ -17,7 +17,9 @@ from nefia.cli.sessions.remote_line import escaped, for_any_shell, require_plain
 from nefia.cli.sessions.ssh import ReportFilter, new_marker
 
 _OPTIONS = ("-T", "-o", "RemoteCommand=none", "-o", "ControlMaster=no")
-"""A shared connection that one attempt has opened would end with that attempt's processes."""
+"""ssh must not open a shared connection. That connection would be killed with this attempt's
+processes, while other attempts still use it.
+"""
 _RECEIVE = """\
 printf '%s%s' {marker} {marker}
 read -r line && eval "$(printf "$line")"
@@ -27,8 +29,9 @@ _RUN = """\
 {{ "${{SHELL:-sh}}" -c {command} </dev/null; printf '%s%s%s' {marker} "$?" {marker}; }} 2>&1 |
 {{ cat; cat >/dev/null; }}
 """
-"""The first `cat` ends with the connection. The second one saves a daemon that the command has
-started, and that still prints, from SIGPIPE."""
+"""The command may start a daemon that goes on printing. The first `cat` ends with the connection,
+and the second then discards that output, so that the daemon gets no SIGPIPE.
+"""
 
 
 class RemoteCommand(Dialogue):

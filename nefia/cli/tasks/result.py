@@ -8,8 +8,11 @@ from nefia.admin.worker import DROPPED
 from nefia.api.queue import Task, is_lease_expiry
 
 OUTCOME_UNKNOWN = "[The outcome is unknown: the host has not reported the command's end.]\n"
-"""With `--ssh`, it ends the output of a command that may have begun. It is no field, because the
-`--wait` of 0.5.0 takes a result with a field that it does not know for a success."""
+"""The last line of the output if ssh has ended while the remote command may have been running.
+
+This cannot be a field of `CommandResult`: the `--wait` of 0.5.0 takes a result with an unknown
+field for a success.
+"""
 
 
 class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -62,7 +65,7 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         return CommandResult(self.exit_code, output, self.omitted_bytes)
 
     def without_output(self) -> CommandResult:
-        """Return the part that fits even into a full state."""
+        """Return a short form of the result, for when the replicated state is at its size limit."""
         kept = OUTCOME_UNKNOWN if self.is_outcome_unknown else ""
         omitted_bytes = self.omitted_bytes + len(self.output.encode(errors="replace")) - len(kept)
         return CommandResult(self.exit_code, kept, omitted_bytes)
@@ -85,7 +88,7 @@ def has_failed(task: Task) -> bool:
 
 
 def may_have_succeeded(task: Task) -> bool:
-    """Return True if nobody has reported how the task's last attempt has ended."""
+    """Return True if the outcome of the last attempt is unknown, as after its worker has died."""
     result = CommandResult.in_task(task)
     if result is not None:
         return result.is_outcome_unknown

@@ -1,4 +1,9 @@
-"""Runs the command of `nefia queue work` for one task, and stops it when it must not go on."""
+"""Runs the command of `nefia queue work` for one task, and turns its exit into the task's result.
+
+Each run is an *attempt*. One thread runs the command, while the worker's thread watches for an
+*interruption*: the worker is stopped, the task's lease is lost, or the time limit is over. The
+command then gets SIGTERM, and SIGKILL after a grace period.
+"""
 
 from __future__ import annotations
 
@@ -170,9 +175,11 @@ class TaskCommand:
         return self._finish(task, result)
 
     def _run_to_its_end(self, runner: CommandRunner, ended: Future[int]) -> None:
-        """Nobody would extend the lease of a killed worker, so its commands die with it.
+        """Run the command, and put its exit code or the error into `ended`.
 
-        The command's keeper sees to that. The death signal is for a kill that hits the keeper too.
+        If the worker is killed, its lease expires and another worker gets the task, so the command
+        must die too. The runner's helper process, the *keeper*, then kills the command. If the
+        keeper is killed as well, the kernel does it through `GroupDeathSignal`.
         """
 
         def arm(group: int) -> None:

@@ -25,7 +25,7 @@ class UnclaimedTasks:
         self._noted: set[str] = set()
 
     def watch(self, pending: Sequence[Task]) -> None:
-        """Take the awaited tasks that have not begun. Call it after each look at them."""
+        """Print the notes that are due. Call this after each poll, with the tasks still pending."""
         ready = [task for task in pending if _is_ready(task)]
         for queue in sorted({task.queue for task in ready} - self._noted):
             now = time.monotonic()
@@ -45,7 +45,7 @@ class UnclaimedTasks:
     def _is_worked_on(self, queue: str) -> bool:
         try:
             page = self._setup.call(QueueStats(queue=queue), timeout=ANSWER_SECONDS)
-        except NefiaError:  # The workers' socket serves no statistics. The note is true without.
+        except NefiaError:  # The workers' socket serves no statistics. The note is still true.
             return False
         return any(counts.leased for counts in page.queues.values())
 
