@@ -6,18 +6,21 @@ from collections.abc import Mapping
 
 
 def differing(one: Mapping[str, object], other: Mapping[str, object]) -> list[str]:
-    """Return the keys that differ between two results of `values_of`.
+    """Return the keys that differ between two results of `values_of`, which have dotted keys.
 
-    A key that only one side has counts only if the other side lacks its whole section. Otherwise it
-    is a key that the other side's version of nefia does not know.
+    Suppose that only one side has `a.b`. If the other side has further keys in the section `a`, its
+    version of nefia just does not know `a.b`, and that is no difference. If it lacks the whole
+    section, as for a missing service, the key differs.
     """
-    sections = _sections(one) & _sections(other)
-    return [
-        key
-        for key in dict.fromkeys([*one, *other])
-        if one.get(key) != other.get(key)
-        and (key in one.keys() & other.keys() or _section(key) not in sections)
-    ]
+    shared_sections = _sections(one) & _sections(other)
+    found = []
+    for key in dict.fromkeys([*one, *other]):
+        if one.get(key) == other.get(key):
+            continue
+        is_on_both_sides = key in one and key in other
+        if is_on_both_sides or _section(key) not in shared_sections:
+            found.append(key)
+    return found
 
 
 def _section(key: str) -> str:

@@ -1,6 +1,8 @@
 """Declares what the settings of each kind of service mean: their checks, commands and files.
 
-Validation, `config push`, `backup` and the search for drift know a kind only through this.
+A `wireguard` service, for example, names a wg-quick file, whose hooks run programs and read key
+files. Validation, `config push`, `backup` and the search for drift all need to know such things.
+They ask `kind_of`, and have no case for each kind themselves.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ from nefia.config.validation.findings import Check, services_of_kind
 
 @frozen(kw_only=True)
 class ConfigKind:
-    """What one service needs beyond its keys. Its functions may read files."""
+    """What one service needs beyond its keys. Its functions may read files.
+
+    As a default, `tuple` stands for a function that yields nothing.
+    """
 
     checks: tuple[Check, ...] = ()
     """Each runs once, however many services have this kind."""
@@ -41,9 +46,9 @@ class ConfigKind:
     advice: Callable[[Config], Iterable[str]] = lambda config: ()
     """Yields notes on settings that are valid but rarely intended."""
     command_lines: Callable[[], Iterable[tuple[str, Sequence[str]]]] = tuple
-    """Yields what it may run besides the commands in its own keys, each with the key."""
+    """Yields each command that the service may run indirectly, after the key that leads to it."""
     start_scripts: Callable[[], Iterable[tuple[str, str]]] = tuple
-    """Yields the lines of bash without which it does not start, each with its origin."""
+    """Yields each line of bash that a start runs, after its stage, such as `PostUp`."""
     files_read: Callable[[], Iterable[str]] = tuple
     """Yields the files that those commands read, which every node needs."""
     script_files: Mapping[str, Path] = field(factory=dict)
@@ -52,9 +57,9 @@ class ConfigKind:
     programs: Iterable[str] = ()
     """The programs that nefia runs for it, and that may be installed later."""
     problems: Callable[[], Iterable[str]] = tuple
-    """Yields what it lacks on this machine. That refuses a push, and makes status warn."""
+    """Yields what the service lacks on this machine. A push is then refused, and status warns."""
     needs_only_kernel: bool = False
-    """The kernel alone can silence it, so a short stop budget is enough."""
+    """The kernel alone can fence the service, so a short stop budget is enough."""
 
 
 def kind_of(service: ServiceConfig) -> ConfigKind:
@@ -107,8 +112,10 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
 def checks_of(config: Config) -> list[Check]:
     """Return the checks of the kinds that are configured."""
     kinds = [*map(kind_of, config.services)]
-    of_host = (c for kind in kinds for c in kind.host_checks if config.cluster.may_lead)
-    return [*dict.fromkeys((*(c for kind in kinds for c in kind.checks), *of_host))]
+    checks = [check for kind in kinds for check in kind.checks]
+    if config.cluster.may_lead:
+        checks += [check for kind in kinds for check in kind.host_checks]
+    return list(dict.fromkeys(checks))
 
 
 def problems(configs: Iterable[ServiceConfig]) -> list[str]:

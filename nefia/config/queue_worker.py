@@ -1,4 +1,8 @@
-"""Recognizes a service that runs `nefia queue work`, which nefia treats as a part of itself."""
+"""Recognizes a service that runs `nefia queue work`, and works out how long stops may take.
+
+Such a *worker* is configured as an ordinary `kind: command`. But it must report its last tasks to
+the cluster before it exits, so its stop gets extra time.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,8 @@ class _Stoppable(Protocol):
 def planned_stop_seconds(service: _Stoppable) -> float:
     """Return how long a planned stop of any service may take before it is killed.
 
-    A worker's `stop_timeout` is all for its commands. One that ends in the last moment must still
-    be acknowledged, or the next leader would repeat it.
+    A worker's tasks may use the whole `stop_timeout`. A task that ends in the last moment must
+    still be acknowledged, or the next leader would repeat it.
     """
     if launcher_of_worker(service):
         return service.stop_timeout + RETURN_SECONDS
@@ -42,7 +46,7 @@ def describe_stops(services: Sequence[ServiceConfig]) -> str:
 
 
 def is_queue_worker(argv: Sequence[str]) -> bool:
-    """Return whether this is the command itself. A wrapper may not pass SIGTERM on."""
+    """Return whether `argv` runs the worker directly. A wrapper may not pass SIGTERM on."""
     if ("queue", "work") not in pairwise(argv):
         return False
     return basename(argv[0]) == "nefia" or tuple(argv[1:3]) == ("-m", "nefia")

@@ -1,4 +1,8 @@
-"""Runs a service's `validate` with a time limit, before its files are installed."""
+"""Runs a service's `validate` with a time limit, before its files are installed.
+
+`validate` is a command such as `nginx -t`. It runs through the helper process `view`, in which the
+new files appear at their final paths while the machine's own files stay untouched.
+"""
 
 from __future__ import annotations
 
@@ -52,4 +56,6 @@ def _run(job: bytes) -> tuple[int | None, bytes]:
         code = runner.run()
     finally:
         limit.cancel()
-    return None if code < 0 and time.monotonic() >= deadline else code, runner.output
+    if code < 0 and time.monotonic() >= deadline:
+        return None, runner.output
+    return code, runner.output

@@ -43,7 +43,7 @@ class Certificate:
 
 
 def read_certificate(path: Path) -> Certificate:
-    """Raises NefiaError."""
+    """Return the server's own certificate from a chain in PEM. Raises NefiaError."""
     from nefia.tls.certificates import describe, parse_certificates, untrusted
 
     try:
@@ -56,7 +56,7 @@ def read_certificate(path: Path) -> Certificate:
 
 
 def read_client_secret(path: Path) -> str:
-    """Raises NefiaError."""
+    """Return the only line of the file, which is the OpenID client secret. Raises NefiaError."""
     match [line for line in text_lines(keystore.read_secret(path)) if line]:
         case [secret] if secret.isascii() and secret.isprintable():
             return secret
@@ -158,10 +158,15 @@ def problems(config: PortalConfig) -> Iterator[str]:
     if config.socket_path:
         checks.append(partial(require_safe_socket, config.socket_path))
     if (openid := config.openid) is not None:
-        readers = (read_client_secret, openid.client_secret_file), (read_ca, openid.ca_file)
-        checks += [require_extra, *(partial(read, path) for read, path in readers if path)]
+        checks.append(require_extra)
+        if openid.client_secret_file:
+            checks.append(partial(read_client_secret, openid.client_secret_file))
+        if openid.ca_file:
+            checks.append(partial(read_ca, openid.ca_file))
     if (acme := config.acme) is not None:
-        checks += [require_acme, *([partial(read_ca, acme.ca_file)] if acme.ca_file else [])]
+        checks.append(require_acme)
+        if acme.ca_file:
+            checks.append(partial(read_ca, acme.ca_file))
     for check in checks:
         try:
             check()

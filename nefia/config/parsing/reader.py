@@ -58,6 +58,7 @@ _AROUND_KEY = re.compile(
     rf"|(?<!{_SPACE}){_SPACE}++(?=\r?$)",
     re.MULTILINE,
 )
+"""Matches the start of a line up to its value, such as ` - key: `, and the spaces at its end."""
 
 
 def read_file(path: Path, report: Report) -> Values:
@@ -72,7 +73,8 @@ def read_file(path: Path, report: Report) -> Values:
 def parse_text(text: str, report: Report) -> Values:
     """Like `read_file`, for the result of `yaml_text`."""
     document = _compose(text, report)
-    return ({} if document is None else _section(Config, document, "", report)) | {"text": text}
+    values = {} if document is None else _section(Config, document, "", report)
+    return values | {"text": text}
 
 
 def read_other(of: type, report: Report, max_bytes: int) -> Values:
@@ -148,7 +150,8 @@ def _compose(text: str, report: Report) -> Node | None:
 
 def _bound_depth(composer: Any) -> None:
     """Raise RecursionError beyond `MAX_DEPTH` levels, since ruamel.yaml slows down with depth."""
-    compose, depth = composer.compose_node, 0
+    compose = composer.compose_node
+    depth = 0
 
     def compose_shallow(parent: object, index: object) -> object:
         nonlocal depth
@@ -163,6 +166,7 @@ def _bound_depth(composer: Any) -> None:
 
 
 def _section(of: type, node: Node, key: str, report: Report) -> Values:
+    """Parse a mapping whose keys the class `of` declares. `key` is the mapping's dotted name."""
     # A key that is a keyword of Python is declared with a final underscore.
     settings = {name.removesuffix("_"): each for name, each in settings_of(of).items()}
     values: Values = {}
@@ -211,7 +215,7 @@ def _pairs(
 
 
 def _odd_character(key: str) -> str | None:
-    """Name the first character of a key that only looks like ASCII, or like nothing."""
+    """Name an invisible or non-ASCII character in a key, or return None if it has neither."""
     odd = next((character for character in key if not character.isascii()), None)
     if (stray := invisible_character(key)) or odd is None:
         return stray
@@ -219,7 +223,7 @@ def _odd_character(key: str) -> str | None:
 
 
 def _intended(key: str, known: Iterable[str]) -> str:
-    """Return the key that was meant by one with odd characters, and any other as it is."""
+    """For a key with odd characters, return the closest `known` key. A plain key stays."""
     if _odd_character(key) is None:
         return printable(key)
     from difflib import get_close_matches

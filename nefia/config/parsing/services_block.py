@@ -37,11 +37,15 @@ def services_in(text: str) -> list[dict[str, Any]]:
 
 
 def same(one: Any, other: Any, key: object = "") -> bool:
-    """Return whether two plain values of `key` are one setting. For `==`, 1 is true and 1.0."""
+    """Return whether two plain values of the setting `key` are equal.
+
+    `==` is not enough: it takes 1, 1.0 and true for equal, and ignores the order of a mapping.
+    """
     return _exact(one, key) == _exact(other, key)
 
 
 def _exact(value: Any, key: object) -> object:
+    """Return a form of `value` that `==` compares as `same` requires."""
     if isinstance(value, dict):
         items = [(repr(name), _exact(item, name)) for name, item in value.items()]
         return tuple(items) if key in _ORDERED else dict(items)
@@ -64,7 +68,8 @@ def with_services_of(text: str, block: str) -> str:
     if same(wanted, services_in(text)):
         return text
     before, old, after = _split(text)
-    # Flow style and aliases cannot be edited service by service, so each result is verified.
+    # Try the edit that keeps the most of this node's text first. Flow style and aliases cannot be
+    # edited service by service, so each result is verified.
     for make in (
         partial(_merged, old, block, wanted),
         partial(str, block),
@@ -80,6 +85,10 @@ def with_services_of(text: str, block: str) -> str:
 
 
 def _with_own_keys(service: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
+    """Return the pushed `service` with this node's values for per-node keys, such as `interface`.
+
+    `own` is this node's present service of that name, or {}.
+    """
     if own.get("kind") != service["kind"]:
         return service
     per_node = KINDS[service["kind"]].per_node if service["kind"] in KINDS else ()
@@ -142,7 +151,8 @@ def _update(own: Any, wanted: Any, key: object = "") -> Any:
 
 def _split(text: str) -> tuple[str, str, str]:
     """Return the text before the `services:` block, the block, and the text after it."""
-    text += "" if text.endswith("\n") or not text else "\n"
+    if text and not text.endswith("\n"):
+        text += "\n"
     lines = _LINE.findall(text)
     root = YAML(pure=True).compose(text)
     if not isinstance(root, MappingNode):
@@ -153,16 +163,24 @@ def _split(text: str) -> tuple[str, str, str]:
     for (key, value), span in zip(root.value, pairwise(starts), strict=True):
         if key.value == "services":
             first, end = span
-            while isinstance(value, CollectionNode) and value.value:
-                value = value.value[-1][1] if isinstance(value, MappingNode) else value.value[-1]
-            # In a text of several lines, "#" begins no comment.
-            last = (
-                text.count("\n", 0, value.end_mark.index)
-                if getattr(value, "style", "") in ("|", ">")
-                else 0
-            )
-            end = min(end, max(_above_comments(lines, end), last))
+            # The comments above the next key belong to that key. But within a block scalar, a line
+            # that begins with "#" is no comment.
+            last_value = _last_value(value)
+            scalar_end = 0
+            if getattr(last_value, "style", "") in ("|", ">"):
+                scalar_end = text.count("\n", 0, last_value.end_mark.index)
+            end = min(end, max(_above_comments(lines, end), scalar_end))
     return "".join(lines[:first]), "".join(lines[first:end]), "".join(lines[end:])
+
+
+def _last_value(node: Any) -> Any:
+    """Return the innermost node with which a YAML node ends."""
+    while isinstance(node, CollectionNode) and node.value:
+        if isinstance(node, MappingNode):
+            _, node = node.value[-1]
+        else:
+            node = node.value[-1]
+    return node
 
 
 def _above_comments(lines: list[str], number: int) -> int:
@@ -190,6 +208,7 @@ def _parse(text: str) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
+    """Convert ruamel.yaml's types, which carry comments and styles, to Python's own."""
     if isinstance(value, dict):
         return {_plain(key): _plain(item) for key, item in value.items()}
     if isinstance(value, list):

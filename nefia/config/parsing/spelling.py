@@ -47,7 +47,8 @@ class _Constructor(RoundTripConstructor):
 class _Representer(RoundTripRepresenter):
     def represent_spelled(self, value: Spelled) -> ScalarNode:
         anchor: Any = Anchor()
-        anchor.value, anchor.always_dump = value.anchor_name, True
+        anchor.value = value.anchor_name
+        anchor.always_dump = True
         return self.represent_scalar(
             value.tag, value.text, anchor=anchor if value.anchor_name else None
         )
@@ -60,5 +61,6 @@ _Representer.add_representer(Spelled, _Representer.represent_spelled)
 
 def parser() -> YAML:
     yaml = YAML(pure=True)
-    yaml.Constructor, yaml.Representer = _Constructor, _Representer
+    yaml.Constructor = _Constructor
+    yaml.Representer = _Representer
     return yaml

@@ -1,8 +1,9 @@
 """Finds the line and the cause of a syntax error in nefia.yaml.
 
-A YAML parser reports where it could not go on, which is often lines after the mistake, and in the
-terms of its grammar. So each entry up to there is examined on its own. No message quotes a value,
-since that may be a secret.
+If a quote is not closed in line 3, the YAML parser may complain about line 9, in the terms of its
+grammar. So the text is split into *entries*: a line, together with the lines that continue its
+value. Each entry up to the parser's line is examined on its own, and the first faulty entry is
+explained. No message quotes a value, since a value may be a secret.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ _LINE = re.compile(
     rf"""(?P<dashes> *(?:-(?: +|$))*)(?:(?P<key>{_QUOTED}|[^\[{{"'#][^#]*?):(?:[ \t]+|$))?"""
     r"(?:[&!]\S*(?: +|$))*(?P<value>.*)"
 )
+"""Splits a line into its indentation with any dashes, its key, and its value without anchors or
+tags.
+"""
 _GOES_ON = re.compile(r"[\[{,]( +#.*)?$")
+"""Matches the end of a line after which a list or mapping in brackets must continue."""
 _FOREIGN_LINES = {
     r"//|/\*|;|<!--": "only # begins a comment; use # instead",
     "<{7}|={7}( |$)|>{7}": "this is the mark of a merge conflict; resolve it",
@@ -32,6 +37,7 @@ _FOREIGN_LINES = {
     r"(?:[-=*_] ?){4}": "this is a ruler; begin it with #",
     r"[-\u2010-\u2015\u2022\u2212*] ?\w+:": "begin an item of a list with a hyphen and a space",
 }
+"""For each beginning of a line that comes from another format than YAML, the explanation."""
 _LINES_WITHOUT_KEY = {
     r"[\w.-]+\uff1a": "the key ends in a full-width colon; type a plain one and a space",
     r"[\w.-]+:": "a space is missing after the colon",
@@ -64,7 +70,8 @@ def explain(text: str, error: MarkedYAMLError) -> tuple[int, str]:
     """Return the number of the line to change, and the cause with its remedy."""
     before = text[: error.problem_mark.index] if error.problem_mark else ""
     last = len(_LINE_END.findall(before)) + 1
-    lines, problem = [*_lines(text)], error.problem or ""
+    lines = [*_lines(text)]
+    problem = error.problem or ""
     if problem.startswith("found undefined alias"):
         return last, f"a value that begins with * must name an earlier &anchor; {_IN_QUOTES}"
     if "found another document" in problem:
@@ -93,12 +100,12 @@ def _entries(lines: list[_Line]) -> Iterator[list[_Line]]:
     """Yield each line together with those that YAML takes for the rest of its value."""
     entry: list[_Line] = []
     for line in lines:
-        if entry and _continues(entry, line):
-            entry.append(line)
-        else:
-            yield from [entry] if entry else []
-            entry = [line]
-    yield from [entry] if entry else []
+        if entry and not _continues(entry, line):
+            yield entry
+            entry = []
+        entry.append(line)
+    if entry:
+        yield entry
 
 
 def _continues(entry: list[_Line], line: _Line) -> bool:
@@ -177,6 +184,7 @@ def _why_enclosed(value: str, problem: str) -> str:
     """Explain a value that begins with a quote or a bracket."""
     if "escape" in problem:
         return "a backslash in double quotes begins an escape; use single quotes, or write \\\\"
+    # Blank out complete strings and comments. A quote that remains has no partner.
     bare = re.sub(rf"(?<![\w\"'\\]){_QUOTED}|(?<= )#.*", "_", value)
     if re.search(r"""(?<![\w"'])["']""", bare):
         is_typographic = any(quote in bare for quote in TYPOGRAPHIC_QUOTES)
@@ -196,6 +204,8 @@ def _why_enclosed(value: str, problem: str) -> str:
 
 
 def _why_misaligned(line: _Line, above: list[_Line]) -> str:
+    """Explain a wrong indentation by the earlier line whose indentation is closest."""
+
     def distance(other: _Line) -> tuple[bool, int]:
         column = other.indentation if line.is_item else other.column
         return line.is_item and not other.is_item, abs(column - line.indentation)

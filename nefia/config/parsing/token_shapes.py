@@ -1,6 +1,9 @@
-"""Tells a token from what else people write into a token file.
+"""Tells a token from the other things that people write into a Reactor's token file.
 
-Any 16 characters are a valid token, so only their shape can tell.
+Each line should be `TOKEN [HOST ...]`, and any 16 ASCII characters are a valid token. So a heading
+such as `//web-tokens-2026`, or a long host name in the first column, would become a token that
+anybody can guess. These heuristics tell them apart: a real token looks random, while headings and
+host names consist of words that can be pronounced.
 """
 
 from __future__ import annotations
@@ -11,20 +14,26 @@ import string
 MIN_SECRET_CHARACTERS = 16
 
 _COMMENT = re.compile(r"(?://|/\*|<!--|;|\[|([-=*_~+])\1)")
+"""How comments and headings begin in other formats: `//`, `/*`, `<!--`, `;`, `[` or a doubled sign.
+"""
 _NAME_CHARACTERS = re.compile(r"[\w/*<!>;:,.'@?&()\[\]=~+-]+")
 _ABBREVIATION = re.compile(r"[a-z0-9]{1,5}|[A-Z0-9]{1,5}")
 _PRONOUNCEABLE = re.compile(r"(?i)(?:[b-df-hj-np-tv-xz]{0,4}[aeiouy]{1,3}(?![aeiouy]))+[a-z]{0,4}")
+"""Syllables of up to four consonants and one to three vowels, and then up to four more letters."""
 _SHARE_OF_WORDS = 0.75
 _HEX_OR_UUID = re.compile(r"(?i)[0-9a-f]{16,}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _PADDED = re.compile("[A-Za-z0-9+/]+={1,2}")
+"""Base64 that ends in padding."""
 _HOSTS = re.compile(r"[\w.*?:,;\[\]-]+")
 _DOMAIN = re.compile(r"(?i).+\.(?:com|net|org|local|internal|lan|corp|arpa|example|[a-z]{2}):?")
 _BESIDE_TOKEN = re.compile("""[,;:|"']|=(?!=*$)""")
+"""Quotes and separators, as in `web="TOKEN"`. The padding of base64 does not match."""
 _RULER_CHARACTERS = 3
 _RUN = re.compile(r"(.)\1{3}")
-_HEX_LENGTHS, _BASE64_LENGTH = (32, 64, 128), 88
-"""The usual token lengths: 16, 32 or 64 bytes in hex, and 64 bytes in base64, which `openssl rand
--base64` prints on two lines."""
+_HEX_LENGTHS = (32, 64, 128)
+"""The usual lengths of a token in hex: 16, 32 or 64 bytes."""
+_BASE64_LENGTH = 88
+"""The length of 64 bytes in base64, which `openssl rand -base64` prints on two lines."""
 
 
 def is_ruler(line: str) -> bool:
@@ -54,7 +63,10 @@ def has_host_first(first: str, others: list[str]) -> bool:
 
 
 def doubt_about(token: str, others: list[str]) -> str:
-    """Return why a valid token may be something else, as words that follow its line, or ""."""
+    """Return why a valid token may be a mistake, or "". The text follows "line 3 of FILE".
+
+    `others` are the remaining words of the line.
+    """
     if not others and re.search("[,;]", token):
         return (
             "has a comma or semicolon, so all of it is one token for every host; put a space "

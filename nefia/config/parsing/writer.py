@@ -92,7 +92,11 @@ def shared_part(text: str, directory: Path, *, for_witness: bool = False) -> str
     """
     yaml, document = load_document(with_paths(text, lambda path: str(directory / path)))
     raft = document.get("cluster", {}).get("raft")
-    cluster = ({"may_lead": False} if for_witness else {}) | ({"raft": raft} if raft else {})
+    cluster: dict[str, object] = {}
+    if for_witness:
+        cluster["may_lead"] = False
+    if raft:
+        cluster["raft"] = raft
     for key in [*document]:
         if key not in SHARED_KEYS or (for_witness and key == "services"):
             del document[key]
@@ -118,7 +122,9 @@ def move_paths(document: Any, moved: Callable[[str], str]) -> None:
 
 def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
     """Yield the mapping and the key of each path in a section of class `of`, recursively."""
-    for key, setting in settings_of(of).items() if isinstance(section, dict) else ():
+    if not isinstance(section, dict):
+        return
+    for key, setting in settings_of(of).items():
         value = section.get(key)
         items = (
             [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
@@ -149,7 +155,8 @@ def load_document(text: str) -> tuple[YAML, Any]:
     yaml.width = LONG_LINE
     _, indent, offset = load_yaml_guess_indent(text)
     if offset is None:  # There is no list to go by.
-        indent, offset = 4, 2
+        indent = 4
+        offset = 2
     yaml.indent(mapping=2, sequence=indent, offset=offset)
     return yaml, yaml.load(text) or CommentedMap()
 

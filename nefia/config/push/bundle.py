@@ -1,4 +1,9 @@
-"""A bundle: one node's `services:` and their files, in the form in which members exchange them."""
+"""A bundle: one node's `services:` and their files, in the form in which members exchange them.
+
+`nefia config push` packs a bundle, and signs its digest. Only the signed digest goes into the Raft
+log, since the files hold secrets. An encoded bundle is one byte for its format, and then
+MessagePack.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +33,9 @@ from nefia.config.validation.ownership import why_not_root_only
 
 KIND = "config"
 """The kind of the signed statement whose body is a bundle's digest."""
-FORMAT, FORMAT_WITH_SETS = 1, 2
-"""A reader of format 1 skips fields that it does not know, so it would leave out the file sets."""
+FORMAT = 1
+FORMAT_WITH_SETS = 2
+"""For a bundle with `file_sets`. An older nefia must refuse it, instead of skipping that field."""
 MAX_BUNDLE_BYTES = MAX_FILE_BYTES
 SALT_BYTES = 16
 
@@ -61,9 +67,8 @@ class Bundle(msgspec.Struct, frozen=True):
     def encode(self) -> bytes:
         fields = msgspec.structs.asdict(self)
         given = {key: value for key, value in fields.items() if value not in ((), UNSET)}
-        return bytes([FORMAT_WITH_SETS if self.file_sets else FORMAT]) + msgspec.msgpack.encode(
-            given
-        )
+        bundle_format = FORMAT_WITH_SETS if self.file_sets else FORMAT
+        return bytes([bundle_format]) + msgspec.msgpack.encode(given)
 
     @classmethod
     def decode(cls, data: bytes) -> Bundle:
@@ -80,9 +85,10 @@ class Bundle(msgspec.Struct, frozen=True):
 
 
 def check_audience(cluster_id: str) -> str:
-    """Return what a check is signed for, in place of the cluster's id.
+    """Return the text that takes the place of the cluster's id in the signature of a check.
 
-    A check is signed before the operator has confirmed the push, so it must not pass for one.
+    A check is signed before the operator has confirmed the push, so that signature must not be
+    valid for the push itself.
     """
     return f"check of {cluster_id}"
 

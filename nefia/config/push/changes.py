@@ -1,4 +1,15 @@
-"""Describes what a push changes on one node, in the style of a diff and without secrets."""
+"""Describes what a push changes on one node, in the style of a diff and without secrets.
+
+Warnings come first, then the services, and then the files:
+
+    service web: changed
+      - stop_timeout: 10s
+      + stop_timeout: 30s
+    file /etc/nefia/tokens: changed (content hidden)
+
+An empty result means that the push changes nothing, so other modules also use `describe` to
+compare.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +65,8 @@ _NOT_TEXT = re.compile(r"true|false|null|-?[\d.]+")
 def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list[str]:
     """Return the differences between two plans, as printable lines. There are none only if
     installing `after` on `before` changes nothing. `reveal` hides and shortens nothing."""
-    old, new = ({s.get("name"): s for s in plan.services()} for plan in (before, after))
+    old = {each.get("name"): each for each in before.services()}
+    new = {each.get("name"): each for each in after.services()}
     tunnels = {Path(s["config"]).name for s in sections_of_tunnels(new.values())}
     lines = [f"warning: {ungated_warning(unit)}" for unit in sorted(_units(old) - _units(new))]
     if tunnels and _hub_identity(before, old) - _hub_identity(after, new):
@@ -63,7 +75,8 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines += provider_warnings(old.values(), new.values())
     lines += _services(old, new, reveal)
     for path, file in after.files.items():
-        was, is_tunnel = before.files.get(path), path.name in tunnels
+        was = before.files.get(path)
+        is_tunnel = path.name in tunnels
         if was != file:
             old_side = _of_file(was, is_tunnel) if was else None
             lines += _file(path, old_side, _of_file(file, is_tunnel), reveal)
@@ -80,14 +93,13 @@ def _units(services: dict[Any, Any]) -> set[str]:
 
 
 def _hub_identity(plan: PushPlan, services: dict[Any, Any]) -> set[tuple[object, ...]]:
-    """Return what the clients of the plan's tunnels have in their own files."""
+    """Return the endpoints, ports and keys on which clients' files depend, each with its tunnel."""
     found: set[tuple[object, ...]] = set()
     for each in sections_of_tunnels(services.values()):
         name = Path(str(each.get("config"))).name
         if dialled := each.get("endpoint") or each.get("source"):
-            found |= {
-                (name, str(at)) for at in (dialled if isinstance(dialled, list) else [dialled])
-            }
+            addresses = dialled if isinstance(dialled, list) else [dialled]
+            found |= {(name, str(address)) for address in addresses}
         for file in (file for path, file in plan.files.items() if path.name == name):
             found |= {(name, value) for value in _HUB_SETTING.findall(file.content)}
     return found
@@ -120,7 +132,8 @@ def _ports(plan: PushPlan) -> dict[object, tuple[str, str]]:
 def _services(old: dict[Any, Any], new: dict[Any, Any], reveal: bool) -> Iterator[str]:
     yield from (f"service {name}: removed" for name in old if name not in new)
     for name, service in new.items():
-        was, now = dict(_values(old.get(name, {}))), dict(_values(service))
+        was = dict(_values(old.get(name, {})))
+        now = dict(_values(service))
         if not same(old.get(name), service):
             yield f"service {name}: {'changed' if name in old else 'added'}"
         for key in was | now:
@@ -178,14 +191,16 @@ def _entries(sets: Sequence[FileSet]) -> dict[Path, _Side]:
 
 
 def _sets(before: Sequence[FileSet], after: Sequence[FileSet], reveal: bool) -> Iterator[str]:
-    old, new = _entries(before), _entries(after)
+    old = _entries(before)
+    new = _entries(after)
     for path, side in new.items():
         was = old.get(path)
         # Secrecy also depends on the directories above, which a push leaves as they are.
         if was is None or was._replace(is_secret=side.is_secret) != side:
             yield from _file(path, was, side, reveal)
     for each in after:
-        # A set has its own copy of these keys, and a kept one need not agree with its services.
+        # A file set has its own copy of `validate`, `env` and the account. In a kept version, that
+        # copy may differ from the service's settings, so it is shown separately.
         if each.validate and all(_validator(each) != _validator(it) for it in before):
             variables = "".join(f"{key}={it if reveal else HIDDEN} " for key, it in each.env)
             words = shlex.join(each.validate)
@@ -212,10 +227,10 @@ def _file(path: Path, old: _Side | None, new: _Side, reveal: bool) -> Iterator[s
         yield f"{heading} (content hidden)"
     else:
         yield heading
-        texts = [
-            decode_text(it.content if it else b"", "replace").splitlines() for it in (old, new)
-        ]
-        for line in [*difflib.unified_diff(texts[0], texts[1], n=0, lineterm="")][2:]:
+        old_lines = decode_text(old.content if old else b"", "replace").splitlines()
+        new_lines = decode_text(new.content, "replace").splitlines()
+        diff = list(difflib.unified_diff(old_lines, new_lines, n=0, lineterm=""))
+        for line in diff[2:]:  # The first two lines would name the files.
             if not line.startswith("@"):
                 is_open = reveal or _PUBLIC_KEY.fullmatch(line)
                 yield f"  {line[0]} {line[1:] if is_open else _redacted(line[1:])}"

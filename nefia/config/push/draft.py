@@ -1,4 +1,8 @@
-"""Packs the bundle of a push in the daemon, and compares it with the version in force."""
+"""Packs the bundle of a push in the daemon, and compares it with the version in force.
+
+`nefia config push` sends its daemon a signed digest, but no files. The daemon packs the same
+services and files into a *draft*, and refuses the push unless the draft has that digest.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,7 @@ from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 @frozen
 class Draft:
     data: bytes
+    """The encoded bundle."""
     has_file_sets: bool
     new_kinds: list[str]
     """Its kinds of service that members of 0.2.0 cannot read."""
@@ -75,6 +80,7 @@ def not_portable(config: Config) -> list[Path]:
 
 
 def _require_still_copied(config: Config, before: PushPlan) -> None:
+    """Raise Conflict for a file that the last push has copied, and that this push would skip."""
     for path in not_portable(config):
         if Path(os.path.abspath(path)) in before.files:
             raise Conflict(

@@ -49,17 +49,21 @@ class History:
         return f"{prefix}{kept.number}" + (f".{kept.edit}" if kept.edit else "")
 
     def by_name(self) -> dict[str, Kept]:
-        """After `recover` a number may have been used twice. The later version has the name,
-        unless only the earlier one is verified."""
+        """Return the kept versions by their names.
+
+        After `recover`, two versions may have the same number. The later version then gets the
+        name, unless only the earlier version is verified.
+        """
         named: dict[str, Kept] = {}
         for each in self.entries():
-            rival = named.get(name := self.name_of(each))
+            name = self.name_of(each)
+            rival = named.get(name)
             if rival is None or self.why_unverified(rival) or not self.why_unverified(each):
                 named[name] = each
         return named
 
     def find(self, name: str) -> Kept:
-        """Raises NotFound and Permission."""
+        """Return the kept version with this name. Raises NotFound and Permission."""
         if name not in (known := self.by_name()):
             raise NotFound(
                 f"this node has no version {quoted(name)}; it has {', '.join(known) or 'none'}",
@@ -78,7 +82,7 @@ class History:
         return Bundle.decode(data)
 
     def why_unverified(self, kept: Kept) -> str:
-        """Return why the pinned key does not vouch for the digest and the name, or ""."""
+        """Return why the version lacks a valid signature of the pinned operator key, or ""."""
         if kept.cluster_id != self.cluster_id:
             return "it belongs to an earlier cluster"
         if not (kept.is_pushed and kept.signature):
@@ -95,7 +99,8 @@ class History:
         self.store.describe(kept)
 
     def kept_of(self, statement: Statement) -> Kept:
-        number, digest = statement.version, statement.body
+        number = statement.version
+        digest = statement.body
         return Kept(self.cluster_id, number, digest, statement.signed_s, statement.signature)
 
     def add_pushed(self, statement: Statement) -> None:
@@ -112,18 +117,27 @@ class History:
     def add_local(self, base: int, state: Bundle, now_s: int) -> None:
         """Add this node's own files, in which version `base` was edited."""
         data = state.encode()
-        version, entries = Version(base, digest_of(data)), self.entries()
+        version = Version(base, digest_of(data))
+        entries = self.entries()
         same_base = [it for it in entries if (it.cluster_id, it.number) == (self.cluster_id, base)]
         if all(each.version != version for each in same_base):
             kept = Kept(self.cluster_id, *version, now_s)
-            last = max((each.edit for each in same_base), default=0 if base else -1)
-            self.add(evolve(kept, edit=last + 1), data)
+            first_edit = 1 if base else 0  # The state before the first push is "0", not "0.1".
+            edit = max((each.edit + 1 for each in same_base), default=first_edit)
+            self.add(evolve(kept, edit=edit), data)
 
     def prune(self) -> None:
-        """Delete all but the newest pushes, and the states that those have overwritten."""
-        entries, installed = self.entries(), self.store.installed()
+        """Keep the newest pushes, and the newest local edits that they have overwritten.
+
+        All else is deleted, except for the installed version.
+        """
+        entries = self.entries()
+        installed = self.store.installed()
         pushed = [n for n, each in enumerate(entries) if each.is_pushed]
-        first = pushed[-KEPT_VERSIONS - 1] + 1 if len(pushed) > KEPT_VERSIONS else 0
+        first = 0  # The position of the oldest entry that may stay.
+        if len(pushed) > KEPT_VERSIONS:
+            newest_dropped = pushed[-KEPT_VERSIONS - 1]
+            first = newest_dropped + 1
         edits = [each for each in entries[first:] if each.edit]
         for each in entries[:first] + edits[:-KEPT_VERSIONS]:
             if each.version != installed:

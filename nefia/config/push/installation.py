@@ -1,4 +1,11 @@
-"""Installs a committed version on this node, after keeping what it overwrites."""
+"""Installs a pushed version of the configuration on this node, and keeps what it overwrites.
+
+Suppose that this node has version 3, somebody has edited a file here, and version 4 arrives. The
+edited files are first saved in the history as `3.1`, so that a rollback can bring them back.
+
+Each state of the files is a `PushPlan`. `describe(a, b)` is empty if installing `b` over `a` would
+change nothing.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +28,14 @@ def install(
 
     It can be repeated after any failure. Raises NefiaError.
     """
-    store, version = history.store, Version(statement.version, statement.body)
-    store.finish()  # Otherwise its renames would follow the comparison, and mix two versions.
+    store = history.store
+    version = Version(statement.version, statement.body)
+    store.finish()  # Complete an interrupted installation before any file is compared.
     history.add_pushed(statement)
     if store.installed() != version:
         bundle = Bundle.decode(data)
         plan = PushPlan.of(config, bundle)
-        plan.writes(config)
+        plan.writes(config)  # This writes nothing, but raises if a write would be refused.
         plan.validate(config)
         _keep_overwritten(config, history, plan, version, now_s)
         if plan.file_sets:
@@ -40,11 +48,12 @@ def install(
 def _keep_overwritten(
     config: Config, history: History, plan: PushPlan, version: Version, now_s: int
 ) -> None:
+    """Add this node's files to the history, if `plan` would overwrite local edits in them."""
     base = history.store.installed()
     if base.number > version.number or any(
         each.version == base and each.cluster_id != history.cluster_id for each in history.entries()
     ):
-        base = Version()  # It is of an earlier cluster.
+        base = Version()  # The installed version is from an earlier cluster.
     history.add_unsigned(base, now_s)
     present = PushPlan.present(config, plan)
     if not (describe(present, plan) and is_edited(config, history, base, present)):
@@ -56,26 +65,39 @@ def _keep_overwritten(
 
 
 def _is_between(old: PushPlan, state: PushPlan, new: PushPlan) -> bool:
-    """Return whether `state` is `old` with some file sets' entries of `new`, as after a crash."""
-    was, now, coming = (
-        {path: entry for each in plan.file_sets for path, entry in each.entries.items()}
-        for plan in (old, state, new)
-    )
-    one, other = (evolve(plan, file_sets=()) for plan in (old, state))
-    is_mixed = all(now.get(path) in (was.get(path), coming.get(path)) for path in was | now)
-    return is_mixed and not (describe(one, other) or describe(other, one))
+    """Return whether `state` is only a half-finished installation of `new` over `old`.
+
+    The file sets are written first. After a crash, each of their entries is therefore as in `old`
+    or as in `new`, and everything else is still as in `old`. Such a state has no edits to keep.
+    """
+    was = _set_entries(old)
+    now = _set_entries(state)
+    coming = _set_entries(new)
+    if any(now.get(path) not in (was.get(path), coming.get(path)) for path in was | now):
+        return False
+    return not _differ(evolve(old, file_sets=()), evolve(state, file_sets=()))
+
+
+def _set_entries(plan: PushPlan) -> dict[str, object]:
+    return {path: entry for each in plan.file_sets for path, entry in each.entries.items()}
+
+
+def _differ(one: PushPlan, other: PushPlan) -> bool:
+    # Both directions count, since a diff leaves out the files that only its first side has.
+    return bool(describe(one, other) or describe(other, one))
 
 
 def is_edited(config: Config, history: History, base: Version, state: PushPlan) -> bool:
     """Return False only if `state` is known to be version `base`. Raises NefiaError."""
-    # Both directions count, since a diff leaves out the files that only its first side has.
     last = stored_plan(config, history, base)
-    return last is None or bool(describe(last, state) or describe(state, last))
+    return last is None or _differ(last, state)
 
 
 def left_out_by_rollback(config: Config, history: History, name: str, plan: PushPlan) -> list[str]:
-    """Return a warning for each state of version `name` that was overwritten here, and that a
-    rollback to `plan` does not bring back. Raises NefiaError."""
+    """Warn of the local edits that a rollback to version `name` does not bring back.
+
+    A rollback to `3`, for example, does not restore this node's `3.1`. Raises NefiaError.
+    """
     own = {
         other: stored_plan(config, history, kept.version)
         for other, kept in history.by_name().items()
@@ -92,5 +114,6 @@ def left_out_by_rollback(config: Config, history: History, name: str, plan: Push
 def stored_plan(config: Config, history: History, version: Version) -> PushPlan | None:
     """Return the plan of a version, if this node has its bundle whole. Raises NefiaError."""
     data = history.store.bundle(version)
-    is_whole = data and digest_of(data) == version.digest
-    return PushPlan.of(config, Bundle.decode(data)) if data and is_whole else None
+    if not data or digest_of(data) != version.digest:
+        return None
+    return PushPlan.of(config, Bundle.decode(data))

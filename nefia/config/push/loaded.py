@@ -1,4 +1,9 @@
-"""Remembers which files the services have read, since the operator edits them in place."""
+"""Remembers the services' files as the daemon has loaded them, since operators edit them in place.
+
+An operator edits wg0.conf on this node, and then pushes it. By then the old content is gone from
+the disk. If no earlier push had that content, only this copy in memory can put it into the history
+for a rollback. The copy also tells whether the files on disk still need a reload.
+"""
 
 from __future__ import annotations
 
@@ -23,40 +28,50 @@ class Loaded:
         self._newest = b""
         """The fingerprint of the files that were last loaded, or empty if they were unreadable."""
         self._files: dict[Path, File] = {}
-        """Those files."""
+        """The files that were last loaded."""
         self._states: dict[bytes, PushPlan] = {}
-        """The last two states since a push, oldest first. An edit may be reloaded before it is
-        pushed, so one would not do."""
+        """The last two loaded states since a push, by fingerprint and oldest first. If an edit is
+        reloaded before it is pushed, the state to keep is the older of the two.
+        """
 
     def note(self, config: Config, is_pushed: bool) -> None:
-        """Note that the files on disk were loaded. Pushed ones are in the history already."""
+        """Record that the files on disk were loaded.
+
+        With `is_pushed`, they are in the history already, so no state needs to be kept.
+        """
         self._newest = b""
         with suppress(NefiaError):
             plan = PushPlan.present(config)
-            self._newest, self._files = _fingerprint(plan), dict(plan.files)
+            self._newest = _fingerprint(plan)
+            self._files = dict(plan.files)
             earlier = [each for each in self._states.items() if each[0] != self._newest]
             self._states = dict([*earlier[-1:], (self._newest, plan)])
         if is_pushed:
             self._states = {}
 
     def is_on_disk(self, config: Config) -> bool:
-        """Raises NefiaError."""
+        """Return whether the disk still has what was last loaded. Raises NefiaError."""
         return self._newest == _fingerprint(PushPlan.present(config))
 
     def edited(self, present: PushPlan) -> set[Path]:
-        """Return those of the files that were loaded with another content or mode."""
+        """Return the paths in `present` whose content or mode has changed since the last load."""
         return {path for path, file in present.files.items() if self._files.get(path, file) != file}
 
     def edited_away(
         self, config: Config, history: History, base: Version, pushed: bytes
     ) -> Bundle | None:
-        """Return what this node ran before the edits that it pushes now, unless that is `base`."""
+        """Return what this node ran before the edits in the bundle `pushed`.
+
+        Return None if nothing needs saving, as when that state is just the version `base`.
+        """
         with suppress(NefiaError):
             new = PushPlan.of(config, Bundle.decode(pushed))
             old = next((it for it in reversed(self._states.values()) if describe(it, new)), None)
-            # The installation itself keeps what is still on disk.
-            is_gone = old and _fingerprint(old) != _fingerprint(PushPlan.present(config))
-            if old and is_gone and is_edited(config, history, base, old):
+            if old is None:
+                return None
+            if _fingerprint(old) == _fingerprint(PushPlan.present(config)):
+                return None  # The installation itself keeps what is still on disk.
+            if is_edited(config, history, base, old):
                 return old.bundle(config)
         return None
 

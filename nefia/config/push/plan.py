@@ -1,4 +1,10 @@
-"""Works out what a bundle would write on this node, and validates the result before any write."""
+"""Works out what a bundle would write on this node, and validates the result before any write.
+
+A *bundle* has the services and files of the node that pushes. A *plan* is that bundle adapted to
+this node: the services are merged into this node's nefia.yaml, and paths below the sender's
+configuration directory are moved below this node's. `PushPlan.present` puts the files that are on
+disk now into the same form, so that the two can be compared.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +80,8 @@ class PushPlan:
         }
         services = there.sub(lambda _: here, bundle.services)
         sets = tuple(each.moved(bundle.directory, here) for each in bundle.file_sets)
-        # This is for comparisons. The writer repeats it, or says why not.
+        # Narrow the modes as the writer will, so that the plan equals the installed files. If that
+        # fails, the writer reports the error.
         with suppress(NefiaError):
             sets = reading.narrowed(sets)
         try:
@@ -95,12 +102,15 @@ class PushPlan:
         Of its own files, it leaves out those that cannot be copied. Raises NefiaError.
         """
         like = like or cls("", {})
-        with suppress(NefiaError):  # Unless the file is invalid, it counts and not the last reload.
+        # Go by nefia.yaml as it is on disk. If it is invalid, go by the last reload.
+        with suppress(NefiaError):
             config = _load(config, config.path)
         files = dict(_own_files(config))
         for path, wanted in like.files.items():
-            if is_inside(config, path) and not is_own(config, path):
-                files |= {path: now} if (now := current(path, wanted)) else {}
+            if not is_inside(config, path) or is_own(config, path):
+                continue
+            if now := current(path, wanted):
+                files[path] = now
         sets: tuple[FileSet, ...] = ()
         with suppress(NefiaError):
             sets = reading.collect(config, missing_ok=True)
@@ -129,7 +139,7 @@ class PushPlan:
         return services
 
     def bundle(self, config: Config) -> Bundle:
-        """Undo `of`, for a state that stays among the servers and so needs no salt."""
+        """Turn the plan back into a bundle. Its digest never enters the log, so it has no salt."""
         files = {str(path): file for path, file in sorted(self.files.items())}
         services = services_block(self.text)
         return Bundle(b"", str(directory_of(config)), services, files, self.mode, self.file_sets)
@@ -164,7 +174,8 @@ class PushPlan:
         Returns the result, what it is `lacking` apart from the plan's own files, and warnings.
         """
         assert config.path is not None
-        trial, directory = config.state_dir.absolute() / TRIAL_DIRECTORY, directory_of(config)
+        trial = config.state_dir.absolute() / TRIAL_DIRECTORY
+        directory = directory_of(config)
 
         def copy_of(path: Path) -> Path:
             return trial / path.relative_to("/")
@@ -206,7 +217,9 @@ def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:
 def current(path: Path, wanted: File) -> File | None:
     """Return the file that is at `path` now, if it can be read.
 
-    It equals `wanted` also if only this node's directories are stricter.
+    `File.read` narrows a file's mode by the directories above it. A file that itself equals
+    `wanted` is returned as `wanted`, so that stricter directories on this node do not count as a
+    change.
     """
     with suppress(OSError):
         if path.is_file():

@@ -1,7 +1,10 @@
-"""The checks of a push that concern tunnels' keys.
+"""Keeps a push or a rollback from writing the wrong private key into a tunnel's file.
 
-A hub's replaced key, which a thief may have, must not come back with older files. And the key of
-a machine's own tunnel must not be lost.
+After a theft, `nefia tunnel replace-key` gives the hub a new key. Older versions of the file still
+have the stolen key. So a rollback keeps the present key, and a push of the stolen key is refused.
+
+A machine may also have a wg0.conf of its own, which nefia does not manage. A pushed file of that
+name would destroy its key, so that push is refused too.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from nefia.config.tunnel.hub_key import HubKeys
 
 
 def with_present_keys(config: Config, kept: Bundle) -> Bundle:
-    """Return a kept version in which each replaced key is the one that this node has now."""
+    """Return the bundle with this node's present key in place of each replaced key."""
     files = dict(kept.files)
     for name, file in kept.files.items():
         path = Path(name)
@@ -51,7 +54,8 @@ def require_no_own_tunnel(config: Config, arriving: Mapping[Path, File]) -> None
     """Raise Conflict if a new tunnel's file would replace that of a tunnel with another key."""
     known = {os.path.realpath(path) for path in files_of(config)}
     for path, file in arriving.items():
-        here, new = _keys_at(path).present, HubKeys.of(file.content)
+        here = _keys_at(path).present
+        new = HubKeys.of(file.content)
         is_other = here and here not in (new.present, *new.former)
         if is_other and os.path.realpath(path) not in known:
             raise Conflict(

@@ -1,4 +1,8 @@
-"""What a rollback keeps of the present. The command and the daemon must find the same bytes."""
+"""Makes the bundle that a rollback pushes, from a version in the history.
+
+Two things are not rolled back: a hub's key that was replaced since, and the alert channels. The
+command signs the result and the daemon builds it again, so both must get the same bytes.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,10 @@ def with_present_channels(config: Config, history: History, kept: Bundle) -> Bun
 
 
 def _not_yet_installed(history: History) -> File | None:
-    """A node that is behind may roll back too, and its own file lacks the newest channels."""
+    """Return the channels' file of the newest verified push, if this node has not installed it yet.
+
+    A node that is behind may roll back too, and its own file may then lack the newest channels.
+    """
     verified = [each for each in history.entries() if not history.why_unverified(each)]
     if not verified or verified[-1].number <= history.store.installed().number:
         return None
@@ -51,4 +58,5 @@ def _installed(config: Config) -> File | None:
 
 
 def _name_in(bundle: Bundle) -> str:
+    """Return the key of the channels' file in `bundle.files`."""
     return str(Path(bundle.directory, FILE_NAME))

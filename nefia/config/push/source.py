@@ -1,4 +1,7 @@
-"""What the command tells its daemon about a push. Daemons without TLS import it, so it is light."""
+"""What `nefia config push` tells its daemon, besides the signed digest.
+
+This is a module of its own, so that a daemon without TLS can import it without the code for pushes.
+"""
 
 from __future__ import annotations
 

@@ -29,11 +29,14 @@ from nefia.config.push import DIRECTORY
 from nefia.config.service_files import File
 from nefia.tls.keystore import write_file
 
-INSTALLED, JOURNAL, PENDING = "installed.json", "journal.json", "pending.json"
-"""The names are the formats' versions. Another format needs another name."""
+# These files have no field for their format's version, so a new format needs a new file name.
+INSTALLED = "installed.json"
+JOURNAL = "journal.json"
+PENDING = "pending.json"
 REPLACED = "replaced"
 """The directory in which nefia 0.2.0 has left the files that it last overwrote."""
-BUNDLE, DESCRIPTION = ".bundle", ".kept"
+BUNDLE = ".bundle"
+DESCRIPTION = ".kept"
 
 
 class Version(NamedTuple):
@@ -45,7 +48,7 @@ class Version(NamedTuple):
 
 @frozen
 class Kept:
-    """Describes a bundle in the history. Members exchange these, and nothing in one is trusted."""
+    """Describes a bundle in the history. It may come from another member, so it is not trusted."""
 
     cluster_id: str
     number: int
@@ -55,7 +58,7 @@ class Kept:
     """When it was signed or overwritten, in seconds of wall-clock time since 1970."""
     signature: bytes = b""
     edit: int = 0
-    """Counts the overwritten local states of one version from 1."""
+    """For local edits that a push has overwritten, the number after the dot in `3.1`; else 0."""
 
     @property
     def version(self) -> Version:
@@ -193,6 +196,7 @@ def _temporary(path: Path) -> Path:
 
 @contextmanager
 def _refusals() -> Iterator[None]:
+    """Turn the disk's errors into Permission."""
     try:
         yield
     except Permission as error:

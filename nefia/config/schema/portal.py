@@ -43,7 +43,8 @@ PROXY_SOCKET = f"{UNIX}/run/nefia-portal.sock"
 """The recommended `listen` behind a proxy."""
 PULSE_SECONDS = 1.0
 """The pause between the process's reports that it serves."""
-PULSE, OVERLOADED_PULSE = b".", b"!"
+PULSE = b"."
+OVERLOADED_PULSE = b"!"
 MAX_SCOPES = 20
 MAX_VALUE_CHARACTERS = 255
 MAX_CLAIM_VALUES = 100
@@ -83,7 +84,8 @@ def _origin(raw: Scalar) -> str:
             f"{shown(raw)} is not a portal's URL; write one in ASCII and without a path, such as "
             '"https://vpn.example.com"'
         )
-    host, usual = parts.hostname or "", DEFAULT_PORTS[parts.scheme]
+    host = parts.hostname or ""
+    usual = DEFAULT_PORTS[parts.scheme]
     address = format_address(str(ip_of(host) or host), parts.port or usual)
     return f"{parts.scheme}://{address.removesuffix(f':{usual}')}"
 

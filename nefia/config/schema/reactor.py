@@ -59,7 +59,8 @@ MAX_CONNECTIONS = 100_000
 MAX_EVENTS_PER_SECOND = 100_000
 MAX_HEADERS = 20
 
-TIMESTAMP_HEADER, SIGNATURE_HEADER = "X-Nefia-Timestamp", "X-Nefia-Signature-256"
+TIMESTAMP_HEADER = "X-Nefia-Timestamp"
+SIGNATURE_HEADER = "X-Nefia-Signature-256"
 KEY_HEADER = "Idempotency-Key"
 _OWN_HEADERS = (
     TIMESTAMP_HEADER,
@@ -115,18 +116,21 @@ class Condition:
     operator: str
     operand: str | int | float | bool | None
     number: int | None = field(default=None, repr=False)
-    """A number that matches as well as the text does."""
+    """For unquoted digits such as 007, the number 7. The field may equal either form."""
 
 
 def parse_template(text: str) -> Template:
     """Parse a value from a rule. Raises ValueError with a message for the operator."""
     parts: list[str | Place] = []
-    literal, end = "", 0
+    literal = ""
+    end = 0
     for match in _PLACEHOLDER.finditer(text):
         literal += text[end : match.start()]
         end = match.end()
         if match["place"] is not None:
-            parts += [literal, _place(match["place"])] if literal else [_place(match["place"])]
+            if literal:
+                parts.append(literal)
+            parts.append(_place(match["place"]))
             literal = ""
         elif match["dollar"]:
             literal += "$"
@@ -136,7 +140,9 @@ def parse_template(text: str) -> Template:
                 "event, or $$ for a dollar sign"
             )
     literal += text[end:]
-    return Template((*parts, literal) if literal or not parts else tuple(parts))
+    if literal or not parts:
+        parts.append(literal)
+    return Template(tuple(parts))
 
 
 def _place(text: str) -> Place:
@@ -160,7 +166,8 @@ def parse_condition(raw: Scalar) -> Condition:
     match = _COMPARISON.fullmatch(raw)
     if match is None:
         return Condition("glob", raw)
-    operator, operand = match["operator"], _operand(match["operand"].strip())
+    operator = match["operator"]
+    operand = _operand(match["operand"].strip())
     is_number = isinstance(operand, int | float) and not isinstance(operand, bool)
     if operator not in ("==", "!=") and not is_number:
         raise InvalidValue(
@@ -475,6 +482,7 @@ class ReactorConfig(ServiceBase):
         named = dict(self.urls)
         if node_id in named:
             return named[node_id]
-        host, port = parse_address(address)[0], parse_address(self.listen)[1]
+        host = parse_address(address)[0]
+        port = parse_address(self.listen)[1]
         scheme = "wss" if self.tls_cert_file else "ws"
         return f"{scheme}://{format_address(host, port)}"

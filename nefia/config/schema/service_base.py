@@ -75,7 +75,9 @@ _TCP = optional(DIAL_ADDRESS, absent=None)
 _URL = optional(Kind("URL", _url), absent=None)
 _STOP = duration(SHORTEST, LONGEST)
 ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
-AUTO, RETRY, YIELD = "auto", "retry", "yield"
+AUTO = "auto"
+RETRY = "retry"
+YIELD = "yield"
 
 
 @frozen(kw_only=True)
@@ -83,11 +85,12 @@ class ServiceBase:
     """The keys that every kind of service has. Durations are in seconds."""
 
     is_external: ClassVar[bool] = True
-    """The guard starts and stops it. Otherwise it runs inside the daemon."""
+    """True if the guard starts and stops the service, and False if it runs inside the daemon."""
     is_vital: ClassVar[bool] = True
-    """Otherwise it starts last and stops first, and its failures concern nothing else."""
+    """If False, the service starts last and stops first, and its failures affect no other service.
+    """
     is_in_level_3: ClassVar[bool] = True
-    """Members of 0.2.0 know this kind."""
+    """True if members at feature level 3 (nefia 0.2.0) know this kind."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 

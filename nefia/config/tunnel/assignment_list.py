@@ -1,4 +1,11 @@
-"""Reads and writes a list of devices with their people, as a spreadsheet has it."""
+"""Reads and writes a list that gives VPN devices to people, as it is pasted from a spreadsheet.
+
+    Device, Person
+    ada-laptop, Ada
+    lin-phone, "Surname, Name"
+
+The header is optional, and the separator may also be a semicolon or a tab.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +39,7 @@ def read(text: str) -> tuple[Assignment, ...]:
 
 
 def _cells(number: int, line: str) -> tuple[str, str]:
+    """Return the device and the person in line `number`. Raises InvalidArgument."""
     if not line.strip():
         return "", ""
     row = _ROW.fullmatch(line)
@@ -65,4 +73,6 @@ def write(suggestions: Iterable[Suggestion]) -> str:
 
 def _cell(text: str) -> str:
     text = spreadsheets.escape(text)
-    return '"' + text.replace('"', '""') + '"' if {*text} & {*',"'} else text
+    if "," in text or '"' in text:
+        return '"' + text.replace('"', '""') + '"'
+    return text

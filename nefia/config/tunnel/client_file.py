@@ -103,8 +103,9 @@ class ClientFile:
             )
 
     def text(self, peer: Peer, private_key: str = "", preshared_key: str = "") -> str:
-        """Return the file, with a placeholder for each key that the peer has and the caller not."""
-        behind, tunnel = _behind(peer), self.hub.networks
+        """Return the file. It has placeholders for the peer's secret keys that are not given."""
+        behind = _behind(peer)
+        tunnel = self.hub.networks
         routes = [each for each in self.routes if each in tunnel or not is_within(each, behind)]
         mtu = self.mtu or self.hub.mtu
         if mtu and any(":" in each for each in (*routes, *own_addresses(peer))):
@@ -139,7 +140,10 @@ def require_reachable(hub: Hub) -> None:
 
 
 def _behind(peer: Peer) -> list[str]:
-    """Return the networks that the peer serves. It would lose them by a route into the tunnel."""
+    """Return the peer's addresses and the networks behind it, such as a branch office's LAN.
+
+    If the peer routed such a network into the tunnel, it could no longer reach that network.
+    """
     return [each for each in peer.allowed_ips if each not in EVERYTHING]
 
 

@@ -1,7 +1,9 @@
-"""Chooses the routes of a client's file, so that they cannot cut the device off.
+"""Chooses the routes (`AllowedIPs`) of a client's file, so that they cannot cut the device off.
 
-A device must reach the hub's endpoint and its own networks outside the tunnel, and a private name
-server through it.
+Suppose that a client routes 10.0.0.0/8 into the tunnel, and dials the hub at 10.1.2.3. WireGuard's
+own packets would then enter the tunnel too. So that route is split into networks that leave out the
+hub's address. Conversely, a private name server can be reached only through the tunnel, so it gets
+a route.
 """
 
 from __future__ import annotations
@@ -30,7 +32,8 @@ def routes_for(hub: Hub, wanted: Iterable[str], dns: Iterable[str]) -> tuple[str
     try:
         dialled = [ip_network(host)]
     except ValueError:
-        # A public name with a private virtual IP is taken to be that of a router in between.
+        # The endpoint is a name, which probably stands for the hub's virtual IPs. But a public name
+        # with a private virtual IP is taken for the name of a router in front of the hub.
         dialled = [ip_network(ip) for ip in hub.sources if is_private(host) or not is_private(ip)]
         networks = _with_default_routes(networks)
     for address in dialled:
@@ -51,7 +54,8 @@ def endpoint_host(hub: Hub) -> str:
 def is_private(host: str) -> bool:
     """Tell whether an address or a name is of a kind that the internet does not have."""
     name = host.lower().rstrip(".")
-    is_private_name = name.endswith(PRIVATE_DOMAINS) or not {".", ":"} & {*name}
+    is_single_label = "." not in name and ":" not in name
+    is_private_name = name.endswith(PRIVATE_DOMAINS) or is_single_label
     return is_private_name or is_within(host, PRIVATE_NETWORKS + LOCAL_NETWORKS)
 
 
@@ -64,7 +68,10 @@ def is_within(text: str, networks: Iterable[str]) -> bool:
 
 
 def _excluding(address: Any, networks: Iterable[Any]) -> Iterator[Any]:
-    """wg-quick keeps its own packets out of a default route, but out of no other."""
+    """Yield the networks, split so that they leave out `address`.
+
+    A default route stays whole, since wg-quick itself keeps WireGuard's packets out of that route.
+    """
     for network in networks:
         if network.prefixlen and address[0] in network:
             yield from sorted(network.address_exclude(address))
@@ -73,7 +80,10 @@ def _excluding(address: Any, networks: Iterable[Any]) -> Iterator[Any]:
 
 
 def _with_default_routes(networks: list[Any]) -> list[Any]:
-    """Replace routes that add up to a default route, since they contain any endpoint."""
+    """Replace routes that cover everything, such as 0.0.0.0/1 and 128.0.0.0/1, by a default route.
+
+    Such routes contain the hub's address, whatever its name resolves to.
+    """
     for default in map(ip_network, EVERYTHING):
         same = [each for each in networks if each.version == default.version and each.prefixlen]
         if [*collapse_addresses(same)] == [default]:

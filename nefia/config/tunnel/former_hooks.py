@@ -1,4 +1,8 @@
-"""The hooks that `nefia tunnel init --nat` wrote in version 0.2, and that `gateway` replaces."""
+"""Removes the hooks that `nefia tunnel init --nat` wrote into a tunnel's file in version 0.2.
+
+The setting `gateway` now does their work. The shell lines below are never run from here. They only
+reproduce the old text exactly, so that it can be told from the operator's own hooks.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,9 @@ _FORWARDING = {4: "/proc/sys/net/ipv4/ip_forward", 6: "/proc/sys/net/ipv6/conf/a
 _IPTABLES = {4: "iptables", 6: "ip6tables"}
 _ADMITTED = ("-i %i -j ACCEPT", "-o %i -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT")
 _TRACES = (b"nefia-nat-", b"/run/nefia-ipv")
+"""A line that has one of these, but is not an exact former hook, is a hook that somebody has
+edited.
+"""
 
 
 def without_former_hooks(content: bytes) -> bytes:
@@ -51,8 +58,10 @@ def _forwarding(version: int) -> Iterator[str]:
 
     A marker file says that nefia has turned it on, and lists the other settings that it changed.
     """
-    switch, marker = _FORWARDING[version], f"/run/nefia-ipv{version}-forwarding"
-    on, off = f": > {marker}; ", ""
+    switch = _FORWARDING[version]
+    marker = f"/run/nefia-ipv{version}-forwarding"
+    on = f": > {marker}; "
+    off = ""
     yield f"\n# Forward IPv{version}. If it was off, the last gateway to stop turns it off."
     if version == 6:
         yield "# accept_ra=2 keeps the node's own default route, which forwarding would end."

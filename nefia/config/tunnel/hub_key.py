@@ -1,9 +1,13 @@
 """Reads and replaces the private key in the bytes of a tunnel's file.
 
-A replaced key stays in the file as a comment, which wg-quick ignores. The hub uses it only to open
-what it has sealed. A node thus gets the new key and the means to read older secrets in one step,
-and no failover can come between the two. The comment also marks the key as one that must never be
-in force again.
+A replaced key stays in the file as a comment, which wg-quick ignores:
+
+    # FormerPrivateKey = ...
+    PrivateKey = ...
+
+The hub encrypts replicated secrets with its key, and needs a former key to decrypt the older
+secrets. With both keys in one file, no failover can find a node that has only the new key. The
+comment also marks the former key, so that no push puts it in force again.
 """
 
 from __future__ import annotations
@@ -26,14 +30,15 @@ class HubKeys:
 
     @classmethod
     def of(cls, content: bytes) -> HubKeys:
-        present = [b"", *_PRESENT.findall(content)][-1]  # As in wg, the last one counts.
+        found = _PRESENT.findall(content)
+        present = found[-1] if found else b""  # As in wg, the last one counts.
         return cls(present.decode(), tuple([key.decode() for key in _FORMER.findall(content)]))
 
     def replaced_by(self, key: str) -> HubKeys:
         return HubKeys(key, (self.present, *self.former))
 
     def written_into(self, content: bytes) -> bytes:
-        """Return a file that has a `PrivateKey` with these keys instead of its own."""
+        """Return the file with these keys in place of its own. It must have a `PrivateKey` line."""
         newline = "\r\n" if b"\r\n" in content else "\n"
         lines = [f"# FormerPrivateKey = {key}" for key in self.former]
         lines.append(f"PrivateKey = {self.present}")

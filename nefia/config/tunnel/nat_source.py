@@ -1,4 +1,8 @@
-"""Finds a gateway whose open connections cannot be replicated, since it has no `nat_source`."""
+"""Finds a gateway whose open connections cannot be replicated, since it has no `nat_source`.
+
+Such a gateway masquerades its clients as the leader's own address. That address does not move at a
+failover, so the connections end. `nat_source` names a virtual IP to send from instead.
+"""
 
 from __future__ import annotations
 

@@ -24,6 +24,7 @@ _LABEL = re.compile(
     re.IGNORECASE,
 )
 _ID = re.compile(r"(?<=\S)\s+[(\[][^()\[\]]*[)\]]$")
+"""A final part in brackets, such as the "(2)" that wg-easy adds."""
 _SETTING = re.compile(r"[=:]|[A-Za-z0-9+/]{40}")
 """A comment with a value in it may hold a secret key."""
 _OTHER_CHARACTERS = re.compile(rf"[^{PEER_NAME_LETTERS}._@-]+")
@@ -56,13 +57,18 @@ def _candidate(comment: str) -> tuple[int, str] | None:
     text = " ".join(comment.split()).strip("# ")
     label = _LABEL.match(text)
     text = _ID.sub("", text[label.end() :] if label else text)
-    name, words = as_name(text), len(text.split())
+    name = as_name(text)
+    words = len(text.split())
     if not name or _SETTING.search(text) or (words > MAX_WORDS and not label):
         return None
     if label:
         return 0, name
     is_number = not any(map(str.isalpha, name))  # such as a date
-    return (3 if is_number else min(words, 2)), name
+    if is_number:
+        return 3, name
+    if words == 1:
+        return 1, name
+    return 2, name
 
 
 def as_name(text: str) -> str:
@@ -74,15 +80,17 @@ def as_name(text: str) -> str:
 
 
 def numbered(names: Collection[str], others: Collection[str] = ()) -> Iterator[str]:
-    """Yield the names, with a number for each that an earlier one or one of `others` has."""
-    taken, seen = {*names, *others}, Counter(others)
+    """Yield the names, made unique: a second "tom" becomes "tom-2". `others` are in use already."""
+    taken = {*names, *others}
+    seen = Counter(others)
     for wanted in names:
         name = wanted
         seen[wanted] += 1
         while seen[wanted] > 1 and name in taken:
             suffix = f"-{seen[wanted]}"
             name = wanted[: MAX_PEER_NAME_CHARACTERS - len(suffix)] + suffix
-            seen[wanted] += name in taken
+            if name in taken:
+                seen[wanted] += 1
         taken.add(name)
         yield name
 

@@ -90,7 +90,9 @@ class WireguardPeer:
     second_key_line: int = field(default=0, eq=False)
     """The line at which its section gets another PublicKey, which replaces the first; or 0."""
     is_two_peers: bool = False
-    """That first key has AllowedIPs of its own. wg would give them to this one; nefia does not."""
+    """True if the replaced PublicKey has AllowedIPs of its own, as when a [Peer] line is missing.
+    wg would give those networks to this peer, but nefia does not.
+    """
 
     @cached_property
     def networks(self) -> frozenset[str]:
@@ -216,12 +218,14 @@ def _without_raw_bytes(line: str) -> str:
 
 def _lines(text: str) -> Iterator[tuple[int, str, bool]]:
     """Yield the number and text of each non-blank line, and whether a blank line is above it."""
-    number, position = 1, 0
+    number = 1
+    position = 0
     for count, found in enumerate(_LINE.finditer(text)):
         if count == MAX_LINES:
             raise ValueError(f"has more than {MAX_LINES} lines")
         skipped = text.count("\n", position, found.start())
-        number, position = number + skipped, found.end()
+        number += skipped
+        position = found.end()
         yield number, found[0].rstrip(), skipped > 1
 
 
@@ -241,14 +245,22 @@ class _Section:
     """For each PublicKey, how many of `networks` are above it."""
 
     def networks_of_last_key(self) -> list[Interface]:
-        """Leave out the networks of a peer that has run into this one for lack of a [Peer] line."""
+        """Return the networks that belong to the section's last PublicKey.
+
+        If a [Peer] line is missing, one section has the keys and the networks of two peers.
+        """
         if not self.second_key_line:
             return self.networks
         counts = self.networks_before_keys
-        return self.networks[counts[-2] if counts[0] else counts[-1] :] or self.networks
+        are_networks_above_keys = counts[0] > 0
+        first = counts[-2] if are_networks_above_keys else counts[-1]
+        return self.networks[first:] or self.networks
 
     def add_comments(self, comments: list[str]) -> None:
-        (self.comments_within if self.values else self.comments_on_top).extend(comments)
+        if self.values:
+            self.comments_within.extend(comments)
+        else:
+            self.comments_on_top.extend(comments)
 
     def last(self, name: str) -> str:
         """Return a value as wg reads it: the last one counts, and spaces are ignored."""
@@ -278,13 +290,15 @@ class _Reader:
         if "\0" in line:
             raise ValueError("is not a text file: it has a zero byte")
         text, sign, comment = line.partition("#")
-        above, self._last_line = "" if follows_blank else self._last_line, line
+        above = "" if follows_blank else self._last_line
+        self._last_line = line
         if above.startswith("["):
             self._section.next_to_title.insert(1, line)
         if follows_blank and self._is_trailing:
             self._keep_comments()
         if not text:
-            self._is_trailing &= not follows_blank
+            if follows_blank:
+                self._is_trailing = False
             self._comment(line)
             return
         if text.startswith("["):
@@ -323,7 +337,8 @@ class _Reader:
             if len(self.peers) == MAX_PEERS:
                 raise ValueError(f"has too many peers; the limit is {MAX_PEERS}")
             self.peers.append(self._section)
-        self._section.comments_above, self._comments = self._comments, []
+        self._section.comments_above = self._comments
+        self._comments = []
 
     def _setting(self, text: str, line: str) -> None:
         name, _, value = text.partition("=")
@@ -391,13 +406,17 @@ def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
 
 
 def _without_stolen_names(peers: list[WireguardPeer]) -> tuple[WireguardPeer, ...]:
-    """Leave a name to the peer that has always had it. Its namesakes keep their former names."""
+    """Keep a name with the peer that had it in version 0.1, which understood fewer comments.
+
+    Another peer whose comment now gives the same name keeps its own `former_name` instead.
+    """
     taken = {peer.name for peer in peers if peer.name == peer.former_name}
     return tuple([evolve(p, name=p.former_name) if p.name in taken else p for p in peers])
 
 
 def _peer(section: _Section) -> WireguardPeer:
-    public_key, allowed_ips = section.last("publickey"), tuple(section.networks_of_last_key())
+    public_key = section.last("publickey")
+    allowed_ips = tuple(section.networks_of_last_key())
     keepalive = section.last("persistentkeepalive")
     at_title = [*section.comments_on_top, *reversed(section.comments_above)]
     name = name_in(at_title) or name_in(section.comments_within)

@@ -1,4 +1,8 @@
-"""Finds health checks that cannot do their job, as often after a move from keepalived."""
+"""Finds health checks that cannot do their job, as often after a move from keepalived.
+
+With keepalived, a check script often forces a failover by running `systemctl stop keepalived`.
+nefia looks only at the script's exit status, so that line would move nothing.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,9 @@ _STOPS_KEEPALIVED = re.compile(
 
 
 def warnings(config: Config) -> Iterator[str]:
-    for service in config.services if config.cluster.may_lead else ():
+    if not config.cluster.may_lead:
+        return
+    for service in config.services:
         for key in KEYS:
             if not (argv := getattr(service, key, ())):
                 continue
@@ -43,7 +49,7 @@ def warnings(config: Config) -> Iterator[str]:
 
 
 def _lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:
-    """Yield a check's command and each line of its scripts, without comments, after its place."""
+    """Yield (location, text) for a check's command, and for its scripts' lines without comments."""
     yield "in its command", " ".join(getattr(service, key))
     for program in dict.fromkeys(it for name, it in programs_run_by(service) if name == key):
         path = Path(shutil.which(program) or program)

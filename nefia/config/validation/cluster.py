@@ -36,7 +36,9 @@ def check_required_keys(config: Config) -> Iterator[Finding]:
 
 def check_timeouts(config: Config) -> Iterator[Finding]:
     raft = config.cluster.raft
-    lease, heartbeat, election = "leader_lease", "heartbeat_timeout", "election_timeout"
+    lease = "leader_lease"
+    heartbeat = "heartbeat_timeout"
+    election = "election_timeout"
     if raft.leader_lease >= raft.heartbeat_timeout:
         yield Finding(
             (f"cluster.raft.{lease}", f"cluster.raft.{heartbeat}"),

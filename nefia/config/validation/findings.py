@@ -29,11 +29,12 @@ Check: TypeAlias = Callable[[Config], Iterator[Finding]]
 def duplicates(values: Iterable[tuple[int, str]]) -> dict[int, int]:
     """Map the index of each repeated value to the index of its first occurrence."""
     first_with: dict[str, int] = {}
-    return {
-        number: first
-        for number, value in values
-        if (first := first_with.setdefault(value, number)) != number
-    }
+    repeats = {}
+    for number, value in values:
+        first = first_with.setdefault(value, number)
+        if first != number:
+            repeats[number] = first
+    return repeats
 
 
 def services_of_kind(config: Config, kind: type[S]) -> list[tuple[int, S]]:

@@ -41,6 +41,8 @@ _MAKES_LINK = re.compile(
 
 
 class _Mention(NamedTuple):
+    """One place where a hook's command names an interface."""
+
     interface: str
     before: str
     after: str
@@ -48,11 +50,14 @@ class _Mention(NamedTuple):
 
     @property
     def is_rule(self) -> bool:
-        """A rule may name a link that does not exist. Any other command fails without its link."""
+        """True if the command succeeds even without the interface, as an iptables rule does."""
         return not re.search(r" (?:dev|link) $|^sysctl |^nft .*\b[io]if \W*$", self.before)
 
     def is_among(self, links: set[str]) -> bool:
-        """A device may also be given by an altname. A firewall's rule compares the main name."""
+        """Return whether the interface exists. `links` has the main names of this machine's links.
+
+        `ip` and `tc` also accept an altname for a device, while a firewall's rule does not.
+        """
         if self.interface in links:
             return True
         try:
@@ -82,9 +87,11 @@ def missing_links(node_id: str, services: Sequence[ServiceConfig]) -> list[HookL
 def _missing_in(
     hooks: Sequence[tuple[str, str]], links: set[str], made: set[str]
 ) -> dict[str, str]:
-    """Return the stage that names each missing interface. The services make those in `made`.
+    """Map each missing interface to the stage that names it, such as `PostUp`.
 
-    A file for unlike machines may have a rule once for each machine's link. One of them is enough.
+    `links` exist now, and the services create the interfaces in `made`. A file for different
+    machines may have the same rule twice, with `-o eth0` and with `-o ens18`. These are *variants*,
+    and it is enough that one of their interfaces exists.
     """
     variants: defaultdict[tuple[str, str, str], list[_Mention]] = defaultdict(list)
     for stage, hook in hooks:
@@ -112,7 +119,10 @@ def _mentions(hook: str) -> Iterator[_Mention]:
 
 
 def _is_plain(word: str, program: str) -> bool:
-    """nft takes a whole rule as one argument. For any other program, such a text is a comment."""
+    """Return whether an argument should be searched for the name of an interface.
+
+    An argument with spaces is taken for a comment, except for nft, which gets whole rules that way.
+    """
     if "$" in word or "`" in word:
         return False
     return program == "nft" or " " not in word

@@ -1,4 +1,7 @@
-"""Finds what a hook or a command may do in root's shell, but not under nefia-guard.service.
+"""Finds what works in root's shell, but fails in the systemd sandbox of nefia-guard.service.
+
+A hook with `echo up > /opt/state`, for example, fails because /opt is read-only there. That is an
+*obstacle*, and a *sign* is a regular expression that finds one kind of obstacle.
 
 The search is best effort. It reads the hook and the shell scripts that it names by their full path,
 and cannot see what other programs do, or what a variable holds.
@@ -20,9 +23,12 @@ MAX_SCRIPT_BYTES = 256 * 1024
 
 _WRAPPER = r"then|do|else|if|while|until|sudo|exec|cmd|env|(?:timeout|flock)\s+\S+"
 _BEFORE_COMMAND = rf"(?:^|[;&|(`{{!]|\b(?:{_WRAPPER})\s)\s*(?:/[\w/]*/)?"
+"""What may precede a command's name: the line's start, an operator or a wrapper, then a directory.
+"""
 _ARGUMENTS = r"[^;&|\n]*"
 _PATH = r"""[^\s;&|()'"<>`]+"""
 _READ_ONLY = rf"""["']?(/(?!(?:run|etc|var|tmp|dev|proc|sys|root|home)\b)\w{_PATH})["']?"""
+"""Captures an absolute path that is below none of the listed directories."""
 _PRIVILEGED = (
     r"ip\s+(?:netns\s+(?:add|del\w*|exec|attach)|-n(?:etns)?|vrf\s+exec)|nsenter|unshare|chroot"
     r"|chattr|setcap|dmesg|hwclock|ntpdate|date\s+-s|hostname(?=\s+\w)"
@@ -52,6 +58,7 @@ _SIGNS = {
         f"{_RUNS}. For a volume that only the leader may have, follow docs/guides/volumes.md"
     ),
 }
+"""Each sign with its message. What the sign captures takes the place of `{}`."""
 _SIGNS_IN_TUNNELS = _SIGNS | {
     rf"(?<![\w/.])((?:/var)?/tmp/{_PATH})": (
         "uses {}, which other programs do not see, since nefia-guard.service has a private /tmp; "
@@ -72,7 +79,7 @@ _OUTSIDE = re.compile(r"""^\s*#.*|\bsystemd-run\s(?:'[^']*'|"[^"]*"|[^;&|>\n])*"
 """Comments, and commands that leave the sandbox."""
 _SCRIPT = re.compile(rb"#!.*\b(?:ba|da)?sh\b")
 _OF_DISTRIBUTION = ("/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
-"""Scripts there have branches for every purpose."""
+"""The distribution's scripts are not searched, since they have many branches that never run."""
 
 
 def command_obstacles(argv: Sequence[str]) -> Iterator[str]:
@@ -86,17 +93,22 @@ def command_obstacles(argv: Sequence[str]) -> Iterator[str]:
 
 
 def obstacles(hook: str, signs: Mapping[str, str] = _SIGNS_IN_TUNNELS) -> Iterator[str]:
-    """Yield a predicate with its remedy for each such thing in a line of bash. Blocks."""
+    """Yield a message for each obstacle in a line of bash, and in the scripts that it names.
+
+    A message follows the hook's name, as "writes /opt/state, which is ..." does. Blocks on the
+    disk.
+    """
     yield from _obstacles_in(hook, signs)
     for path in dict.fromkeys(re.findall(rf"(?<![\w/.])/{_PATH}", _OUTSIDE.sub("", hook))):
-        if os.path.isfile(path) and not path.startswith((*_OF_DISTRIBUTION, "/proc/", "/sys/")):
-            with suppress(OSError, OversizedFile):
-                if _SCRIPT.match(content := read_file(Path(path), MAX_SCRIPT_BYTES)):
-                    # A script has variables of its own.
-                    script = content.decode(errors="replace").replace("WG_CONFIG", "")
-                    yield from (
-                        f"runs {path}, which {each}" for each in _obstacles_in(script, signs)
-                    )
+        if not os.path.isfile(path) or path.startswith((*_OF_DISTRIBUTION, "/proc/", "/sys/")):
+            continue
+        with suppress(OSError, OversizedFile):
+            content = read_file(Path(path), MAX_SCRIPT_BYTES)
+            if _SCRIPT.match(content):
+                # A script may set WG_CONFIG itself.
+                script = content.decode(errors="replace").replace("WG_CONFIG", "")
+                for each in _obstacles_in(script, signs):
+                    yield f"runs {path}, which {each}"
 
 
 def _obstacles_in(script: str, signs: Mapping[str, str]) -> Iterator[str]:

@@ -1,7 +1,10 @@
 """Checks of the portal's keys.
 
-Its files and its account are left to `parsing.portal_files`. An error here keeps the daemon from
-starting, and a certificate that expires must never do that to a hub.
+An error here keeps the daemon from starting, and an expired certificate of the portal must not take
+the VPN down. So the portal's files and account are checked separately, in `parsing.portal_files`.
+
+Each `_of_...` function yields pairs: the keys involved, separated by spaces, and a message about
+the first of those keys.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ def _of_tunnel(portal: PortalConfig, config: Config) -> Iterator[tuple[str, str]
 
 
 def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
+    """Check the remaining keys. `count` is the number of portals before this one in the list."""
     if count:
         yield "kind", "is a second portal; a cluster has at most one"
     if portal.on_failure == YIELD:

@@ -1,5 +1,8 @@
 """Finds the programs and scripts that the services' command lines name.
 
+`timeout 5 sh -c "/opt/check"`, for example, runs `timeout`, `sh` and `/opt/check`. Validation
+checks that only root can change these programs, and `config check` names the missing programs.
+
 The search is best effort: it cannot see what a program runs by itself, or what a variable holds.
 """
 

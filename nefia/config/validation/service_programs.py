@@ -1,7 +1,8 @@
 """Finds the programs and scripts without which a service cannot start.
 
-A node that lacks one is ineligible, so this search names only what is certain to be called.
-`programs` has the opposite bias: it finds everything that might run.
+`PostUp = iptables ...` needs iptables, but `PostUp = iptables ... || true` does not. A node that
+lacks a needed program is not eligible to lead, so this search names only what is certain to be
+needed. The module `programs` has the opposite bias: it finds everything that might run.
 """
 
 from __future__ import annotations
@@ -105,7 +106,6 @@ def unconditional_commands(script: str) -> Iterator[CommandLine]:
     """
     chains = _chains(script)
     for number, (commands, operators) in enumerate(chains, 1):
-        # If a chain of && ends the line, its status is the line's, so all of it has to succeed.
         is_needed = "||" not in operators
         for words, operator in zip(commands, [*operators, ""], strict=True):
             if any(word.startswith("PATH=") for word in words):
@@ -117,13 +117,17 @@ def unconditional_commands(script: str) -> Iterator[CommandLine]:
             is_program = name not in _HARMLESS and not _OF_WG_QUICK.fullmatch(name)
             if is_needed and is_program and _PLAIN_WORD.fullmatch(name):
                 yield line
-            is_needed &= operator != "&&" or number == len(chains)
+            # In `a && b; c`, b may never run. But the last chain gives the line its exit status, so
+            # all of its commands have to succeed.
+            if operator == "&&" and number < len(chains):
+                is_needed = False
 
 
 def _chains(script: str) -> list[tuple[list[list[str]], list[str]]]:
-    """Split at semicolons. Each chain has the words of its commands, and the operators between.
+    """Split a line of bash at its semicolons, into *chains* of commands and operators.
 
-    A chain with any other syntax is left empty, and is the last.
+    `a x && b; c` becomes `[([["a", "x"], ["b"]], ["&&"]), ([["c"]], [])]`. A chain with any other
+    syntax is left empty, and ends the list.
     """
     chains: list[tuple[list[list[str]], list[str]]] = [([[]], [])]
     for token in _TOKEN.finditer(script.rstrip("; \t")):

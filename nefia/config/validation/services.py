@@ -43,7 +43,10 @@ def sandbox_advice(config: Config) -> Iterator[str]:
 
 
 def check_eligibility(config: Config) -> Iterator[Finding]:
-    """`can_run_failures` is left out, since releases have accepted it without a check."""
+    """Find settings of an eligibility check in a service that has no such check.
+
+    `can_run_failures` is allowed there, since earlier releases have accepted it.
+    """
     checks = ("can_run", "can_run_tcp", "can_run_http")
     defaults = {"can_run_successes": 1, "can_run_weight": 0, "can_run_is_role": False}
     for number, service in enumerate(config.services):
@@ -137,13 +140,15 @@ def check_accounts(config: Config) -> Iterator[Finding]:
     for key, (user, group) in _accounts(config):
         for name, value, look_up in (("user", user, pwd.getpwnam), ("group", group, grp.getgrnam)):
             try:
-                _ = value is None or look_up(value)
+                if value is not None:
+                    look_up(value)
             except KeyError:
                 message = f'"{value}" is not a {name} of this machine; create it, or write another'
                 yield Finding((f"{key}.{name}",), message)
 
 
 def check_no_accounts(config: Config) -> Iterator[Finding]:
+    """Refuse `user` and `group` for a daemon that is not root, and so cannot change to them."""
     for key, account in _accounts(config):
         for name, value in zip(("user", "group"), account, strict=True):
             if value is not None:

@@ -16,7 +16,8 @@ def check_addresses(config: Config) -> Iterator[Finding]:
     owners: dict[tuple[str, str | None], int] = {}
     own = _host(config.cluster.advertise_addr) if config.cluster.enabled else None
     for number, service in services_of_kind(config, AddressConfig):
-        one, many = f"services[{number}].address", f"services[{number}].addresses"
+        one = f"services[{number}].address"
+        many = f"services[{number}].addresses"
         if not service.all_addresses:
             yield Finding((one, many), "is missing; write `address:` or `addresses:`")
         for position, ip in enumerate(service.ips):
@@ -87,7 +88,8 @@ def check_conntrack(config: Config) -> Iterator[Finding]:
     """Check `flows`. A machine has only one connection table and one conntrackd."""
     named = ""
     for number, service in services_of_kind(config, AddressConfig):
-        flows, key = f"services[{number}].flows", f"services[{number}].flows_interface"
+        flows = f"services[{number}].flows"
+        key = f"services[{number}].flows_interface"
         if service.flows and not config.cluster.enabled:
             message = (
                 "needs a cluster to replicate connections to; remove it, or set cluster.enabled"

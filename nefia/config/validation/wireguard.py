@@ -281,6 +281,7 @@ def _nat_source(config: Config, number: int, service: WireguardConfig) -> Iterat
 
 
 def _unless_virtual(config: Config, number: int, key: str, ips: Sequence[str]) -> Iterator[Finding]:
+    """Yield a finding for each of `ips` that is not a virtual IP of an earlier service."""
     before = config.services[:number]
     if any(type(each) is ServiceBase for each in before):
         return  # An earlier service is invalid, and it may be the one with this address.
