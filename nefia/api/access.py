@@ -1,4 +1,9 @@
-"""The actions on a tunnel's access rules."""
+"""The actions on a tunnel's access rules.
+
+A rule lets the peers of a *group* open connections to a *target*, such as `10.1.0.0/16`, perhaps
+only on some ports. A *name* stands for a list of networks, and the *default* applies to peers
+without a group. All of this together is the tunnel's *policy* (`access_policy`).
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,11 @@ MAX_EXCLUDED_NETWORKS = 2_000
 MAX_NAMED_NETWORKS = 1_000
 MAX_INCLUSIONS = 200
 MAX_EXPECTATIONS = 200
-ANY, NONE, HUB, PEERS, INTERNET = "any", "none", "hub", "peers", "internet"
+ANY = "any"
+NONE = "none"
+HUB = "hub"
+PEERS = "peers"
+INTERNET = "internet"
 NAMED_TARGETS = (ANY, HUB, PEERS, INTERNET)
 OF_GROUP = "group:"
 UNRESTRICTED = "unrestricted"
@@ -33,7 +42,8 @@ NO_GROUP = "(no group)"
 """How people read and write the peers without a group. It is no valid name of a group."""
 
 _NAME = rf"(?![0-9])[{PEER_NAME_LETTERS}][{PEER_NAME_LETTERS}_-]{{0,39}}"
-"""Without dots, colons and a first digit, nobody takes a name for a host name or an address."""
+"""A name has no dot, colon or leading digit, so that it cannot be taken for a host or an address.
+"""
 _PORTS = re.compile(r"(?:([1-9][0-9]{0,4})(?:-([1-9][0-9]{0,4}))?/)?(tcp|udp)|(icmp)")
 ALL_PORTS = 0, 65_535
 
@@ -91,9 +101,13 @@ def named_group(text: str) -> str:
 def parse_ports(text: str) -> tuple[str, int, int]:
     """Return the protocol, and the first and last port. Raises InvalidArgument."""
     if found := _PORTS.fullmatch(text):
-        first, last = (int(found[1]), int(found[2] or found[1])) if found[1] else ALL_PORTS
+        first_text, last_text, tcp_or_udp, icmp = found.groups()
+        first, last = ALL_PORTS
+        if first_text:
+            first = int(first_text)
+            last = int(last_text or first_text)
         if first <= last <= ALL_PORTS[1]:
-            return found[3] or found[4], first, last
+            return tcp_or_udp or icmp, first, last
     raise InvalidArgument(
         'Ports are written as "443/tcp", "8000-8100/udp", "tcp", "udp" or "icmp".'
     )
@@ -110,9 +124,11 @@ def checked_ports(text: str) -> str:
     elif _PORTS.fullmatch(text.lower()):
         cause = "ends before it begins"
     elif _PORTS.fullmatch(f"{text}/tcp"):
-        cause, hint = "names no protocol", f"write {text}/tcp or {text}/udp"
+        cause = "names no protocol"
+        hint = f"write {text}/tcp or {text}/udp"
     elif "," in text:
-        cause, hint = "is a list", "give each port separately, as in --port 80/tcp --port 443/tcp"
+        cause = "is a list"
+        hint = "give each port separately, as in --port 80/tcp --port 443/tcp"
     else:
         cause = "is not a port with its protocol"
     raise InvalidArgument(f"{quoted(text)} {cause}", hint=hint)

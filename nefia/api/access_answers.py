@@ -1,4 +1,9 @@
-"""The answers to who reaches a target, and to who gains and loses by a change of the rules."""
+"""The results of two questions about a tunnel's access rules.
+
+`Reachers` answers "who can reach 10.1.0.5 on port 22?" with the groups, their rules and their
+devices. `Effect` answers "what does this change of the rules do?" with what each group gains and
+loses. The other classes are parts of these two.
+"""
 
 from __future__ import annotations
 

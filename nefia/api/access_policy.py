@@ -1,4 +1,9 @@
-"""A tunnel's access policy as it was written, with its names and included groups."""
+"""A tunnel's access policy as it was written, with its names and included groups.
+
+An operator may write that the group `staff` reaches `office`, where `office` is a *name* for some
+networks. If `admins` *includes* `staff`, it has that rule too. An *expectation*, such as "guests do
+not reach office", is a test that every later change must pass.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The actions on a portal's certificate from an ACME server."""
+"""The actions on a portal's certificate from an ACME server.
+
+The portal's process is the ACME client, but keeps no state. It saves each step of an order in the
+cluster as an `AcmeState`, from which the portal on the next leader continues after a failover.
+"""
 
 from __future__ import annotations
 

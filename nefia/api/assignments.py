@@ -1,4 +1,9 @@
-"""The actions that give many peers to people at once."""
+"""The actions that give many VPN peers to people at once.
+
+An imported peer may have an `owner`, which is only a text. Once it is *assigned* to a person, that
+person's group, expiry and suspension apply to it. `PersonUnassigned` suggests a person for each
+such peer, and `PersonAssignMany` applies the list that an administrator has corrected.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The access rules and the history, for the portal's administrators."""
+"""The actions by which the portal's administrators manage the access rules, and read the history.
+
+A change takes two requests. The first returns a preview with a digest, and the second confirms that
+digest, so that an administrator applies only what they have seen.
+"""
 
 from __future__ import annotations
 

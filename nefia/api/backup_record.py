@@ -1,4 +1,8 @@
-"""What the cluster knows of one backup."""
+"""What the cluster knows of one backup.
+
+A backup can be incomplete, as when it was made on a node without the CA key. Each missing part is a
+`Lack`. `copy` means that nobody has confirmed yet that the file has arrived in a safe place.
+"""
 
 from __future__ import annotations
 

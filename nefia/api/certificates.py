@@ -1,4 +1,8 @@
-"""The actions by which certificates are issued and renewed, and the CA is replaced."""
+"""The actions by which certificates are issued and renewed, and the CA is replaced.
+
+Each member describes its own certificate and keys in a `Report`. `nefia cert rotate-ca` collects
+all reports in a `Survey`: first to plan the rotation, and then to see who has finished it.
+"""
 
 from __future__ import annotations
 

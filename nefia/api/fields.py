@@ -1,4 +1,4 @@
-"""Helps to write declarations, and to find them."""
+"""Helpers to mark the fields of this package's structs, and to find the declared subclasses."""
 
 from __future__ import annotations
 
@@ -26,7 +26,11 @@ def public_fields(kind: type[Struct]) -> frozenset[str]:
 
 
 def always_sent(default: T) -> T:
-    """Return a default that `omit_defaults` does not omit, for a key that older versions lack."""
+    """Declare a default for a field that is encoded even if its struct has `omit_defaults`.
+
+    Such a field needs a default only because older daemons do not send it. msgspec does not omit a
+    value that comes from a custom `default_factory`.
+    """
     return field(default_factory=lambda: default)
 
 

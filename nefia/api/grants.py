@@ -1,4 +1,9 @@
-"""The actions with which an operator makes, lists and revokes invitations and sign-ins."""
+"""The actions with which an operator makes, lists and revokes invitations and sign-ins.
+
+An *invitation* is a link with which somebody sets up one VPN device in the portal. A *sign-in* is a
+browser's time in the portal, and can begin with a one-time link too. The stored record behind each
+of these is a *grant*. It has only a hash of the secret, so no link can be shown again.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +24,9 @@ from nefia.api.tunnels import (
 )
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
 
-INVITATION_PATH, LOGIN_PATH = "/invite/", "/login/"
-"""A link is the portal's `url`, one of these, and a secret."""
+# A link is the portal's `url`, one of these two paths, and a secret.
+INVITATION_PATH = "/invite/"
+LOGIN_PATH = "/login/"
 EVERYONE = "*"
 
 # The state enforces these too, so they may change only with a new feature level.

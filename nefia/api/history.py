@@ -1,5 +1,10 @@
 """The events of the cluster's history: what each can say, and how one is shown.
 
+Each kind of event is a subclass of `Happening`. Its `tag` is its *code*, its fields are its data,
+and `says` or `__str__` makes a sentence from them. `Drained(node="node-2")`, for example, has the
+code `drained`, and says "node-2 is drained". A client gets it as a `HistoryEvent`, with a time and
+a number. Alerts and the HTTP listener show only the texts that are marked `Public`.
+
 The history stores these codes and fields, so neither may be renamed. A new event needs a new
 feature level, because the members below it could not make its sentence.
 """
@@ -128,7 +133,8 @@ class Failover(Happening, tag="failover"):
         took = "" if self.downtime_ms is None else _in_seconds(self.downtime_ms)
         outcome = f"services down {took or 'for an unknown time'}"
         if self.down:
-            outcome = f"still down{took and f' after {took}'}: {', '.join(self.down)}"
+            after = f" after {took}" if took else ""
+            outcome = f"still down{after}: {', '.join(self.down)}"
         if self.devices:
             outcome += f"; {self.devices}"
         return f"{self.old} to {self.new}: {', then '.join(map(str, self.causes))}; {outcome}"
@@ -203,12 +209,14 @@ class InvitationUsed(Happening, tag="invitation_used"):
 
 
 class Drained(Happening, tag="drained"):
-    group, says = "maintenance", "{node} is drained"
+    group = "maintenance"
+    says = "{node} is drained"
     node: Public[str]
 
 
 class Undrained(Happening, tag="undrained"):
-    group, says = "maintenance", "{node} is resumed"
+    group = "maintenance"
+    says = "{node} is resumed"
     node: Public[str]
 
 
@@ -270,7 +278,8 @@ class LogCorrupted(Happening, tag="log_damaged"):
 
 
 class LogWasCorrupted(Happening, tag="log_was_damaged"):
-    group, says = "log_damaged", "it was repaired from the other members"
+    group = "log_damaged"
+    says = "it was repaired from the other members"
 
 
 class LogRepaired(Happening, tag="log_healed"):
@@ -402,7 +411,8 @@ class ConfigPushed(Happening, tag="config_pushed"):
 
 
 class ServiceRuns(Happening, tag="service_runs"):
-    group, says = "service", "{service} runs"
+    group = "service"
+    says = "{service} runs"
     service: Public[str]
 
 
@@ -414,7 +424,8 @@ class ServicesRunning(Happening, tag="services_running"):
 
 
 class ServiceStopped(Happening, tag="service_stopped"):
-    group, says = "service", "{service} has stopped"
+    group = "service"
+    says = "{service} has stopped"
     service: Public[str]
 
 
@@ -431,23 +442,27 @@ class RepeatedFailure(ServiceFailure, tag="service_failed_again"):
 
 
 class ServiceSwitched(Happening, tag="service_switched"):
-    group, says = "service", "an operator has {change} {service}"
+    group = "service"
+    says = "an operator has {change} {service}"
     service: Public[str]
     change: Public[Literal["started", "stopped"]]
 
 
 class ServiceRefreshed(Happening, tag="service_refreshed"):
-    group, says = "service", "{service} is {change}"
+    group = "service"
+    says = "{service} is {change}"
     service: Public[str]
     change: Public[Literal["restarted", "reloaded"]]
 
 
 class FlowsTakenOver(Happening, tag="flows_taken_over"):
-    group, says = "service", "flows are taken over"
+    group = "service"
+    says = "flows are taken over"
 
 
 class FlowsLost(Happening, tag="flows_lost"):
-    group, says = "service", "services start without the flows: {error}"
+    group = "service"
+    says = "services start without the flows: {error}"
     error: str
 
 
@@ -458,7 +473,8 @@ def new_settings(before: object, after: object, *names: str) -> tuple[str, ...]:
 
 
 class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
-    group, says = "tunnel", "{peer} of {service} is {change}: {networks}"
+    group = "tunnel"
+    says = "{peer} of {service} is {change}: {networks}"
     service: Public[str]
     peer: Public[str]
     change: Public[Literal["added", "changed", "removed"]]
@@ -469,64 +485,74 @@ class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
 
 
 class PeerRenamed(Happening, tag="peer_renamed"):
-    group, says = "tunnel", "{old_name} of {service} is renamed to {peer}"
+    group = "tunnel"
+    says = "{old_name} of {service} is renamed to {peer}"
     service: Public[str]
     peer: Public[str]
     old_name: str
 
 
 class PeerSwitched(Happening, tag="peer_switched"):
-    group, says = "tunnel", "{peer} of {service} is {change}"
+    group = "tunnel"
+    says = "{peer} of {service} is {change}"
     service: Public[str]
     peer: Public[str]
     change: Public[Literal["disabled", "enabled"]]
 
 
 class PeerRotated(Happening, tag="peer_rotated"):
-    group, says = "tunnel", "{peer} of {service} has a new key"
+    group = "tunnel"
+    says = "{peer} of {service} has a new key"
     service: Public[str]
     peer: Public[str]
 
 
 class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed"):
-    group, says = "tunnel", "the defaults of {service} are changed"
+    group = "tunnel"
+    says = "the defaults of {service} are changed"
     service: Public[str]
 
 
 class TunnelDnsChanged(Happening, tag="tunnel_dns_changed"):
-    group, says = "tunnel", "the DNS of {service} is {change}"
+    group = "tunnel"
+    says = "the DNS of {service} is {change}"
     service: Public[str]
     change: Public[str]
     """`switched on`, `changed` or `switched off`."""
 
 
 class InvitationChanged(Happening, tag="peer_invitation"):
-    group, says = "tunnel", "the invitation of {peer} to {service} is {change}"
+    group = "tunnel"
+    says = "the invitation of {peer} to {service} is {change}"
     service: Public[str]
     peer: Public[str]
     change: Public[Literal["made", "revoked"]]
 
 
 class SignInLinkChanged(Happening, tag="sign_in_link"):
-    group, says = "portal", "a link that signs {name} in to the portal is {change}"
+    group = "portal"
+    says = "a link that signs {name} in to the portal is {change}"
     name: str
     change: Public[Literal["made", "used"]]
 
 
 class PasskeyEnrolled(Happening, tag="passkey_enrolled"):
-    group, says = "portal", "{name} enrols the passkey {passkey}"
+    group = "portal"
+    says = "{name} enrols the passkey {passkey}"
     name: str
     passkey: str
 
 
 class PasskeyUsed(Happening, tag="passkey_used"):
-    group, says = "portal", "{name} signs in with the passkey {passkey}"
+    group = "portal"
+    says = "{name} signs in with the passkey {passkey}"
     name: str
     passkey: str
 
 
 class PasskeysRevoked(Happening, tag="passkeys_revoked"):
-    group, says = "portal", "passkeys are revoked: {who} ({count})"
+    group = "portal"
+    says = "passkeys are revoked: {who} ({count})"
     who: str
     """An id, a person or a name."""
     count: int
@@ -535,7 +561,8 @@ class PasskeysRevoked(Happening, tag="passkeys_revoked"):
 class SignInsEnded(Happening, tag="sign_ins_ended"):
     """Sign-ins to the portal were ended, or their links revoked."""
 
-    group, says = "portal", "sign-ins to the portal are ended: {who} ({count})"
+    group = "portal"
+    says = "sign-ins to the portal are ended: {who} ({count})"
     who: str
     """An id, a person or a name, or `all`."""
     count: int
@@ -544,7 +571,8 @@ class SignInsEnded(Happening, tag="sign_ins_ended"):
 class PersonChanged(Happening, tag="person_changed"):
     """An administrator or the provider has decided about a person."""
 
-    group, says = "tunnel", "the person {name} ({person}) is {change}"
+    group = "tunnel"
+    says = "the person {name} ({person}) is {change}"
     name: str
     """The person's name."""
     person: str
@@ -557,7 +585,8 @@ class PersonChanged(Happening, tag="person_changed"):
 
 
 class DeviceAssigned(Happening, tag="device_assigned"):
-    group, says = "tunnel", "{peer} of {service} belongs to {person}"
+    group = "tunnel"
+    says = "{peer} of {service} belongs to {person}"
     service: Public[str]
     peer: Public[str]
     person: str
@@ -575,7 +604,8 @@ class LifetimeShortened(Happening, tag="lifetime_shortened"):
 
 
 class AccessAllowed(Happening, tag="access_allowed"):
-    group, says = "tunnel", "the group {peer_group} of {service} may reach {rules}"
+    group = "tunnel"
+    says = "the group {peer_group} of {service} may reach {rules}"
     service: Public[str]
     peer_group: str
     rules: str
@@ -587,7 +617,8 @@ class AccessRevoked(AccessAllowed, tag="access_revoked"):
 
 
 class AccessDefaultSet(Happening, tag="access_default_set"):
-    group, says = "tunnel", "{service} has access rules, and their default is {default}"
+    group = "tunnel"
+    says = "{service} has access rules, and their default is {default}"
     service: Public[str]
     default: str
     """What peers without a group may reach: `any`, `none` or `group:NAME`."""
@@ -596,36 +627,42 @@ class AccessDefaultSet(Happening, tag="access_default_set"):
 class AccessChanged(Happening, tag="access_changed"):
     """A name, an included group or an expectation has changed, or many rules at once."""
 
-    group, says = "tunnel", "the access policy of {service} has changed ({change})"
+    group = "tunnel"
+    says = "the access policy of {service} has changed ({change})"
     service: Public[str]
     change: str
     """The change in words."""
 
 
 class AccessEnded(Happening, tag="access_ended"):
-    group, says = "tunnel", "the access rules of {service} are deleted"
+    group = "tunnel"
+    says = "the access rules of {service} are deleted"
     service: Public[str]
 
 
 class ConnectionLogKept(Happening, tag="connection_log_kept"):
-    group, says = "tunnel", "the connection log keeps its entries for {retention}"
+    group = "tunnel"
+    says = "the connection log keeps its entries for {retention}"
     retention: str
     """A duration, such as `30d`."""
 
 
 class ConnectionLogEnded(Happening, tag="connection_log_ended"):
-    group, says = "tunnel", "the connection log is switched off and deleted"
+    group = "tunnel"
+    says = "the connection log is switched off and deleted"
 
 
 class ConnectionsErased(Happening, tag="connections_erased"):
-    group, says = "tunnel", "the entries of the person {person} are erased from the log ({count})"
+    group = "tunnel"
+    says = "the entries of the person {person} are erased from the log ({count})"
     person: str
     """The person's id."""
     count: int
 
 
 class PeersImported(Happening, tag="peers_imported"):
-    group, says = "tunnel", "{count} peers are imported into {service}: {names}"
+    group = "tunnel"
+    says = "{count} peers are imported into {service}: {names}"
     service: Public[str]
     count: int
     names: Public[str]
@@ -690,7 +727,8 @@ class HistoryEvent(Struct, kw_only=True):
         if template := SENTENCES.get(self.kind):
             # A leader that may choose its successor records a switchover without a node.
             said = template.format(node=self.node_id or "another node", detail=self.detail)
-            said = said if self.detail else said.removesuffix("()").rstrip(": ")
+            if not self.detail:
+                said = said.removesuffix("()").rstrip(": ")
         return f"{said}; reason: {self.reason}" if self.reason else said
 
 

@@ -1,4 +1,9 @@
-"""The actions that make a lost or stolen machine worthless."""
+"""The actions that lock out the thief of a member's machine.
+
+The thief may have made sign-in links, invitations or VPN peers there, which `MemberAccess` lists.
+The thief also has the hub's private key. `nefia tunnel replace-key` sends `TunnelPrepareKey` before
+it replaces that key, and `TunnelReseal` afterwards, since the key also encrypts stored secrets.
+"""
 
 from __future__ import annotations
 

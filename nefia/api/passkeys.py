@@ -11,7 +11,8 @@ from nefia.api.grants import PersonName, Revoked
 from nefia.api.portal import PortalRequest, Secret, WithSecret
 
 # The state enforces these, so they may change only with a new feature level.
-MAX_PASSKEYS, MAX_PASSKEYS_PER_PERSON = 200, 10
+MAX_PASSKEYS = 200
+MAX_PASSKEYS_PER_PERSON = 10
 
 
 class Passkey(Struct, kw_only=True):

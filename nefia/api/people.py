@@ -1,4 +1,9 @@
-"""The actions on people, for operators and for the portal's administrators."""
+"""The actions on people, for operators and for the portal's administrators.
+
+A *person* owns VPN devices and sign-ins, and a suspension of the person ends the access of all of
+them. Staff sign in at an OpenID *provider*, whose *claims* can give them a group. A *guest* has no
+provider. The `Person...` actions are for operators, and the `Portal...` actions for the portal.
+"""
 
 from __future__ import annotations
 

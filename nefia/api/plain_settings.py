@@ -1,7 +1,8 @@
-"""The settings of a peer that are stored and shown as they are given, such as its owner.
+"""The *plain* settings of a VPN peer, `owner` and `group`, which are stored just as they are given.
 
-Requests, commands, records and answers pass them on by name, so a new one is only declared. A value
-that is false, such as "", means that the setting is not given or not set.
+Requests, commands, records and answers each have a field for every plain setting, and
+`plain_settings` copies the values from one to the next. So a new setting needs only those fields
+and its name in `PeerSetting`. An empty value means that the setting is not given or not set.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The actions behind `nefia tunnel test`, and the checks of a client's path against the rules."""
+"""The actions behind `nefia tunnel test`, and the checks of a client's path against the rules.
+
+The test connects to the hub as a real WireGuard client. For that, the hub admits a *probe*: a
+temporary peer with a new key, and with the group of the device whose access is being tested.
+"""
 
 from __future__ import annotations
 

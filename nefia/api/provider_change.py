@@ -1,4 +1,9 @@
-"""The actions around a change of the portal's OpenID provider."""
+"""The actions around a change of the portal's OpenID provider.
+
+A person is identified by the provider's issuer and a subject. After a change of provider, somebody
+who was suspended would therefore sign in as a new person. The two previews tell `nefia config push`
+whom new settings affect, and `PersonMove` gives an existing person the new identity.
+"""
 
 from __future__ import annotations
 

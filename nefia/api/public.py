@@ -1,7 +1,9 @@
-"""Words a condition, a cause or an event again from its data, for readers without a login.
+"""Hides possible secrets in conditions, causes and events, for readers without a login.
 
-Only the texts in `Public` fields are kept, so a new field is hidden until somebody decides
-otherwise. A program's output may hold secrets, and cannot be told from nefia's own words.
+"web failed: ..." may end with a program's output, which may hold a secret. In the finished
+sentence, that output cannot be told from nefia's own words. So the sentence is made again from its
+data, with `HIDDEN` for each text whose field is not marked `Public`. A new field is thus hidden by
+default.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ def public_data(value: Any, is_public: bool = False) -> Any:
         case ChecksFail(failing=failing):
             names = (" of ".join(filter(None, (each.check, each.service))) for each in failing)
             return ChecksFail(f"its checks fail: {', '.join(names) or HIDDEN}", failing)
-        case Requested() | Fencing():  # An operator has written the one, and the guard the other.
+        case Requested() | Fencing():  # Their texts come from an operator and from the guard.
             return value
         case Struct():
             shown = public_fields(type(value))

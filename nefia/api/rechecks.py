@@ -1,4 +1,12 @@
-"""The actions around asking the OpenID provider again, which the portal does for the daemon."""
+"""The actions of *rechecks*, which ask the OpenID provider whether each person is still admitted.
+
+Only the portal talks to the provider. In a *round*, the daemon gives it one `Question` after
+another, each with a person's refresh token, and gets a `ProviderAnswer` back.
+
+If many people would lose access at once, for example, the provider itself may be at fault. Such a
+loss is *held*: the person keeps access until `recheck_grace` ends, or an administrator confirms the
+loss.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The actions on SSH sessions."""
+"""The actions on SSH sessions.
+
+A *session* is a replicated record of a host, a user and a working directory, in which `nefia
+session exec` runs commands. It holds no connection, so it survives a failover.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The actions on the peers of tunnels."""
+"""The actions on the peers of tunnels.
+
+A *tunnel* is a WireGuard service, the *hub* is its end on the leader, and a *peer* is one of its
+clients. A peer is defined either in the tunnel's wg-quick file or in the replicated state. A peer's
+own *file* is the configuration that its device imports.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,8 @@ MAX_IMPORTED_PEERS = 1_000
 MAX_ALLOWED_IPS = 32
 MAX_ROUTES = 1_000
 MAX_DNS = 32
-MIN_MTU, MAX_MTU = 576, 65_535
+MIN_MTU = 576
+MAX_MTU = 65_535
 MAX_OWNER_CHARACTERS = 255
 
 _DOMAIN = re.compile(r"~?(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")

@@ -1,7 +1,10 @@
-"""Reads and writes events and causes as 0.1.0 and 0.2.0 do: as sentences.
+"""Converts between today's events and causes, and the sentences that 0.1.0 and 0.2.0 have for them.
 
-A sentence is read by the template that made it. Before a released template is reworded, its old
-words must be added to `_RELEASED`.
+An old history has only the text "node-2 is drained". The class `Drained` has the template "{node}
+is drained" in its `says`. That template becomes a regular expression, which turns the text back
+into `Drained(node="node-2")`.
+
+So before a released template is reworded, its old words must be added to `_RELEASED`.
 """
 
 from __future__ import annotations
@@ -44,11 +47,14 @@ _RELEASED: dict[type[Worded], tuple[str, ...]] = {
         ("voters: {voters}; learners: {learners}", "voters: {voters}"),
     ),
 }
-"""The templates of those that have no `says`, or had another. `{}` stands for any text."""
+"""The released templates of the classes whose `says` is missing or differs. `{}` is any text."""
 _MAX_CHARACTERS = 500
-"""No version stores a longer sentence. In one from a faulty member, causes may nest too deeply."""
+"""No version stores a longer sentence. A faulty member's longer text could nest causes too deeply.
+"""
 _WORDS = ("node", "leader", "via", "service", "peer")
+"""The fields whose value is a single word."""
 _LISTS = ("services", "voters", "learners", "networks")
+"""The fields whose value is a list with commas."""
 
 
 class _StoredFailover(msgspec.Struct, kw_only=True):
@@ -65,7 +71,8 @@ def released_detail(what: Happening, max_characters: int) -> str:
     """Return the detail that an earlier version would have stored."""
     if not isinstance(what, Failover):
         return str(what)[:max_characters]
-    cause, down = ", then ".join(map(str, what.causes)), ", ".join(what.down)
+    cause = ", then ".join(map(str, what.causes))
+    down = ", ".join(what.down)
     stored = _StoredFailover(old=what.old, cause=cause, downtime_ms=what.downtime_ms, down=down)
     # Long texts are shortened, since cut JSON would be invalid.
     while len(detail := msgspec.json.encode(stored).decode()) > max_characters:
@@ -141,6 +148,7 @@ def _failover_in(to: str, sentence: str) -> _StoredFailover:
 
 
 def _read(kinds: Iterable[type[W]], text: str) -> W | None:
+    """Parse `text` as the first of `kinds` whose template fits it."""
     if len(text) > _MAX_CHARACTERS:
         return None
     for kind in kinds:
@@ -155,10 +163,14 @@ def _read(kinds: Iterable[type[W]], text: str) -> W | None:
 @cache
 def _patterns(kind: type[Worded]) -> list[re.Pattern[str]]:
     def pattern(words: str, name: str | None) -> str:
-        group = r"\S+" if name in _WORDS else ".*?"
-        return re.escape(words) + (
-            f"(?P<{name}>{group})" if name else "" if name is None else group
-        )
+        """Translate a template's literal `words` and the placeholder after them, if it has one."""
+        literal = re.escape(words)
+        if name is None:
+            return literal
+        if name == "":
+            return literal + ".*?"
+        value = r"\S+" if name in _WORDS else ".*?"
+        return f"{literal}(?P<{name}>{value})"
 
     templates = _RELEASED.get(kind, (kind.says,) if hasattr(kind, "says") else ())
     return [
@@ -173,7 +185,9 @@ def _value(kind: type[Worded], name: str, text: str) -> object:
         is_own = kind in (causes.FailsFewerChecks, history.Unfit)
         return msgspec.to_builtins(read_unfitness(text) if is_own else read_cause(text))
     if name.endswith("_bytes"):
-        return parse_size(f"{text}GiB" if kind is history.DiskLow else text) if text else None
+        if not text:
+            return None
+        return parse_size(f"{text}GiB" if kind is history.DiskLow else text)
     if name == "ratio":
         return float(text) / 100
     if kind is history.Unreachable:

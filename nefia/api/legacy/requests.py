@@ -10,12 +10,15 @@ _UNKNOWN = re.compile(r'(?:there is no (action)|unknown (parameter)) ("[^"]*")')
 
 
 def needing_upgrade(error: NefiaError, who: str, hint: str) -> NefiaError:
-    """Return the error for a request that this version accepts, and that `who` has refused.
+    """Reword an error about an unknown action or parameter, to say that `who` is too old.
 
-    The class stays, because programs fall back on it.
+    Any other error is returned unchanged. The error keeps its class, because callers catch that
+    class to fall back on an older request.
     """
-    is_refused = isinstance(error, UnknownAction | InvalidArgument)
-    if not (is_refused and (found := _UNKNOWN.search(error.message))):
+    if not isinstance(error, UnknownAction | InvalidArgument):
+        return error
+    found = _UNKNOWN.search(error.message)
+    if found is None:
         return error
     return type(error)(
         f"{who} runs an earlier version of nefia, which lacks the {found[1] or found[2]} "
