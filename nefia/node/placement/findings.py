@@ -89,8 +89,6 @@ class Findings:
     def shows_failure(self) -> bool:
         return any(each.shows_failure for each in self._results.values())
 
-    has_fault = shows_failure
-
     @property
     def is_leader_stuck(self) -> bool:
         return any(each.is_stuck for each in self._results.values())

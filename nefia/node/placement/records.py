@@ -180,8 +180,6 @@ class PlacementRecords:
             commands += [Remember(PASSED_OVER, each, "") for each in sorted(placement.passed_over)]
         await self.write(*commands)
 
-    note_fault = note_strike
-
     # When a leadership begins.
 
     async def begin(self) -> None:
