@@ -39,7 +39,7 @@ class Readiness(msgspec.Struct, frozen=True):
     obstacle: str
     """Why it would not start, or ""."""
     failed_upstreams: dict[str, str]
-    """By address."""
+    """The error of each upstream server that has failed, by its address."""
     closed_port: DnsPortClosed | None = None
 
 
@@ -59,7 +59,8 @@ class Resolvers:
         self._guarded = guarded
         self._until_reload = trio.CancelScope()
         self._obstacles: dict[str, str] = {}
-        """By tunnel."""
+        """For each tunnel, why its name server would not start here, or ""."""
+        self._dns_is_on = trio.Event()
         self._closed_ports: list[DnsPortClosed] = []
         node.calls.serve(CHECK_DNS, self._answer)
 
@@ -71,6 +72,7 @@ class Resolvers:
         self._until_reload.cancel()
 
     async def run(self) -> None:
+        """Add and remove the name servers as the replicated state and nefia.yaml change."""
         while True:
             with trio.CancelScope() as self._until_reload:
                 while tunnels_of(self._node):
@@ -80,11 +82,15 @@ class Resolvers:
                 await trio.sleep_forever()
 
     async def watch_firewalls(self) -> None:
+        """Look for closed DNS ports while any tunnel has DNS, and sleep otherwise."""
         while True:
+            await self._dns_is_on.wait()
             await tick(self._clock, FIREWALL_SECONDS)
-            settings = filter(None, map(self._settings, tunnels_of(self._node)))
+            settings = [dns for name in tunnels_of(self._node) if (dns := self._settings(name))]
+            if not settings:
+                self._dns_is_on = trio.Event()
             found = [await _closed_port(self._node, each) for each in settings]
-            self._closed_ports = [*filter(None, found)]
+            self._closed_ports = [port for port in found if port]
 
     def remarks(self) -> Iterator[Remark]:
         yield from self._closed_ports
@@ -97,6 +103,8 @@ class Resolvers:
         assert isinstance(services, TenureManager)
         for name, tunnel in tunnels_of(self._node).items():
             dns = self._settings(name)
+            if dns:
+                self._dns_is_on.set()
             present = resolver_of(self._node, name)
             if dns and not present:
                 service = DnsService(tunnel, dns, self._guarded, self._clock)
@@ -111,7 +119,10 @@ class Resolvers:
         return self._node.replica.applier.machine.tunnels.of(TunnelDns).records.get(tunnel)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
-        """They lower only the priority, since a hub without DNS is better than no hub."""
+        """Yield a check for each tunnel's name server.
+
+        A failure only lowers the node's priority, since a hub without DNS is better than no hub.
+        """
         for name in tunnel_names(services):
             yield Condition(
                 check="dns",
