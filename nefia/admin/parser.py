@@ -1,13 +1,14 @@
 """Turns a line into an `AdminRequest` with checked parameters, or into a `BadLine`.
 
-msgspec decodes nearly all lines in one step. A line that it rejects goes to `parse_carefully`,
+msgspec decodes and checks nearly all lines. A line that it rejects goes to `parse_carefully`,
 which accepts it after all or says what is wrong. No input makes `parse_request` raise.
 """
 
 from __future__ import annotations
 
 import json
-from functools import reduce
+from collections.abc import Callable
+from functools import cache, reduce
 from math import isfinite
 from operator import or_
 from typing import Any
@@ -16,7 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.actions.table import ACTIONS
+from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.parameters import (
     MAX_CONTAINERS,
     MAX_SEQ_CHARACTERS,
@@ -135,10 +136,30 @@ def _form_of_push(raw: dict[str, object]) -> type[Request[Any]]:
     return QueuePushMany
 
 
-_DECODERS = [
-    msgspec.json.Decoder(reduce(or_, map(wire_type, forms)), dec_hook=decode_custom).decode
-    for forms in ([*ACTIONS.values()], [QueuePushMany])
+@cache
+def _decoder_of(*forms: type[Request[Any]]) -> msgspec.json.Decoder[Any]:
+    any_form = reduce(or_, map(wire_type, forms))
+    return msgspec.json.Decoder(any_form, dec_hook=decode_custom)
+
+
+class _OnlyAction(Struct, gc=False):
+    action: str
+
+
+def _decode_other_action(line: bytes) -> Any:
+    """Make an action's decoder at its first use. Those of all actions would take a megabyte."""
+    name = msgspec.json.decode(line, type=_OnlyAction).action
+    if name not in ACTIONS:
+        raise InvalidArgument("unknown action")  # `parse_carefully` makes the client's error.
+    return _decoder_of(ACTIONS[name]).decode(line)
+
+
+_DECODERS: list[Callable[[bytes], Any]] = [
+    _decoder_of(*(ACTIONS[name] for name in COMMANDS)).decode,
+    _decoder_of(QueuePushMany).decode,
+    _decode_other_action,
 ]
-"""One decoder for nearly all lines, and one for the second form of a push."""
+"""The changes to tasks and sessions come first, since thousands of them may arrive in a second.
+A push of several tasks has the same `action` as a push of one, so it needs a decoder of its own."""
 
 _NOT_DECODED = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, InvalidArgument)
