@@ -14,12 +14,13 @@ from pathlib import Path
 from nefia.base.footprint import free_memory
 from nefia.base.linux import checked
 
-GUARD_NICENESS, DAEMON_NICENESS = -20, -15
+GUARD_NICENESS = -20
+DAEMON_NICENESS = -15
 """The daemon weighs as much as 28 ordinary processes. Clients can keep it busy, so the guard weighs
 three times as much."""
 OOM_SCORE = -900
-"""The OOM killer overlooks 90 % of the memory. A daemon that takes even more can still be killed,
-and goes before its smaller guard."""
+"""The OOM killer deducts 90 % of the machine's memory from the size of the process. A daemon that
+takes even more can still be killed, and goes before its smaller guard."""
 
 _OOM_SCORE = Path("/proc/self/oom_score_adj")
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4  # sys/mman.h
@@ -27,7 +28,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def protect_daemon() -> None:
-    """Do what the privileges allow, before any thread starts. An operator's own niceness stays."""
+    """Lower the niceness and the OOM score, as far as the privileges allow.
+
+    Call it before any thread starts. A value that the operator has set stays.
+    """
     with suppress(OSError):
         if not _niceness():
             set_niceness(DAEMON_NICENESS)
@@ -35,7 +39,7 @@ def protect_daemon() -> None:
 
 
 def set_niceness(niceness: int) -> None:
-    """Set that of this thread, and of its session if this process leads it. Raises OSError."""
+    """Set the niceness of this thread, and of a session that this process leads. Raises OSError."""
     os.setpriority(os.PRIO_PROCESS, 0, niceness)
     # With autogroups, niceness counts only within a session, and each service has its own
     # session: sched(7), "The autogroup feature".

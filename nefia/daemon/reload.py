@@ -53,7 +53,7 @@ class Reloader:
         """
         try:
             # With a large file or a hung disk, this can take longer than the lease.
-            reloaded, waiting = await trio.to_thread.run_sync(
+            reloaded, need_restart = await trio.to_thread.run_sync(
                 _read, running, abandon_on_cancel=True
             )
         except _NeedsRestart as error:
@@ -64,9 +64,9 @@ class Reloader:
             self.warning = ReloadFailed(error.message.splitlines())
             _log.error("configuration_not_reloaded", error=error.message)
             return None
-        self.warning = RestartNeeded(waiting) if waiting else None
-        if waiting:
-            _log.warning("restart_needed", keys=waiting)
+        self.warning = RestartNeeded(need_restart) if need_restart else None
+        if need_restart:
+            _log.warning("restart_needed", keys=need_restart)
         return reloaded
 
 
@@ -109,5 +109,5 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
         raise _NeedsRestart(why)
     # A first service of its kind needs a slow import, which would stall the leader's heartbeats.
     import_slow_modules(config.services)
-    waiting = differing(dict(values_of(config)), dict(values_of(found)))
-    return Reloaded(config, config_digests(config)), waiting
+    need_restart = differing(dict(values_of(config)), dict(values_of(found)))
+    return Reloaded(config, config_digests(config)), need_restart

@@ -21,7 +21,8 @@ from nefia.config import Config
 PULSES_PER_WATCHDOG = 3
 """How often the daemon feeds systemd's watchdog within one watchdog timeout."""
 
-M_MMAP_THRESHOLD, M_ARENA_MAX = -3, -8
+M_MMAP_THRESHOLD = -3
+M_ARENA_MAX = -8
 """The constants of malloc.h for mallopt(3)."""
 MAPPED_BYTES = 1 << 20
 """Buffers larger than this go back to the kernel when they are freed. By default glibc raises this
@@ -40,7 +41,8 @@ MIDDLE_COLLECTIONS = 10
 NO_FULL_COLLECTIONS = 1_000_000
 
 COLLECTION_SECONDS = 30.0
-"""Each refused dial leaves a cycle in Trio. `YOUNG_OBJECTS` of those would take megabytes."""
+"""Each refused dial leaves a cycle in Trio. Waiting until `YOUNG_OBJECTS` have piled up would
+cost megabytes, so the daemon also collects by the clock."""
 COLLECTIONS_PER_FREEZE = 20
 SMALL_STATE_BYTES = 4 << 20
 

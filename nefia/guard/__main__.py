@@ -141,8 +141,9 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
     _wait_until(
         has_lock, "another guard of this directory, or its watchdog, still runs", log, connection
     )
-    mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
-    # A cgroup counts the processes that exit too.
+    mark = guard_mark(state_dir)
+    group = recorded_cgroup(state_dir)
+    # A cgroup still counts a process that is exiting, so only a guard without one waits for exits.
     awaits_exits_until = time.monotonic() + (0 if group else EXIT_SECONDS)
 
     def leftovers_are_gone() -> bool:
@@ -180,7 +181,8 @@ def _wait_until(
     quiet_seconds: float = 0,
 ) -> None:
     """Poll `condition`. Raises PredecessorRemains on a timeout, or if the daemon has gone."""
-    began, has_warned = time.monotonic(), False
+    began = time.monotonic()
+    has_warned = False
     while not condition():
         waited = time.monotonic() - began
         if waited >= quiet_seconds and not has_warned:

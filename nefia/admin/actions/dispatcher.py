@@ -83,7 +83,8 @@ class Dispatcher:
 
     def propose(self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]) -> None:
         """Act as the admin server's `Proposer`."""
-        first, self._asked = self._asked, self._asked + len(requests)
+        first = self._asked
+        self._asked += len(requests)
         forward = partial(
             self._forward_in_order, requests, first, caller_user(), caller_key(), reply
         )
@@ -125,7 +126,10 @@ class Dispatcher:
         reply: Callable[[Answers], None],
         requests: list[AdminRequest],
     ) -> bool:
-        """Forward some of `batch`, unless later changes of their client have gone ahead."""
+        """Forward some of `batch`, unless later changes of their client have gone ahead.
+
+        `first` is the number of the batch's first change. Returns False if it is too late.
+        """
         if requests:
             number = first + next(n for n, each in enumerate(batch) if each is requests[0])
             if number < self._last_forwarded.get(client, 0):
@@ -137,7 +141,8 @@ class Dispatcher:
     def _propose_here(
         self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]
     ) -> None:
-        handlers, replica = self._handlers, self._node.replica
+        handlers = self._handlers
+        replica = self._node.replica
         proposed: list[AdminRequest] = []
         changes: list[tuple[Command, str]] = []
         for request in requests:
@@ -186,14 +191,16 @@ class Dispatcher:
         try:
             return await self._perform(request)
         except NotLeader as error:
-            if error.changed or not request.forward:  # The leader would not report a first part.
+            # If a part of the action is done already, the next leader's answer would leave it out.
+            if error.changed or not request.forward:
                 raise
         if ACTIONS[request.action].access is Access.READ:
             return await self._forward_read(request)
         return await self._forward_change(request)
 
     async def _perform(self, request: AdminRequest) -> JsonObject:
-        action, handlers = self.actions.get(request.action), self._handlers.get(request.action)
+        action = self.actions.get(request.action)
+        handlers = self._handlers.get(request.action)
         if action is None:
             raise TLSFailed(
                 f"{request.action} needs TLS, which is not enabled on this node",
