@@ -17,8 +17,8 @@ import sys
 IMPORTED_OBJECTS = 100_000
 """The garbage collector's threshold, which exceeds what any command's imports allocate.
 
-Those objects are never garbage. At the default of 700, collections take a seventh of the daemon's
-start-up time.
+Few of those objects are garbage. At the default of 700, collections would take a seventh of the
+imports' time. The daemon lives long, so it collects between its imports by itself.
 """
 
 

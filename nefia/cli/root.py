@@ -41,12 +41,15 @@ def root() -> None:
 @pass_setup
 def daemon(setup: Setup) -> int:
     """Run this node's daemon in the foreground. It logs to stderr."""
+    from nefia.base.footprint import import_in_stages, import_structlog_without_rich
     from nefia.config import require_config
-    from nefia.daemon.startup import finish_push
+    from nefia.daemon.startup import IMPORT_STAGES, finish_push
 
     _choose_log_format()
+    import_structlog_without_rich()
     finish_push(require_config(setup.config, os.environ))
     config = setup.load()
+    import_in_stages(IMPORT_STAGES)
     from nefia.daemon.main import start
 
     return start(config)

@@ -184,7 +184,8 @@ async def _require_no_peer_cluster(config: Config, store: FileStore) -> None:
 
         credentials = load_credentials(tls_files(cluster), cluster.node_id)
         network = TlsNetwork(network, prepare(credentials))
-    identity, incarnation = store.identity, secrets.token_hex(8)
+    identity = store.identity
+    incarnation = secrets.token_hex(8)
     me = LocalIdentity(
         identity.node_id, identity.instance_id, "", incarnation, cluster.advertise_addr
     )
@@ -282,7 +283,8 @@ class Daemon:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
         async with trio.open_nursery() as self._guard_nursery:
-            if promotion_file.exists(self._config.state_dir):  # Its hooks may be removed by now.
+            # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
+            if promotion_file.exists(self._config.state_dir):
                 self._guard = await self._guard_nursery.start(self._keep_guard)
             await self._open_guard()
             if self._guard is None:
@@ -348,7 +350,8 @@ class Daemon:
         from nefia.guard import NODE_ID
         from nefia.services.guard_client.client import open_guard
 
-        config, names = self._config, {NODE_ID: self._config.node_id}
+        config = self._config
+        names = {NODE_ID: self._config.node_id}
         async with open_guard(config.services, config.state_dir, self._clock, names) as guard:
             task_status.started(guard)
             await trio.sleep_forever()
@@ -493,13 +496,15 @@ class Daemon:
             node = await self._open_node(store)
             if self._http is not None:
                 self._http.meters.attach(node.replica)
-            node.annotate, node.resolver = self._annotate, self._resolver
+            node.annotate = self._annotate
+            node.resolver = self._resolver
             node.conditions.ignored = self._config.ignore_warnings
             node.conditions.add_source(self._conditions)
             freeze_objects()
             listeners = await self._listen()
             alert_actions = self._alerts.attach(node)
-            first_run, self._node = self._node is None, node
+            first_run = self._node is None
+            self._node = node
             provisioner = self._provisioner
             self._dispatcher = make_dispatcher(
                 node, self._lifetimes, self._requeuer, provisioner, alert_actions
@@ -635,7 +640,11 @@ class Daemon:
         await self._worker_socket.follow(self._config.worker_socket, self._sockets_nursery)
 
         def on_replaced() -> None:
-            """Failures count for one digest, so a late one would move the new services away."""
+            """Publish the new configuration's digests before its services start.
+
+            Failures are counted for a digest. Under the old digest, the failures of the old
+            services would move the new ones away.
+            """
             if self._node is not None:
                 self._node.drift_monitor.update(reloaded.alike)
             on_applied()
@@ -668,7 +677,8 @@ class Daemon:
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
         """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""
         _log.info("stopping", reason=reason)
-        node, self._unavailable = self._node, ShuttingDown("the daemon is shutting down")
+        node = self._node
+        self._unavailable = ShuttingDown("the daemon is shutting down")
         services_seconds = sum(map(planned_stop_seconds, self._config.services))
         if node is not None:  # A worker that a reload has removed may still be finishing its jobs.
             services_seconds = max(services_seconds, stop_seconds(node.services.status()))

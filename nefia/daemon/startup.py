@@ -6,6 +6,16 @@ import os
 import signal
 from pathlib import Path
 
+IMPORT_STAGES = (
+    "trio",
+    "nefia.node.node",
+    "nefia.services.factory",
+    "nefia.hub.service",
+    "nefia.hub.feature",
+    "nefia.daemon.main",
+)
+"""They divide the daemon's imports into parts of a few megabytes, for `import_in_stages`."""
+
 _deferred: list[int] = []
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from nefia.admin.actions.table import COMMANDS
 from nefia.base.errors import Permission
 from nefia.config import ClusterConfig, Config
 from nefia.daemon import daemon, main
@@ -61,6 +64,45 @@ def test_a_plain_daemon_imports_only_what_it_needs() -> None:
         "trio_websocket",
     }
     assert loaded & off == set()
+
+
+REPORTING_DAEMON = """
+import json, linecache, signal, sys
+from nefia import cli
+def report(*_):
+    from nefia.admin.parameters import wire_type
+    decodable = wire_type.cache_info().currsize
+    print(json.dumps([list(sys.modules), list(linecache.cache), decodable]), flush=True)
+signal.signal(signal.SIGUSR2, report)
+cli.main()
+"""
+
+
+@pytest.mark.slow
+def test_an_idle_daemon_keeps_nothing_large_that_it_does_not_use(tmp_path: Path) -> None:
+    (tmp_path / "nefia.yaml").touch()
+    options = ["--config", tmp_path / "nefia.yaml", "--state-dir", tmp_path]
+    argv = [sys.executable, "-c", REPORTING_DAEMON, "daemon", *options]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(argv, text=True, **pipes) as process:
+        try:
+            assert any("The daemon is ready" in line for line in process.stderr)
+            process.send_signal(signal.SIGUSR2)
+            modules, sources, decodable_actions = json.loads(process.stdout.readline())
+        finally:
+            process.kill()
+
+    assert {"structlog", "nefia.node.node"} <= set(modules)
+    libraries = {"rich", "pygments", "cryptography", "httpx2", "jinja2", "fido2", "apprise"}
+    parts = {"nefia.cli.cluster", "nefia.hub.commands", "nefia.portal", "nefia.provisioning"}
+    assert set(modules) & (libraries | parts) == set()
+    assert [name for name in sources if "nefia.raft." in name] == []
+    assert decodable_actions == len(COMMANDS) + 1  # A push has two forms.
+
+
+def test_rich_can_still_be_imported_after_structlog() -> None:
+    program = "from nefia.base import footprint; footprint.import_structlog_without_rich()"
+    assert "rich" in loaded_by(f"{program}; import rich")
 
 
 @pytest.mark.release
