@@ -95,10 +95,12 @@ def _checked(
     consistency = Consistency(counters.time_ms, counters.last_task, counters.last_token)
     keys: defaultdict[type[Record], set[object]] = defaultdict(set, {Counters: {()}})
     peers: list[TunnelPeer] = []
-    newest_event, last_expiry_ms = 0, 0
+    newest_event = 0
+    last_expiry_ms = 0
     for kind, record in records:
         record.check()
-        if type(record) is not Task:  # Their order shows it, without a set of a million numbers.
+        # Tasks must come in ascending order, which rules out duplicates without a huge set.
+        if type(record) is not Task:
             check_unique(record, keys[type(record)])
         match record:
             case Task():

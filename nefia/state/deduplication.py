@@ -134,7 +134,8 @@ class RequestCache:
         asked = fingerprint(command, as_format3=self.format3)
         delivery = command.delivery if isinstance(command, ClaimTasksV4) else UNNAMED
         request = Request(request_id, asked, now + REQUEST_MEMORY_MS, outcome, delivery)
-        number, self._next = self._next, self._next + 1
+        number = self._next
+        self._next += 1
         self.table.put(number, request, None)
         self._count(request)
         self._numbers[request_id] = number
@@ -203,8 +204,9 @@ class RequestCache:
         self.footprint_bytes -= footprint.of_outcome(request.outcome)
         del self._numbers[request.id]
         for task in _sharing(request):
-            if others := self._references.pop(task.number) - 1:
-                self._references[task.number] = others
+            remaining = self._references.pop(task.number) - 1
+            if remaining:
+                self._references[task.number] = remaining
             elif task.number in self._orphans:
                 self._orphans.remove(task.number)
                 self.footprint_bytes -= footprint.of_orphan(task)
@@ -213,6 +215,8 @@ class RequestCache:
 
 def _is_shared(first: Request, retry: ClaimTasks) -> bool:
     """Return True if `retry` may carry the answer to another connection than `first` did.
+
+    A *delivery* names one sending of a claim, on one client connection.
 
     A node that follows the leader through a failover repeats the claim for the same delivery.
     """

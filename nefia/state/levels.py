@@ -1,8 +1,8 @@
 """Lets a released record or command gain a field: `note: Annotated[str, Since(5)] = ""`.
 
-Such a field is left out of the encoding while it has its default, also where its struct is part of
-another. So bytes, digests and fingerprints stay those of the older release until the field is set,
-and only a value that sets it needs the newer feature level.
+Such a *later field* is left out of the encoding while it has its default, also where its struct is
+part of another. So bytes, digests and fingerprints stay those of the older release until the field
+is set, and only a value that sets it needs the newer feature level.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ def later_fields(kind: type[Struct]) -> dict[str, tuple[int, object]]:
         level = next((it.level for it in get_args(field.type) if isinstance(it, Since)), 0)
         if level < newest or (level and field.default is NODEFAULT):
             raise TypeError(f"the new fields of {kind.__name__} must come last and have defaults")
-        if newest := level:
+        newest = level
+        if level:
             later[field.name] = level, field.default
     return later
 
@@ -61,7 +62,8 @@ def trimmed(value: object) -> object:
         return [trimmed(item) for item in value]
     if not isinstance(value, Struct) or not has_grown(type(value)):
         return value
-    fields, config = [trimmed(item) for item in structs.astuple(value)], value.__struct_config__
+    fields = [trimmed(item) for item in structs.astuple(value)]
+    config = value.__struct_config__
     if not config.array_like:
         return type(value)(*fields)
     for name, (_, default) in reversed(later_fields(type(value)).items()):

@@ -326,7 +326,8 @@ class Machine:
             if self._queue.has_due_timer(now):  # A lease that runs out adds an error to its task.
                 self.budget.spare_bytes = 0
             self._nothing_overdue = self._expire(now)
-        command, request_id = change.command, change.request_id
+        command = change.command
+        request_id = change.request_id
         if type(command) is not PushTasks:
             self._queue.flush()
             self._nothing_overdue = self._nothing_overdue and command.ends_later
@@ -447,7 +448,8 @@ class Machine:
                 "conflict",
                 f"The snapshot is {ahead} epochs ahead, and members believe {MAX_EPOCHS_AHEAD}.",
             )
-        old, self._pending_restore = self._queue, None
+        old = self._queue
+        self._pending_restore = None
         if conflict := find_conflict(new.peers.values(), new.begin.time_ms):
             return Refusal("invalid_argument", f"{conflict} The restore has ended.")
         self.time_ms = max(self.time_ms, new.begin.time_ms)
@@ -458,7 +460,9 @@ class Machine:
         new.queue.retention_ms = old.retention_ms
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
-        self._sessions, self._queue, self._requests = new.sessions, new.queue, RequestCache(())
+        self._sessions = new.sessions
+        self._queue = new.queue
+        self._requests = RequestCache(())
         self._connect(self.budget.limit)
         self.budget.rebase_reserves()
         self.replaced += 1
@@ -620,7 +624,8 @@ class Machine:
         call.
         """
         index = self._queue.index
-        offers, index.offers = index.offers, {}
+        offers = index.offers
+        index.offers = {}
         return offers
 
     @property
@@ -668,10 +673,13 @@ class Machine:
         The call only takes references to blocks of records, which costs a millisecond for a million
         records. The iterator is lazy, and later changes do not affect it.
         """
-        tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
-        sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
+        tasks = self._queue.table.snapshot()
+        requests = self._requests.table.snapshot()
+        sessions = self._sessions.table.records
+        session_ids = list(self._sessions.ids)
         periods = self._queue.index.periods.records
-        events, event_numbers = self._history.table.records, self._history.numbers()
+        events = self._history.table.records
+        event_numbers = self._history.numbers()
         own: Iterator[Record] = chain(
             filter(None, (self._counters(), self.budget.limit)),
             self.statements.in_order(),

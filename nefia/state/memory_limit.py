@@ -228,7 +228,8 @@ class Budget:
 
     def remember(self, request_id: str, command: Command, outcome: Outcome, now: int) -> None:
         """Remember the outcome of an admitted change, unless no reserve is left for it."""
-        requests, limit = self._requests, self.limit
+        requests = self._requests
+        limit = self.limit
         before_bytes = requests.footprint_bytes
         if limit is None:
             requests.remember(request_id, command, outcome, now)

@@ -101,7 +101,8 @@ def steps(
 
     Its history is left out, because it belongs to another time or cluster. So are its request ids,
     whose changes may not have happened here. `level` is the cluster's feature level, and `rights`
-    are those of its rights that the restore keeps. Raises DataDamaged.
+    are the cluster's present access rights that the restore keeps (`tunnels.rights`). Raises
+    DataDamaged.
     """
     source = checked(records)
     _, counters = next(source)
@@ -127,7 +128,10 @@ def steps(
         each for each in merged if isinstance(each, PeerProfile | TunnelDefaults | TunnelAccess)
     ]
     needs_level_3 = level >= 3 or bool(disabled) or not _valid_at_level_2(peers)
-    for first in range(0, max(len(peers), len(disabled), needs_level_3), MAX_PART_PEERS):
+    count = max(len(peers), len(disabled))
+    if needs_level_3:
+        count = max(count, 1)  # At least one part, even if it is empty.
+    for first in range(0, count, MAX_PART_PEERS):
         some = slice(first, first + MAX_PART_PEERS)
         if needs_level_3:
             yield RestoreTunnelPeersV3(
@@ -157,7 +161,8 @@ def _by_size(records: Iterable[Record]) -> Iterator[list[Record]]:
     for record in records:
         if size_bytes >= PART_BYTES or len(part) >= MAX_PART_PEERS:
             yield part
-            part, size_bytes = [], 0
+            part = []
+            size_bytes = 0
         part.append(record)
         size_bytes += len(_pack(record))
     yield part
@@ -193,7 +198,10 @@ def _parts(
                 continue
         if size_bytes >= PART_BYTES or len(tasks) + len(periods) >= MAX_PART_TASKS:
             yield sessions, tasks, periods
-            sessions, tasks, periods, size_bytes = [], [], [], 0
+            sessions = []
+            tasks = []
+            periods = []
+            size_bytes = 0
     if sessions or tasks or periods:
         yield sessions, tasks, periods
 
@@ -251,7 +259,8 @@ class PendingRestore:
             self._peers_networks += len(peer.allowed_ips)
         most = MAX_NETWORKS_TO_REMOVE
         if isinstance(part, RestoreTunnelPeersV3):
-            most, self.level = MAX_RESTORED_NETWORKS, part.level
+            most = MAX_RESTORED_NETWORKS
+            self.level = part.level
             for key in part.disabled:
                 key.check()
             self.disabled.update(part.disabled)

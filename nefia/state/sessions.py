@@ -126,7 +126,8 @@ class Sessions:
         following = next(self._by_expiry.irange((now + 1, ""), inclusive=(True, True)), None)
         times = [] if following is None else [following[0]]
         if self._by_expiry and (first_ms := self._by_expiry[0][0]) <= now:
-            times.append(first_ms + -first_ms % gc_ms)
+            until_collection_ms = -first_ms % gc_ms
+            times.append(first_ms + until_collection_ms)
         return min(times, default=None)
 
     # Reading.
@@ -140,7 +141,8 @@ class Sessions:
             return Refusal("not_found", f'There is no session "{prefix}".')
         following = self.ids.irange(prefix, inclusive=(True, True))
         matching = self._alive(takewhile(lambda found: found.startswith(prefix), following), now)
-        first, second = next(matching, None), next(matching, None)
+        first = next(matching, None)
+        second = next(matching, None)
         if first is None:
             return Refusal("not_found", f'There is no session "{prefix}".')
         if second is not None:

@@ -70,7 +70,8 @@ def _plain(value: object) -> object:
             return str(value)
         case str() if not value.isascii():
             data = value.encode(errors="surrogatepass")
-            return msgspec.Raw(_pack(" " * len(data))[: -len(data)] + data)
+            string_header = _pack(" " * len(data))[: -len(data)]
+            return msgspec.Raw(string_header + data)
         case tuple() | list():
             return [_plain(item) for item in value]
         case dict():
@@ -101,7 +102,8 @@ def hash_sum(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     if not present:
         return 0
     begun = blake2b(type(present[0]).__name__.encode(), digest_size=DIGEST_BYTES)
-    total, pack = 0, packer(type(present[0]))
+    total = 0
+    pack = packer(type(present[0]))
     for record in present:
         try:
             encoded = pack(record)

@@ -122,7 +122,8 @@ def json_text(label: str, text: bytes, limit_bytes: int) -> None:
     at_most(label, len(text), limit_bytes)
     try:
         _skip_json(text)
-        text.isascii() or text.decode()
+        if not text.isascii():
+            text.decode()
     except (msgspec.MsgspecError, ValueError, RecursionError):
         try:
             # Unlike msgspec, it accepts lone surrogates. Integers stay text, because each
@@ -133,7 +134,7 @@ def json_text(label: str, text: bytes, limit_bytes: int) -> None:
 
 
 def json_depth(label: str, text: bytes) -> None:
-    """Check the nesting depth of stored JSON. That of a request is checked when it is read.
+    """Check the nesting depth of stored JSON. A request's depth is checked when it is read.
 
     Call this before `json_text`, since the depth at which a parser gives up depends on the Python.
     """
@@ -149,7 +150,8 @@ def between(label: str, value: int, low: int, high: int) -> None:
 
 def lasts(label: str, value_ms: int, low_ms: int, high_ms: int) -> None:
     if not low_ms <= value_ms <= high_ms:
-        low, high = format_duration(low_ms / SECOND_MS), format_duration(high_ms / SECOND_MS)
+        low = format_duration(low_ms / SECOND_MS)
+        high = format_duration(high_ms / SECOND_MS)
         raise InvalidArgument(f'"{label}" must be from {low} to {high}.')
 
 

@@ -1,5 +1,7 @@
 """Converts between what an event says and the `detail` in which the history stores it.
 
+A `Happening` is an event's code with its data, such as that a node has moved, and to which address.
+
 From `CODED_LEVEL` on, the detail is the JSON of a `Happening`, and its sentence is made where it is
 shown. Below that level it is the sentence, which members of earlier versions show as it is. Every
 member stores the text that the leader proposed, so all have the same digest either way.
@@ -29,7 +31,10 @@ CODED_LEVEL = 4
 
 
 def encode_detail(what: Happening, level: int, max_characters: int | None = None) -> str:
-    """Return the detail for members of this feature level. Too much data is cut as a sentence."""
+    """Return the detail for members of this feature level.
+
+    If the JSON would be too long, the detail is the sentence, shortened to fit.
+    """
     coded = msgspec.json.encode(what).decode()
     if level >= CODED_LEVEL and len(coded) <= (max_characters or MAX_CODED_CHARACTERS):
         return coded
@@ -58,7 +63,7 @@ def detail_decoder() -> msgspec.json.Decoder[Happening]:
 
 
 def what_happened(event: Event) -> Happening:
-    """A condition that has an event of its own appears as that event."""
+    """Decode an event. If a condition's beginning or end wraps another event, return that event."""
     what = decode_detail(event.kind, event.node_id, event.detail, event.reason, event.asked_by)
     return what.event if isinstance(what, ConditionChange) and what.event else what
 

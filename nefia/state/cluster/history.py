@@ -129,7 +129,8 @@ def _detail(configuration: Configuration) -> str:
     if note.kind == MOVED and (moved := configuration.get(note.node_id)):
         what: Happening = Moved(moved.address)
     else:
-        voters, learners = configuration.voters, configuration.ids - configuration.voters
+        voters = configuration.voters
+        learners = configuration.ids - configuration.voters
         kind = _OF_MEMBERS.get(note.kind, MembersChanged)
         what = kind(tuple(sorted(voters)), tuple(sorted(learners)))
     return encode_detail(what, configuration.features if what.code() else 0)

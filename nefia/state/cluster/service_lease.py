@@ -1,4 +1,12 @@
-"""The replicated record of who runs the services, and the values they leave to the next leader."""
+"""The replicated record of who runs the services, and the values they leave to the next leader.
+
+A *tenure* is one period in which a leader may run the services. A new leader normally waits until
+its predecessor's lease must have run out. This record can spare it the wait in two ways:
+
+* The predecessor has *released* its tenure, after it stopped all services.
+* The tenure has a *commitment*: the hash of a secret, which the predecessor's guard reveals as
+  proof that the services have stopped (`base.commitment`).
+"""
 
 from __future__ import annotations
 
@@ -45,7 +53,10 @@ class ServiceLease:
         return memory.time_ms if memory else 0
 
     def is_released_for(self, term: int) -> bool:
-        """Return True if the leader of `term` need not wait. Call it as `commitment_for` says."""
+        """Return True if the leader of `term` need not wait.
+
+        Call it only after an entry of that term is applied, like `commitment_for`.
+        """
         return not self.held and epoch_of(term) == epoch_of(self.term)
 
     def commitment_for(self, term: int) -> str:
@@ -73,7 +84,8 @@ class ServiceLease:
     def remember(self, command: Remember, now: int) -> Outcome:
         key = command.service, command.key
         is_own = command.service.startswith(OWN_PREFIX)
-        self.own_changes += is_own
+        if is_own:
+            self.own_changes += 1
         most = MAX_MEMORIES + (RESERVED_MEMORIES if is_own else 0)
         is_new = command.value and key not in self.table.records
         if is_new and len(self.table.records) >= most:

@@ -1,7 +1,8 @@
-"""The newest signed statement of each kind: the pushed configuration, and the cluster's CA.
+"""Stores the newest signed statement of each kind: the pushed configuration, and the cluster's CA.
 
-The state only orders them. Each node verifies the signature before it acts (`provisioning`),
-because the trusted key is in its own files. Restoring a snapshot leaves them as they are.
+A *statement* is a versioned instruction to all nodes, signed with the operator's key. The state
+checks only that versions rise. Each node verifies the signature before it acts (`provisioning`),
+because the trusted key is in the node's own files. Restoring a snapshot changes no statement.
 """
 
 from __future__ import annotations

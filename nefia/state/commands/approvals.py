@@ -1,4 +1,10 @@
-"""Commands that keep the provider's approval from lasting forever (`state.tunnels.approvals`)."""
+"""Commands that keep an OpenID provider's approval of a person from lasting forever.
+
+Somebody who has left the company must lose the VPN, even if nefia cannot ask the provider about
+them. So a person about whom it cannot ask is marked as *unchecked*, and has to sign in again before
+a deadline. A device can also have a *lifetime*: it expires unless its person's sign-ins renew it.
+`state.tunnels.approvals` applies the commands.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +20,14 @@ MAX_APPROVALS_AT_ONCE = 200
 
 
 class MarkUnchecked(Command, frozen=True, tag=170):
-    """Start the time in which these people have to sign in. One that runs already goes on."""
+    """Start the time within which these people have to sign in, unless it is running already."""
 
     action = "mark_unchecked"
     level = 6
 
     people: tuple[Identity, ...]
     has_signed_in: bool = False
-    """They have just signed in without a token, which restarts that time."""
+    """The people have just signed in without getting a refresh token, which restarts their time."""
 
     def check(self) -> None:
         _check_people(self.people)
@@ -32,7 +38,7 @@ class MarkUnchecked(Command, frozen=True, tag=170):
 
 
 class ClearUnchecked(Command, frozen=True, tag=171):
-    """End that time, because the provider has answered or the people have no access to lose."""
+    """Undo `MarkUnchecked`: the provider has answered, or the people have no access to lose."""
 
     action = "clear_unchecked"
     level = 6
@@ -48,7 +54,7 @@ class ClearUnchecked(Command, frozen=True, tag=171):
 
 
 class StartLifetimes(Command, frozen=True, tag=172):
-    """Give an expiry to those of these devices that a sign-in would renew, and that have none."""
+    """Give each device an expiry, if it has none and its person's sign-ins would renew it."""
 
     action = "start_lifetimes"
     level = 6
@@ -70,7 +76,7 @@ class StartLifetimes(Command, frozen=True, tag=172):
 
 
 class ShortenLifetimes(StartLifetimes, frozen=True, tag=174):
-    """Let those of these devices that a sign-in would renew expire within `lifetime_ms`."""
+    """Bring each device's expiry forward to `lifetime_ms` from now, if sign-ins renew it."""
 
     action = "shorten_lifetimes"
     level = 8
@@ -98,7 +104,7 @@ class MovePerson(Command, frozen=True, tag=173):
     old: Identity
     new: Identity
     name: str
-    """It is used if the person has no record yet."""
+    """The person's name, which is used only if the person has no record yet."""
 
     def check(self) -> None:
         _check_people((self.old, self.new))

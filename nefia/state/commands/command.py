@@ -1,4 +1,10 @@
-"""The base classes of commands."""
+"""The base classes of commands, which are the changes that log entries carry.
+
+A client may repeat a request under the same request id. The state recognizes the repetition by a
+*fingerprint*, a hash of the command's `action` and `content` (`state.deduplication`).
+
+A *later field* is a field that was added after its command had been released (`state.levels`).
+"""
 
 from __future__ import annotations
 
@@ -41,7 +47,7 @@ class Command(CommandPart, frozen=True):
 
     @property
     def needed_level(self) -> int:
-        """`level`, or that of a later field which this command sets."""
+        """The command's `level`, or the higher level of a later field that is set."""
         return max(self.level, level_of_fields(self))
 
     def content(self) -> object:
@@ -61,15 +67,21 @@ class Command(CommandPart, frozen=True):
 
 @cache
 def _asked(kind: type[Command]) -> Callable[[Command], object]:
+    """Build the function that returns `Command.content` for commands of this class."""
     later = later_fields(kind)
     names = [name for name in kind.__struct_fields__ if name not in {*kind.may_differ, *later}]
     released: Callable[[Command], object] = attrgetter(*names) if names else lambda _: ()
 
     def with_later(command: Command) -> object:
-        """An unset later field changes nothing: an upgrade can end between two attempts."""
-        asked = ((name, getattr(command, name)) for name in later if name not in kind.may_differ)
-        given = tuple([(name, value) for name, value in asked if value != later[name][1]])
-        return trimmed((released(command), given) if given else released(command))
+        """Leave out unset later fields, so that a retry after an upgrade has the same content."""
+        given = []
+        for name, (_level, default) in later.items():
+            value = getattr(command, name)
+            if name not in kind.may_differ and value != default:
+                given.append((name, value))
+        if not given:
+            return trimmed(released(command))
+        return trimmed((released(command), tuple(given)))
 
     return with_later if has_grown(kind) else released
 

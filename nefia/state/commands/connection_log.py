@@ -1,4 +1,7 @@
-"""The commands that switch the connection log on and off, and erase a part of it."""
+"""The commands that switch the connection log on and off, and erase a part of it.
+
+The log says which device was connected to the VPN, and when (`state.tunnels.connection_log`).
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,11 @@ class SetLogRetention(Command, frozen=True, tag=190):
 
 
 class SetLogRetentionV7(SetLogRetention, frozen=True, tag=243):
-    """`SetLogRetention` that is refused while it would bring overdue entries back."""
+    """`SetLogRetention` from feature level 7 on.
+
+    Expired entries are deleted in batches. A longer retention is refused until the last of them is
+    gone, because it would make them visible again.
+    """
 
     level = 7
 

@@ -1,4 +1,8 @@
-"""Commands for passkeys (`state.tunnels.passkeys`). The leader has verified the signatures."""
+"""Commands for the passkeys (WebAuthn) with which administrators sign in to the portal.
+
+The leader verifies the signatures before it proposes a command. `state.tunnels.passkeys` applies
+it. A sign-in is stored as a *grant*, so a command that signs somebody in carries an `AddGrant`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from nefia.state.validation import between
 
 
 class AddPasskey(Command, frozen=True, tag=150):
-    """Store a passkey, and use up the link that allows it for `sign_in`."""
+    """Store a passkey and sign its holder in. This uses up the one-time link in `sign_in.by`."""
 
     action = "add_passkey"
     level = 5
@@ -47,9 +51,9 @@ class RevokePasskeys(Command, frozen=True, tag=152):
     level = 5
 
     who: str
-    """The id of one, or their holder's id or name."""
+    """The id of one passkey, or the id or name of a person whose passkeys are all deleted."""
     by: str = ""
-    """The hash of the sign-in that asks."""
+    """The hash of the administrator's sign-in, if the request comes from the portal."""
 
     def check(self) -> None:
         RevokeGrants(self.who, by=self.by).check()

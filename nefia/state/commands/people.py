@@ -1,4 +1,9 @@
-"""Commands for people (`state.tunnels.people`). `by` is the hash of the sign-in that asks."""
+"""Commands for the people who own VPN devices. `state.tunnels.people` applies them.
+
+Two parties decide about a person: administrators, and the OpenID provider at which the person signs
+in. If an administrator asks through the portal, a command's `by` is the hash of their sign-in. The
+command is refused if that sign-in has ended meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ class ChangePerson(Command, frozen=True, tag=100):
 
     identity: Identity
     name: str
-    """It is used if the person has no record yet."""
+    """The person's name, which is used only if the person has no record yet."""
     group: str = ""
     lifetime_ms: int = 0
     device_limit: int | None = None
@@ -56,7 +61,7 @@ class VouchForPerson(Command, frozen=True, tag=101):
     group: str | None
     """The group that the claims give, or None if the person is refused."""
     claims: tuple[str, ...] = ()
-    """They replace those of the person's sign-ins."""
+    """The person's present claims, which replace the claims stored with their sign-ins."""
     is_unmapped: Annotated[bool, Since(6)] = False
     """See `Person.is_unmapped`."""
 
@@ -79,9 +84,9 @@ class AssignDevice(Command, frozen=True, tag=102):
     identity: Identity | None
     by: str = ""
     copies_nothing: Annotated[bool, Since(6)] = False
-    """The device does not keep a group that it had from its former person."""
+    """If True, the device does not keep a group that it had from its former person."""
     is_same_human: Annotated[bool, Since(6)] = False
-    """The former person was only a name for the new one, and so has not kept a copy of the key."""
+    """True if both identities are one human, so the handover leaves nobody else with the key."""
 
     def check(self) -> None:
         not_empty("service", self.service)

@@ -1,4 +1,8 @@
-"""The commands for sealed secrets."""
+"""The commands for secrets that the next leader needs, such as a refresh token.
+
+The log holds them only *sealed*: encrypted with a key that derives from the hub's private key. When
+the hub gets a new key, the leader seals them again.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ class StoreSecret(Command, frozen=True, tag=110):
 
 
 class NewSeal(CommandPart, frozen=True):
-    """One secret, as a former key of the hub and as its present key seal it."""
+    """One secret, sealed with the hub's former key (`old`) and with its present key (`new`)."""
 
     name: str
     old: bytes
@@ -31,13 +35,16 @@ class NewSeal(CommandPart, frozen=True):
 
 
 class Reseal(Command, frozen=True, tag=200):
-    """Replace each sealed value that is still `old`. One that has changed meanwhile stays."""
+    """Replace each sealed value that is still `old`. A value that has changed meanwhile stays."""
 
     action = "reseal"
     level = 6
 
     service: str
-    """The names are public keys of this tunnel's peers. If it is "", they name `SealedSecret`s."""
+    """The tunnel whose preshared keys these are. Each seal's name is then a peer's public key.
+
+    If it is "", each seal names a `SealedSecret` instead.
+    """
     seals: tuple[NewSeal, ...]
 
     def check(self) -> None:

@@ -1,4 +1,10 @@
-"""Commands for the peers of tunnels (`state.tunnels.peers`)."""
+"""Commands for the peers of tunnels (`state.tunnels.peers`).
+
+A command must apply in the same way forever, since old logs are replayed. So new behaviour gets a
+subclass, such as `AddTunnelPeerV4`, whose suffix is the feature level that it needs. In all
+commands, `service` is the tunnel's name. "The leader's file" is the tunnel's WireGuard file on the
+leader, which the state machine cannot read.
+"""
 
 from __future__ import annotations
 
@@ -202,11 +208,12 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     reusable: tuple[str, ...] = ()
     """Addresses of long-removed peers, for an IP version that has no unused one left."""
     renames: Annotated[bool, Since(5)] = False
-    """The peer with this key gets `name`. Otherwise another name is taken for a mistake."""
+    """If True, the peer with this key gets `name`. If False, a different name is refused."""
     copies_nothing: Annotated[bool, Since(6)] = False
-    """A person's device follows `group_sources`, and a deleted group is as if never set."""
+    """If True, a person's group is never copied to their device (`tunnels.group_sources`), and
+    unsetting the device's group is as if it had never been set."""
     renews: Annotated[bool, Since(6)] = False
-    """Its person's sign-ins move its expiry again. It gets `default_lifetime_ms`, if any."""
+    """If True, sign-ins renew the peer again. It gets `default_lifetime_ms`, if that is set."""
 
     def check(self) -> None:
         AddTunnelPeer.check(self)
@@ -223,16 +230,20 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
 
     @property
     def needed_level(self) -> int:
-        """An older node cannot unset a later field either."""
+        """Unsetting a field needs the same feature level as setting it."""
         later = later_fields(type(self))
         return max(
             [super().needed_level, *(later[name][0] for name in self.unset if name in later)]
         )
 
     def content(self) -> object:
-        """Without a profile, it is that of level 3: an upgrade can end between two attempts."""
-        asked, profile = Command.content(self), (self.owner, self.group, self.client, self.unset)
-        return asked if profile == ("", "", ClientSettings(), ()) else (asked, trimmed(profile))
+        """Leave out an empty profile, so that a retry matches a first attempt made at level 3."""
+        asked = Command.content(self)
+        profile = (self.owner, self.group, self.client, self.unset)
+        empty_profile = ("", "", ClientSettings(), ())
+        if profile == empty_profile:
+            return asked
+        return asked, trimmed(profile)
 
 
 class RemoveTunnelPeerV4(RemoveTunnelPeer, frozen=True, tag=71):

@@ -89,7 +89,7 @@ _PERIOD_IN_KEY = re.compile(r"@([0-9]{10}|[0-9]{4}-(W[0-9]{2}|[0-9]{2}(-[0-9]{2}
 
 
 def is_scheduled(task: Task) -> bool:
-    """Return whether the key is one of `queue push --period`. Only some have a `Period` too."""
+    """Tell by its key whether a task is from `queue push --period`. It may lack a `Period`."""
     if "@" not in task.key or task.queue.startswith(OWN_QUEUE_PREFIX):
         return False
     return _PERIOD_IN_KEY.search(task.key) is not None
@@ -140,8 +140,8 @@ class TaskIndex:
         self._groups: dict[tuple[str, str], tuple[Bucket, ...]] = {}
         """The buckets of a task, by its queue and host. The first is that of its queue."""
         self._key_ranks: dict[tuple[str, str], tuple[bool, int]] = {}
-        """While tasks are inserted, it ranks the holders of each key: unfinished, then finished
-        last."""
+        """While tasks are inserted, the rank of each key's holder. Of several tasks with one key,
+        the unfinished task holds it, or else the task that finished last."""
         self.insert(tasks)
         self.finish_insert()
 
@@ -150,9 +150,10 @@ class TaskIndex:
         for task in tasks:
             self.count(task.queue, task.size_bytes)
             if task.key:
-                name, end = (task.queue, task.key), (not task.is_finished, task.finished_ms)
-                if end > self._key_ranks.get(name, (False, -1)):
-                    self._key_ranks[name] = end
+                name = (task.queue, task.key)
+                rank = (not task.is_finished, task.finished_ms)
+                if rank > self._key_ranks.get(name, (False, -1)):
+                    self._key_ranks[name] = rank
                     self.by_key[name] = task.number
         for start in range(0, len(tasks), MAX_GROUPED_TASKS):
             for group, bits in self._grouped(tasks[start : start + MAX_GROUPED_TASKS]).items():
@@ -205,7 +206,8 @@ class TaskIndex:
             if new.error or old.error:
                 self.content_bytes += footprint.of_text(new.error) - footprint.of_text(old.error)
         buckets = self._groups[old.queue, old.host]
-        old_stage, new_stage = self.stage_of(old), self.stage_of(new)
+        old_stage = self.stage_of(old)
+        new_stage = self.stage_of(new)
         event = _EVENTS.get((old_stage, new_stage))
         if event is not None and new.attempt >= old.attempt:  # A release lowers `attempt`.
             buckets[0].counter.add(event, new.updated_ms, 1)
@@ -230,12 +232,14 @@ class TaskIndex:
         name = (task.queue, task.key)
         if task.key and self.by_key.get(name) == task.number:
             del self.by_key[name]
-        stage, buckets = self.stage_of(task), self._groups[task.queue, task.host]
+        stage = self.stage_of(task)
+        buckets = self._groups[task.queue, task.host]
         if stage != READY:
             self._cancel_timer(task, stage, buckets)
         if task.key and self.periods.records.get(task.number):
             self.periods.remove(task.number)
-        block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
+        block = task.number >> BLOCK_SHIFT
+        bit = BITS[task.number & BLOCK_MASK]
         for (queue, host), bucket in zip(filters(task.queue, task.host), buckets, strict=True):
             bucket.remove(stage, (-task.priority, task.queue), block, bit)
             if not bucket.at(stage) and bucket.is_empty and (queue, host) != (ANY, ANY):
@@ -267,7 +271,8 @@ class TaskIndex:
             if task.key:
                 self.senders.add(task)
                 self._count_scheduled(task, 1)
-            number, stage = task.number, _STAGE[task.state]
+            number = task.number
+            stage = _STAGE[task.state]
             if stage == READY and task.run_at_ms >= ready_ms:  # Earlier tasks are all ready.
                 stage = self.stage_of(task)
             group = task.queue, task.host, stage, task.priority, number >> BLOCK_SHIFT
@@ -288,7 +293,8 @@ class TaskIndex:
     def _move(self, task: Task, old: int, new: int, buckets: tuple[Bucket, ...]) -> None:
         if new in OFFERED:
             self.offers[task.queue, task.host] = None
-        block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
+        block = task.number >> BLOCK_SHIFT
+        bit = BITS[task.number & BLOCK_MASK]
         lane = -task.priority, task.queue
         for bucket in buckets:
             if READY in (old, new):
@@ -363,7 +369,8 @@ class TaskIndex:
         if not self.everything.at(DEAD):
             return
         for (queue, host), bucket in self._buckets.items():
-            dead, done = bucket.at(DEAD), bucket.at(DONE)
+            dead = bucket.at(DEAD)
+            done = bucket.at(DONE)
             if dead and ANY not in (queue, host) and not queue.startswith(OWN_QUEUE_PREFIX):
                 yield dead.last(), done.last() if done and done.last() > dead.last() else None
 
@@ -490,8 +497,10 @@ def next_to_claim(among: Sequence[ReadyTasks], rotation: int) -> int | None:
     orders = [ready.order for ready in among if ready.by_lane]
     if not orders:
         return None
-    worse = (min([order[0][0] for order in orders]) + 1, "")
-    counts = [order.bisect_left(worse) for order in orders]
+    # The lanes of the highest priority come first in each order. `rotation` picks among them.
+    best_rank = min([order[0][0] for order in orders])
+    first_worse_lane = (best_rank + 1, "")
+    counts = [order.bisect_left(first_worse_lane) for order in orders]
     rotation %= sum(counts)
     while rotation >= counts[0]:
         rotation -= counts.pop(0)
@@ -557,7 +566,8 @@ class NumberSet:
 
     def above(self, number: int) -> Iterator[int]:
         """Yield the numbers above `number` in order. The set must not change meanwhile."""
-        block, position = (number + 1) >> BLOCK_SHIFT, (number + 1) & BLOCK_MASK
+        block = (number + 1) >> BLOCK_SHIFT
+        position = (number + 1) & BLOCK_MASK
         start = bisect_left(self._order, block)
         if start < len(self._order) and self._order[start] == block:
             yield from _numbers(block, self._blocks[block] >> position << position)

@@ -1,6 +1,7 @@
-"""Reads from the tasks how each scheduled job fares.
+"""Finds each scheduled job's last success, and the runs that no worker has picked up.
 
-A *job* is a queue and a host that have tasks from `nefia queue push --period`.
+A nightly backup, for example, gets one task a day from `nefia queue push --period`. A *job* is a
+queue and a host that have such tasks, and a *period* is the time for which one task stands.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ class Backlog:
     task: int
     """The number of the oldest task that is ready."""
     periods: int
-    """How many have not run, at least. That includes those that `--only-newest` has replaced."""
+    """A lower bound of the missed periods, including any that `--only-newest` has cancelled."""
     since_ms: int
-    """When the first became ready, or the end of the job's last run if that is later."""
+    """When the first missed task became ready, or when the job last ran if that is later."""
 
 
 @frozen
@@ -40,7 +41,7 @@ class Job:
 
 
 def scheduled_jobs(tasks: Queue) -> Iterator[Job]:
-    """The cost grows with the number of jobs, but not with that of their tasks."""
+    """Yield all jobs. The cost grows with the number of jobs, not with the number of tasks."""
     for queue, host in tasks.index.scheduled:
         bucket = tasks.index.bucket(queue, host or NO_HOST)
         done = bucket.at(DONE)
@@ -55,11 +56,13 @@ def _backlog(tasks: Queue, queue: str, bucket: Bucket) -> Backlog | None:
     ready = [*filter(is_scheduled, read(READY, after=0))]
     if not ready or bucket.at(LEASED):
         return None
-    runs = [tasks.table[bucket.at(stage).last()] for stage in (DONE, DEAD) if bucket.at(stage)]
-    cancelled = read(CANCELLED, after=max((each.number for each in runs), default=0))
+    finished = [bucket.at(DONE), bucket.at(DEAD)]
+    last_runs = [tasks.table[numbers.last()] for numbers in finished if numbers]
+    last_run_number = max((each.number for each in last_runs), default=0)
+    cancelled = read(CANCELLED, after=last_run_number)
     missed = [each for each in cancelled if each.error == REPLACED] + ready
     leased = tasks.index.bucket(queue, ANY).at(LEASED)
     if leased and leased.last() < missed[0].number:
         return None  # A worker is busy with the earlier tasks of other hosts.
-    since_ms = max([missed[0].run_at_ms, *(each.finished_ms for each in runs)])
+    since_ms = max([missed[0].run_at_ms, *(each.finished_ms for each in last_runs)])
     return Backlog(ready[0].number, len(missed), since_ms)

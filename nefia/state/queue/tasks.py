@@ -203,7 +203,9 @@ class Queue:
 
     def push(self, command: commands.PushTasks, now: int) -> Outcome:
         """Add all tasks or none. The caller must `flush` before anything but another push."""
-        tasks, added_bytes, has_keys = command.tasks, 0, False
+        tasks = command.tasks
+        added_bytes = 0
+        has_keys = False
         for new in tasks:
             added_bytes += RECORD_OVERHEAD_BYTES + len(new.payload)
             if new.key:
@@ -239,14 +241,15 @@ class Queue:
     def _outdated(self, schedule: str, newest: Sequence[Task]) -> list[Task]:
         """Return the tasks of earlier periods that wait for their first attempt.
 
-        One that waits for another attempt stays. Otherwise a job that always fails might never be
-        dead, and nobody would be told.
+        A task that waits for another attempt stays. Otherwise a job that always fails might never
+        be dead, and nobody would be told.
         """
         newest_keys = {task.host: task.key for task in newest}
         numbers = self.index.numbers_after(0, newest[0].queue, PENDING, "")
         outdated = []
         for number in islice(numbers, MAX_SWEPT_TASKS):
-            task, period = self.table[number], self.index.periods.records.get(number)
+            task = self.table[number]
+            period = self.index.periods.records.get(number)
             is_of_schedule = period is not None and period.schedule == schedule
             if is_of_schedule and not task.token and task.key < newest_keys.get(task.host, ""):
                 outdated.append(task)
@@ -258,7 +261,8 @@ class Queue:
     def tasks_of_event(self, command: commands.PushBeaconEvent, now: int) -> tuple[NewTask, ...]:
         """Return the event's tasks with the keys that name their sender.
 
-        A key that a task holds as it is stays: that event was first sent below feature level 6.
+        If a task already holds the plain key, the event was first sent below feature level 6. The
+        key then stays plain, so that the repetition is recognized.
         """
         return tuple(
             new
@@ -499,7 +503,8 @@ class Queue:
 
     def _matching(self, command: commands.SweepTasks) -> tuple[list[Task], str | None]:
         """Return the tasks of one step of a sweep, and the cursor if more follow."""
-        after, state = task_number(command.cursor) or 0, TaskState(command.state)
+        after = task_number(command.cursor) or 0
+        state = TaskState(command.state)
         numbers = self.index.numbers_after(after, command.queue, state, command.host)
         tasks: list[Task] = []
         left = MAX_SWEPT_TASKS
@@ -529,7 +534,8 @@ class Queue:
         It handles a bounded number of each. Returns True if none are left overdue.
         """
         timers = self.index.timers
-        is_done, left = False, MAX_EXPIRIES_PER_APPLY
+        is_done = False
+        left = MAX_EXPIRIES_PER_APPLY
         while left > 0:
             if not timers or timer_ms(timer := timers[0]) > now:
                 self.index.ready_before = (now + 1, 0)  # It never decreases.
@@ -592,10 +598,8 @@ class Queue:
         """End an expired lease. The attempt counts. The token stays, to answer a late worker."""
         error = lease_expiry(task.worker)
         if task.attempt >= task.max_attempts:
-            end = DEAD
-            self._replace(
-                task, replace(task, state=end, error=error, updated_ms=now, finished_ms=now)
-            )
+            dead = replace(task, state=DEAD, error=error, updated_ms=now, finished_ms=now)
+            self._replace(task, dead)
         else:
             waiting = replace(task, state=PENDING, error=error, updated_ms=now)
             self._replace(task, waiting)
@@ -617,7 +621,8 @@ class Queue:
 
     def stats(self, queue: str) -> QueueStats:
         bucket = self.index.bucket(queue, "")
-        ready, delayed = bucket.at(READY), bucket.at(DELAYED)
+        ready = bucket.at(READY)
+        delayed = bucket.at(DELAYED)
         oldest = [stage.first() for stage in (ready, delayed) if stage]
         return QueueStats(
             **{state.value: bucket.count(state) for state in TaskState},

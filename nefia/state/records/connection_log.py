@@ -43,11 +43,11 @@ class LoggedConnection(TunnelRecord, frozen=True):
     """Both are seconds of wall-clock time since 1970, as in `PeerSighting`."""
     began_ms: int
     seen_ms: int
-    """The cluster time of the first and the last sighting. The bounds go by these two, so that a
-    leader with a wrong wall clock cannot delete entries."""
+    """The cluster times at which the first and the last handshake were recorded. Retention and the
+    daily limit use these times, so that a leader with a wrong wall clock cannot delete entries."""
     name: str = ""
-    """This and the next three are as they were at the time. The state does not know them for a peer
-    of the tunnel's file."""
+    """The device's name. Like its addresses and its person below, it is as it was at the time. All
+    are empty for a peer that only the tunnel's WireGuard file lists."""
     addresses: tuple[str, ...] = ()
     identity: Identity | None = None
     person_name: str = ""

@@ -19,16 +19,17 @@ class NamedAddresses(Value, frozen=True, order=True):
     addresses: tuple[str, ...]
 
     def check(self) -> None:
-        """These texts go into dnsmasq's files, where none may end its line or its field."""
+        """Require the normal forms, so that no text can inject a line into dnsmasq's files."""
         between("addresses", len(self.addresses), 1, api.MAX_ADDRESSES)
         if api.parse_name(self.name) != self.name or not all(map(_IP.fullmatch, self.addresses)):
             raise InvalidArgument("A DNS name or an address is not in its usual form.")
 
 
 class TunnelDns(TunnelRecord, frozen=True):
-    """The hub of the tunnel `service` answers DNS.
+    """The settings of the name server on the hub of the tunnel `service`, while it is on.
 
-    A restore never switches it off, since the files that name the hub would lose all names.
+    A restore never switches the server off. Devices whose WireGuard files name the hub as their DNS
+    server could then resolve nothing.
     """
 
     stored = Stored(
@@ -37,12 +38,13 @@ class TunnelDns(TunnelRecord, frozen=True):
 
     service: str
     address: str
-    """The hub's address in the tunnel, as files name it."""
+    """The hub's address in the tunnel, which devices have as their DNS server."""
     domain: str
     upstreams: tuple[str, ...]
     forwards: tuple[NamedAddresses, ...] = ()
+    """The domains that have their own upstream servers."""
     servers: tuple[NamedAddresses, ...] = ()
-    """A name without a dot is in `domain`, and follows a change of it."""
+    """Fixed names of hosts. A name without a dot is relative to `domain`."""
 
     def check(self) -> None:
         not_empty("service", self.service)

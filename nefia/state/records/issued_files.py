@@ -1,4 +1,8 @@
-"""The record of what a device's file says."""
+"""Records with which settings a device's WireGuard file was made.
+
+nefia cannot change a file that is on somebody's phone. If the routes or the DNS servers change
+later, this record tells which devices have an outdated file.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ MAX_CHECKSUMS_BYTES = 64
 
 
 class IssuedFile(TunnelRecord, frozen=True):
-    """The settings with which a peer's file was made. A restore changes no device's file."""
+    """One peer's file. A restore keeps the record, since the device keeps its file too."""
 
     stored = Stored(
         "issued_file", type_byte=60, level=5, key=("service", "public_key"), restore=Restore.KEEP
@@ -22,11 +26,11 @@ class IssuedFile(TunnelRecord, frozen=True):
     service: str
     public_key: str
     checksums: bytes
-    """One for each setting (`hub.peers.issued_files`)."""
+    """A checksum of each setting in the file (`hub.peers.issued_files`)."""
     origin: Annotated[str, Since(6)] = ""
-    """The member on which the key was added, as in `Grant`."""
+    """The member on which the peer's key was added, or "" if that is unknown."""
     name_servers: Annotated[tuple[str, ...] | None, Since(8)] = None
-    """The addresses in its `DNS`. None if the record is from before feature level 8."""
+    """The addresses in the file's `DNS` line. None if the record predates feature level 8."""
 
     def check(self) -> None:
         printable("origin", self.origin)

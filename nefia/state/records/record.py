@@ -1,4 +1,8 @@
-"""The base classes of records, and what each record declares about itself."""
+"""The base classes of records, the immutable values that make up the replicated state.
+
+Each class of record declares a `Stored`: how snapshots name it, what its key is, and what a restore
+does with it. `KINDS` collects the classes, so the codec needs no list of its own.
+"""
 
 from __future__ import annotations
 
@@ -43,15 +47,15 @@ class Restore(Enum):
     REPLACE = auto()
     """The saved records replace all present ones."""
     PREFER_SAVED = auto()
-    """Both stay. Of two with the same key, the saved one does."""
+    """The two sets are merged. If both have a key, the saved record wins."""
     PREFER_PRESENT = auto()
-    """Both stay. Of two with the same key, the present one does."""
+    """The two sets are merged. If both have a key, the present record wins."""
     KEEP = auto()
     """The present records stay, and the saved ones are ignored."""
     LOCAL = auto()
     """Like `KEEP`, but the records do not outlive their cluster."""
     VOID = auto()
-    """None stays, and the records do not outlive their cluster."""
+    """Present and saved records are all dropped. They do not outlive their cluster either."""
 
     @property
     def takes_saved(self) -> bool:
@@ -60,7 +64,7 @@ class Restore(Enum):
     @property
     def outlives_cluster(self) -> bool:
         """If False, a cluster that is made from a backup gets none of the records. `recover` also
-        voids those of the tunnels, since it may have lost the entry that revoked one."""
+        deletes such records of the tunnels, since it may have lost an entry that revoked them."""
         return self not in (Restore.LOCAL, Restore.VOID)
 
 
@@ -126,7 +130,8 @@ def by_kind(classes: Iterable[type[Record]]) -> dict[str, type[Record]]:
         if stored.type_byte in found or any(it.stored.kind == stored.kind for it in found.values()):
             raise TypeError(f"{each.__name__} has the kind or the type byte of another record")
         is_keyless = stored.key is None and issubclass(each, TunnelRecord)
-        if is_keyless or not all(hasattr(each, it.partition(".")[0]) for it in stored.key or ()):
+        key_fields = [path.partition(".")[0] for path in stored.key or ()]
+        if is_keyless or not all(hasattr(each, name) for name in key_fields):
             raise TypeError(f"the key of {each.__name__} must name its fields")
         found[stored.type_byte] = each
     return {each.stored.kind: each for _, each in sorted(found.items())}

@@ -9,7 +9,10 @@ MAX_SEALED_BYTES = 65 * 1024
 
 
 class SealedSecret(TunnelRecord, frozen=True):
-    """A value that `hub.vault` has encrypted. A saved one is older, and may have been used up."""
+    """A value that `hub.vault` has encrypted, such as a refresh token.
+
+    A restore prefers the present value, because the snapshot's older value may have been used up.
+    """
 
     stored = Stored(
         "sealed_secret", type_byte=40, level=5, key=("name",), restore=Restore.PREFER_PRESENT

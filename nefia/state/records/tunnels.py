@@ -36,7 +36,7 @@ from nefia.state.validation import between
 
 TUNNEL = ("service",)
 PEER = ("service", "public_key")
-"""The keys of the records of which each tunnel, or each of its peers, has one."""
+"""The key fields of a record that exists once for each tunnel, and once for each peer."""
 
 
 class PeerState(StrEnum):
@@ -154,7 +154,7 @@ class Identity(Value, frozen=True):
 
     @classmethod
     def local(cls, name: str) -> Identity:
-        """Return that of a guest, or of an administrator who signs in without the provider."""
+        """Return the identity of a guest, or of an administrator without the provider."""
         return cls(LOCAL_ISSUER, name)
 
     @property
@@ -192,9 +192,10 @@ class PeerProfile(TunnelRecord, frozen=True):
     is_group_fixed: bool = False
     """True if an administrator has set the group of such a peer, which then ignores the claims."""
     admitted_by: Annotated[Identity | None, Since(5)] = None
-    """Who has invited it or made its key in the portal, or else first owned or assigned it."""
+    """Who invited the peer or made its key in the portal, or else first owned or assigned it."""
     has_lost_group: Annotated[bool, Since(6)] = False
-    """It has once lost a source of its group, so the tunnel's default never applies to it."""
+    """True if the peer once had a group through its person, and lost it. The tunnel's default for
+    peers without a group then never applies to it, since the default may allow more."""
 
     def check(self) -> None:
         for identity in filter(None, (self.identity, self.admitted_by)):
@@ -279,7 +280,10 @@ class TunnelAccess(TunnelRecord, frozen=True):
 
 
 class UnusedNames(TunnelRecord, frozen=True):
-    """The names of a tunnel that has no `TunnelAccess`. Naming an address restricts nobody."""
+    """The named networks of a tunnel whose access rules are off.
+
+    They cannot be in a `TunnelAccess`, because the existence of that record restricts the tunnel.
+    """
 
     stored = Stored(
         "unused_names", type_byte=17, level=8, key=TUNNEL, restore=Restore.PREFER_PRESENT

@@ -1,9 +1,10 @@
 """Derives the connection log from the sightings that the leader replicates.
 
-WireGuard has no connect and no disconnect. It has handshakes, and a connected device makes one
-about every two minutes. Suppose that a laptop is sighted at home at 9:00, 9:02 and 9:04, and then
-in a train at 9:06 and at 14:00. That makes three entries: one from 9:00 to 9:04, one because it has
-moved, and one because it has come back after a silence.
+A *sighting* is the time and the source address of a device's newest handshake. WireGuard has no
+connect and no disconnect. It has handshakes, and a connected device makes one about every two
+minutes. Suppose that a laptop is sighted at home at 9:00, 9:02 and 9:04, and then in a train at
+9:06 and at 14:00. That makes three entries: one from 9:00 to 9:04, one because it has moved, and
+one because it has come back after a silence.
 
 Anybody with a key can cause sightings, so the log is bounded in three ways. A device begins only so
 many entries a day, which keeps it from pushing its own past out of the log. A device has only so
@@ -92,7 +93,7 @@ class ConnectionLog:
         return self.set_retention(command, now)
 
     def erase(self, command: EraseConnections, _: int) -> Outcome:
-        """Delete a bounded number of a person's entries. `matched` also counts those that stay."""
+        """Delete a bounded number of a person's entries. `matched` counts all of their entries."""
         positions = self.timelines.of(command.identity)
         for position in positions[:DELETED_AT_ONCE]:
             self._remove(place_of(position))
@@ -106,10 +107,10 @@ class ConnectionLog:
             self._remove(self._by_age[0][1])
 
     def add(self, new: LoggedConnection, now: int, *, is_first: bool = False) -> None:
-        """Take the `entry_for` a sighting. It extends the device's newest entry, or follows it.
+        """Log a sighting, as `entry_for` returns it: extend the newest entry, or begin another.
 
-        A key's first sighting begins a new entry, as far as the daily bound allows. The newest one
-        may be of a lost device's key.
+        A key's first sighting (`is_first`) begins a new entry, as far as the daily bound allows.
+        The newest entry may stem from the former key, on a device that was lost.
         """
         newest = self._newest_entries(new.service, new.public_key, ENTRIES_A_DAY)
         if not newest:

@@ -1,7 +1,11 @@
-"""Moves a person to another issuer or subject, with their devices and restrictions.
+"""Moves a person to another OpenID issuer or subject, with their devices and restrictions.
 
-The former identity stays behind as suspended. Otherwise a rollback of the issuer would admit
-somebody whom an administrator has suspended under the new one.
+When a company changes its provider, everybody gets a new identity. A person may have signed in
+under the new identity before the move, so the move merges the `old` record with the record that is
+already `there`.
+
+The former identity stays behind as suspended. Otherwise going back to the former provider would
+admit somebody whom an administrator has suspended under the new identity.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
 
 
 def _objection(tunnels: Tunnels, old: Person, there: Person) -> Refusal | None:
+    """Return why the move is refused, or None. Only a person with a stored record has a name."""
     people = People(tunnels)
     if old.has_moved:
         return Refusal("conflict", f"{old.name} ({old.id}) has moved already.")
@@ -54,9 +59,9 @@ def _objection(tunnels: Tunnels, old: Person, there: Person) -> Refusal | None:
 
 
 def _merged(old: Person, there: Person) -> Person:
-    """Keep the stricter of each restriction. The new provider's word replaces the former's."""
-    has_new_word = there.is_refused or there.claimed_group is not None
-    vouched = there if has_new_word else old
+    """Keep the stricter of each restriction, and the new provider's verdict if there is one."""
+    has_new_verdict = there.is_refused or there.claimed_group is not None
+    vouched = there if has_new_verdict else old
     limits = [each.device_limit for each in (old, there) if each.device_limit is not None]
     return replace(
         vouched,

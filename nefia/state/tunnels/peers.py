@@ -1,5 +1,8 @@
 """The replicated peers of all tunnels, with their addresses, disabled keys and last endpoints.
 
+A peer can also be listed in the tunnel's WireGuard file. A record overrides the file. A peer is
+*undone* if a restore has gone back to before it was added; its record then reserves its addresses.
+
 A peer's record is never deleted. That keeps out a removed key that a file still lists, and keeps an
 address from being assigned twice, unless the leader offers it for reuse. No two active peers of a
 tunnel share a name or an address.
@@ -103,6 +106,7 @@ class _Index:
 
 
 def _claims(peer: TunnelPeer) -> set[str | Span]:
+    """Return what no two active peers may share: the name, and each network as an address range."""
     return {peer.name, *map(span_of, peer.allowed_ips)}
 
 
@@ -131,7 +135,7 @@ class Tunnels:
         self.access = Access(self.grants)
         self.connection_log = connection_log or ConnectionLog()
         self._expiries: SortedList[int] = SortedList()
-        """Those of peers and of people."""
+        """The expiry times of all peers and people."""
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
         self._networks = self._live_networks = self._people_bytes = 0
         named: list[KeyedTable[Any]] = [
@@ -139,9 +143,13 @@ class Tunnels:
             self.disabled,
             self.sightings,
             self.grants.table,
+            self.profiles.table,
+            self.profiles.defaults,
+            self.access.table,
+            self.connection_log.retentions,
+            self.connection_log.table,
+            self.access.unused_names,
         ]
-        named += self.profiles.table, self.profiles.defaults, self.access.table
-        named += self.connection_log.retentions, self.connection_log.table, self.access.unused_names
         self._tables = {each.kind: each for each in named}
         """A table for each class of `TunnelRecord`, in the order of a snapshot."""
         for kind in KINDS.values():
@@ -156,7 +164,8 @@ class Tunnels:
             LoggedConnection: self.connection_log.put,
         }
         for record in records:
-            indexed.get(type(record), self.of(type(record)).store)(record)
+            store = indexed.get(type(record), self.of(type(record)).store)
+            store(record)
 
     def of(self, kind: type[T]) -> KeyedTable[T]:
         """Return the table of this class. Peers, profiles and grants have indexes beside theirs."""
@@ -210,15 +219,15 @@ class Tunnels:
             _require_same(former, command)
         index = self._indexes.get(command.service) or _Index()
         kept = former or command
-        called = command if command.endpoint else kept
+        endpoint_source = command if command.endpoint else kept
         peer = TunnelPeer(
             service=command.service,
             name=command.name,
             public_key=command.public_key,
             allowed_ips=command.allowed_ips or kept.allowed_ips or _free_addresses(command, index),
             sealed_key=command.sealed_key or kept.sealed_key,
-            endpoint=called.endpoint,
-            keepalive_seconds=command.keepalive_seconds or called.keepalive_seconds,
+            endpoint=endpoint_source.endpoint,
+            keepalive_seconds=command.keepalive_seconds or endpoint_source.keepalive_seconds,
             expires_ms=_expiry_ms(command, former, now),
         )
         self._require_no_conflict(peer, now)
@@ -297,7 +306,9 @@ class Tunnels:
             return Refusal(error.code, error.message)
 
     def _rotate(self, command: RotateTunnelKey, now: int) -> Outcome:
-        service, old_key, key = command.service, command.old_key, command.public_key
+        service = command.service
+        old_key = command.old_key
+        key = command.public_key
         former = self.table.records.get((service, old_key))
         old = command.in_file if _is_new(former) else former
         if old is None or old.is_removed:
@@ -348,7 +359,8 @@ class Tunnels:
         return TunnelOutcome(peer, peer != former)
 
     def set_disabled(self, command: SetKeyDisabled, _: int) -> Outcome:
-        key, disabled = command.public_key, self.disabled
+        key = command.public_key
+        disabled = self.disabled
         if refusal := _refusal(command):
             return refusal
         if not command.is_disabled and key in disabled.records:
@@ -370,7 +382,8 @@ class Tunnels:
         return TimeOutcome()
 
     def record_sightings(self, command: RecordSightings, now: int) -> Outcome:
-        table, most = self.sightings, MAX_ALL_KEYS
+        table = self.sightings
+        most = MAX_ALL_KEYS
         if refusal := _refusal(command):
             return refusal
         if len(table.records) + len(_new_among(command.sightings, table.records)) > most:
@@ -485,10 +498,12 @@ def _new_among(
 
 
 def _live(peer: TunnelPeer | None) -> int:
+    """Like `_counted`, but a removed peer counts nothing."""
     return 0 if peer is None or peer.is_removed else _counted(peer)
 
 
 def _counted(peer: TunnelPeer | None) -> int:
+    """Return how many networks a peer counts against the limits: at least one, if it exists."""
     return 0 if peer is None else max(len(peer.allowed_ips), 1)
 
 
@@ -542,7 +557,8 @@ def _free_addresses(command: AddTunnelPeer, index: _Index) -> tuple[str, ...]:
     reserved = sorted(map(span_of, command.reserved))
     by_version: dict[bool, str] = {}
     for network in command.networks:
-        is_ipv6, taken = ":" in network, merge(reserved, index.spans)
+        is_ipv6 = ":" in network
+        taken = merge(reserved, index.spans)
         by_version[is_ipv6] = by_version.get(is_ipv6) or _first_free(span_of(network), taken)
     for address in command.reusable if isinstance(command, AddTunnelPeerV4) else ():
         if by_version.get(":" in address) == "":

@@ -1,6 +1,8 @@
 """The owners, groups and client settings of peers, and the defaults of their tunnels.
 
-All of it needs feature level 4. A record that would say nothing is not stored.
+A peer's *profile* is what nefia knows about it beyond what WireGuard needs. Its *client settings*
+go into the device's own file: routes, DNS, MTU and keepalive. All of it needs feature level 4. A
+record whose fields all have their default values is not stored.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ class Profiles:
         self.footprint_bytes = 0
         """What the profiles count against the state limit. The defaults are too few to count."""
         self._texts = 0
+        """The number of routes and DNS entries in all profiles."""
         self._made_by: dict[tuple[str, Identity | None], set[str]] = {}
 
     def of(self, service: str, public_key: str) -> PeerProfile:
@@ -55,11 +58,15 @@ class Profiles:
             self._count(profile, 1)
 
     def _count(self, profile: PeerProfile, sign: int) -> None:
+        """Add a profile to the totals and the index (`sign` is 1), or take it out (-1)."""
         self._texts += sign * len(profile.client.texts)
         self.footprint_bytes += sign * footprint.of_profile(profile)
         if profile.identity:
             keys = self._made_by.setdefault((profile.service, profile.identity), set())
-            (keys.add if sign > 0 else keys.remove)(profile.public_key)
+            if sign > 0:
+                keys.add(profile.public_key)
+            else:
+                keys.remove(profile.public_key)
 
     def retire(self, service: str, public_key: str, now: int) -> None:
         """Record that a peer has gone. Its owner and group stay, to tell whose it was."""
@@ -67,7 +74,8 @@ class Profiles:
 
     def set_defaults(self, command: SetTunnelDefaults, now: int) -> None:
         """Raises TooLarge."""
-        service, stored = command.service, self.defaults.records
+        service = command.service
+        stored = self.defaults.records
         new = changed_defaults(stored.get(service) or TunnelDefaults(service), command, now)
         if new == TunnelDefaults(service):
             if service in stored:
@@ -79,6 +87,7 @@ class Profiles:
 
 
 def changed_profile(old: PeerProfile, command: AddTunnelPeerV4) -> PeerProfile:
+    """Apply an update. An expiry or group that it sets is *fixed*: no sign-in changes it."""
     has_person = old.identity is not None
     unset = command.unset
     sets_expiry = bool(command.lifetime_ms) or "expires" in unset
@@ -88,12 +97,13 @@ def changed_profile(old: PeerProfile, command: AddTunnelPeerV4) -> PeerProfile:
         has_own_group = False
     given = {name: value for name, value in plain_settings(command).items() if value}
     blank = plain_settings(PeerProfile(old.service, old.public_key))
+    cleared = {name: blank[name] for name in unset if name in blank}
     return replace(
         old,
         is_expiry_fixed=has_person and has_own_expiry,
         is_group_fixed=has_person and has_own_group,
         client=_changed_client(old.client, command),
-        **given | {name: blank[name] for name in unset if name in blank},
+        **(given | cleared),
     )
 
 

@@ -1,4 +1,7 @@
-"""Stores sealed secrets, within bounds."""
+"""Stores the secrets that the next leader needs, and limits their number and size.
+
+The state sees them only *sealed*: encrypted with a key that derives from the hub's private key.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,8 @@ def store_secret(tunnels: Tunnels, command: StoreSecret) -> Outcome:
         return Refusal(error.code, error.message)
     table = tunnels.of(SealedSecret)
     old = table.records.get(command.name)
-    if len(command.sealed) > (len(old.sealed) if old else 0):
+    old_size = len(old.sealed) if old else 0
+    if len(command.sealed) > old_size:
         others = [len(each.sealed) for each in table.records.values() if each is not old]
         if len(others) >= MAX_SECRETS or sum(others) + len(command.sealed) > MAX_SECRETS_BYTES:
             most = f"{MAX_SECRETS} secrets, of {format_size(MAX_SECRETS_BYTES)} in all"
@@ -32,6 +36,7 @@ def store_secret(tunnels: Tunnels, command: StoreSecret) -> Outcome:
 
 
 def reseal(tunnels: Tunnels, command: Reseal) -> Outcome:
+    """Replace secrets after the hub's key has changed. Skip any that has changed meanwhile."""
     try:
         command.check()
     except (InvalidArgument, TooLarge) as error:

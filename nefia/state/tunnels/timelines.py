@@ -1,4 +1,9 @@
-"""An index of the connection log, so that a page of it need not read all entries."""
+"""An index of the connection log, so that a page of it need not read all entries.
+
+The log has an entry for each stretch of time in which a device was connected to the VPN. A
+*timeline* is a sorted list of the positions of some entries, such as one person's. A search may
+return too many entries, so its caller has to check each of them.
+"""
 
 from __future__ import annotations
 
@@ -39,14 +44,14 @@ class Timelines:
         return list(self._by_subject.get(subject, ()))
 
     def lasting_until(self, handshake: float) -> list[Position]:
-        """Return at least the entries whose last handshake is no earlier than this."""
+        """Return a superset of the entries whose last handshake is at this time or later."""
         everybody = self._by_subject.get(None, [])
         border = (handshake - LONG_SECONDS,)
         earlier = self._long[: bisect_left(self._long, border)]
         return earlier + everybody[bisect_left(everybody, border) :]
 
     def mentioning(self, address: str, is_wanted: Callable[[str], bool]) -> list[Position] | None:
-        """Return at least the entries with this address, or with a name that `is_wanted`.
+        """Return a superset of the entries with this address, or with a name that `is_wanted`.
 
         The entries of the peers of a tunnel's file are always among them, since only the file
         knows their names and tunnel addresses. None means that there are too many.
@@ -58,7 +63,7 @@ class Timelines:
         return sorted(set(chain(*found)))
 
     def people(self) -> dict[Identity, Position]:
-        """Return everybody who has an entry, with the newest one."""
+        """Return everybody who has an entry, with the position of their newest entry."""
         return {who: self._by_subject[who][-1] for who in self._ids}
 
     def person_with_id(self, wanted: str) -> Identity | None:

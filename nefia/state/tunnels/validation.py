@@ -85,7 +85,8 @@ def host_at(number: int) -> str:
 
 
 def overlap(one: str, other: str) -> bool:
-    (first, last), (others_first, others_last) = span_of(one), span_of(other)
+    first, last = span_of(one)
+    others_first, others_last = span_of(other)
     return first <= others_last and others_first <= last
 
 
