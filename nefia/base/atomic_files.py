@@ -1,7 +1,7 @@
 """Replaces a file so that a reader, or a machine that has lost power, finds it whole.
 
-The stores take these steps one by one (`storage.files`), since they set aside what is in the way.
-The guard does so too: it locks a file before the rename, and must never wait for a sync.
+Two parts have their own versions of these steps. `storage.files` sets aside a file that is in the
+way. The guard locks a file before the rename, and must never wait for a sync.
 """
 
 from __future__ import annotations

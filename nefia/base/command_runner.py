@@ -1,7 +1,8 @@
 """Runs an operator's command to its end, for health checks, validators, the Reactor and tasks.
 
-The runner blocks, so each caller gives it a thread. Only the guard starts commands in another way,
-because it must never block and has no threads (`guard.processes`).
+The command runs below a *keeper*, a small process that adopts its orphans and reports its exit
+code. The runner blocks, so each caller gives it a thread. Only the guard starts commands in another
+way, because it must never block (`guard.processes`).
 
 What becomes of the processes that a command has started depends on how it ends:
 
@@ -69,7 +70,10 @@ class CommandRunner:
         self.remaining: list[Process] = []
         """The processes that have outlived such a command, and were left running."""
         self._max_output_bytes = max_output_bytes
-        self._argv, self._environment, self._account, self._text = argv, environment, account, text
+        self._argv = argv
+        self._environment = environment
+        self._account = account
+        self._text = text
         self._dialogue = dialogue or Dialogue()
         self._lock = threading.Lock()
         self._keeper: int | None = None
@@ -92,7 +96,8 @@ class CommandRunner:
         that exit code.
         """
         with ExitStack() as stack:
-            (its_input, stdin), (stdout, its_output) = self._pipe(stack), self._pipe(stack)
+            its_input, stdin = self._pipe(stack)
+            stdout, its_output = self._pipe(stack)
             reports, its_reports = _pipe(stack)
             with its_input, its_output, its_reports:
                 process = stack.enter_context(self._start(its_input, its_output, its_reports))
@@ -218,7 +223,8 @@ class CommandRunner:
     def _write(self, stdin: FileIO) -> bool:
         """Return whether input remains to be written."""
         try:
-            self._text = self._text[stdin.write(self._text) or 0 :]
+            written_bytes = stdin.write(self._text) or 0
+            self._text = self._text[written_bytes:]
         except BrokenPipeError:  # Not every command reads its input.
             self._text = b""
         return bool(self._text)

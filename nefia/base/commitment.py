@@ -1,9 +1,10 @@
 """The guard's commitment for one tenure: the hash of a secret that it reveals afterwards.
 
-The hash is replicated with the `acquired` command. The guard reveals the secret only when the
-tenure's services and its daemon have ended, so the secret proves to the other nodes that they may
-take over. It is sent by plain UDP: nobody else can know it, so it needs no authentication, and it
-may arrive late, twice or never. See docs/design/fencing.md.
+A *tenure* is one period in which a node may run the services. The hash is replicated with the
+`acquired` command. The guard reveals the secret only when the tenure's services and its daemon have
+ended, so the secret proves to the other nodes that they may take over. It is sent by plain UDP:
+nobody else can know it, so it needs no authentication, and it may arrive late, twice or never. See
+docs/design/fencing.md.
 """
 
 from __future__ import annotations

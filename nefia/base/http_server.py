@@ -58,8 +58,10 @@ class HttpServer:
         tls: ssl.SSLContext | None = None,
         allows_http2: bool = True,
     ) -> None:
-        self._max_connections, self._max_for_client = max_connections, max_for_client
-        self._tls, self._allows_http2 = tls, allows_http2
+        self._max_connections = max_connections
+        self._max_for_client = max_for_client
+        self._tls = tls
+        self._allows_http2 = allows_http2
         self._config = Config()
         self._config.loglevel = "WARNING"
         self._config.include_server_header = False
@@ -93,8 +95,10 @@ class HttpServer:
         if self._tls is not None:
             outer = trio.SSLStream(stream, self._tls, server_side=True, https_compatible=True)
         connection = _Connection(self._app, self._config, self._context, outer)
-        connection.client, connection.socket = client, stream.socket
-        connection.allows_http2, connection.scope = self._allows_http2, trio.CancelScope()
+        connection.client = client
+        connection.socket = stream.socket
+        connection.allows_http2 = self._allows_http2
+        connection.scope = trio.CancelScope()
         self._connections.append(connection)
         try:
             with connection.scope:
@@ -109,20 +113,24 @@ class HttpServer:
     def _make_room(self, client: str) -> bool:
         """Return whether another connection of `client` fits, after closing one if need be.
 
-        The client with the most connections loses one, so a flood displaces itself. That is its
-        oldest one that waits for it, or else a busy one, if that makes the shares more equal.
+        The client with the most connections loses one, so a flood displaces itself. It loses the
+        oldest connection on which the server is waiting for it. A busy connection is closed only if
+        that makes the clients' shares more equal.
         """
         held = Counter(each.client for each in self._connections)
         is_at_own_limit = held[client] == self._max_for_client
         if not is_at_own_limit and len(self._connections) < self._max_connections:
             return True
-        candidates = (
-            each
-            for each in self._connections
-            if each.client == client or not is_at_own_limit
-            if held[each.client] >= held[client]
-            if each.waits_for_client or held[each.client] > held[client] + 1
-        )
+
+        def may_close(connection: _Connection) -> bool:
+            if is_at_own_limit and connection.client != client:
+                return False
+            surplus = held[connection.client] - held[client]
+            if surplus < 0:
+                return False
+            return connection.waits_for_client or surplus > 1
+
+        candidates = filter(may_close, self._connections)
         loser = max(candidates, key=lambda it: (held[it.client], it.waits_for_client), default=None)
         if not is_at_own_limit and not (loser and loser.is_idle):
             self.overloaded_at = trio.current_time()
@@ -212,7 +220,7 @@ class _Connection(TCPServer):
         await _discarding_unread(app, scope, receive_watched, send)
 
     def abort(self) -> None:
-        """Also end its tasks, which no limit would count any more."""
+        """Close the socket, and cancel the connection's tasks, which no limit counts any more."""
         self.scope.cancel()
         self.socket.close()
 

@@ -68,12 +68,14 @@ def _keep(command: int, reports: int, parent: int) -> None:
 def _reap(command: int, reports: int) -> bool:
     """Reap the children that have ended, and return whether any is left."""
     try:
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if ended[0] == command:
-                _report(reports, os.waitstatus_to_exitcode(ended[1]))
+        while True:
+            pid, status = os.waitpid(-1, os.WNOHANG)
+            if pid == 0:
+                return True
+            if pid == command:
+                _report(reports, os.waitstatus_to_exitcode(status))
     except ChildProcessError:
         return False
-    return True
 
 
 def _report(reports: int, number: int) -> None:

@@ -133,7 +133,8 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
                 # The name, in parentheses, may hold anything.
                 head, _, rest = text.rpartition(b")")
                 fields = rest.split()
-                state, threads = fields[0], int(fields[17])
+                state = fields[0]
+                threads = int(fields[17])
                 yield Process(
                     pid=int(name),
                     name=head.partition(b"(")[2].decode(errors="replace"),

@@ -23,6 +23,7 @@ FRAGMENT_CHARACTERS = 8
 """This many consecutive characters of a secret are masked wherever they appear."""
 
 _RESTS = range(MIN_SECRET_CHARACTERS, FRAGMENT_CHARACTERS)
+"""The lengths of a secret's beginning or end that are masked where the output was cut."""
 _CUT = re.compile(r" ?\.{3,}")
 _TRACE = re.compile(r"(\[#\]|\++) ")
 """The prefix with which wg-quick and `sh -x` print a command before they run it."""
@@ -112,6 +113,7 @@ class Mask:
         return text
 
     def _spans(self, text: str) -> Iterator[tuple[int, int]]:
+        """Yield the start and the end of each stretch of `text` to mask. They may overlap."""
         for size in self._sizes:
             for first in range(len(text) - size + 1):
                 if text[first : first + size] in self._parts:
