@@ -1,6 +1,10 @@
 """The accepting side: admits connections, limits them, and reads from them.
 
-A *stranger* is any node that is not a member, even if this node keeps a link to it.
+A connection's hello names its purpose: calls, a snapshot, a probe or a *lane*. A lane carries Raft
+messages from the dialling side only. The *control lane* is the lane for heartbeats and votes.
+
+A *stranger* is any node that is not a member. That includes a *guest*, to which this node keeps a
+link of its own in order to answer it.
 """
 
 from __future__ import annotations
@@ -214,7 +218,8 @@ class Acceptor:
 
     async def _handshake(self, channel: Channel, remote: str) -> Hello:
         """Read the hello and answer it. Raises `_Refused` after sending a rejection."""
-        frame, trust = await channel.receive_one(), self._context.trust()
+        frame = await channel.receive_one()
+        trust = self._context.trust()
         if locked := trust.refuse_key(channel.certificate):
             await self._refuse(channel, locked)  # before the hello is even decoded
         try:
@@ -258,7 +263,7 @@ class Acceptor:
         open_count = sum(
             i.hello.purpose == hello.purpose
             and i.peer == hello.node_id
-            # Calls that are alone must not keep the standing connection out.
+            # Connections for a single call count apart, so they cannot keep the shared one out.
             and (hello.purpose != CALLS or bool(i.hello.lane) == bool(hello.lane))
             for i in self._inbound
         )
@@ -458,7 +463,8 @@ class Acceptor:
         A ping waits behind a large frame, and nothing is read while a batch is being processed.
         Neither a slow network nor a slow disk on this node must make the peer reconnect.
         """
-        context, clock = self._context, self._context.clock
+        context = self._context
+        clock = self._context.clock
         inbound.ponged_at = clock.now()  # The welcome counts as the first pong.
         while True:
             due = clock.now() + OVERDUE_PINGS * context.ping_seconds
@@ -472,6 +478,7 @@ class Acceptor:
     # Datagrams.
 
     def _inherit_key(self, inbound: Inbound) -> None:
+        """Let a redialled control lane accept its predecessor's datagram key for a short while."""
         old = self._control_lanes.get(inbound.peer)
         if (
             old is None
@@ -481,12 +488,14 @@ class Acceptor:
             return
         if key := old.key or old.inherited_key:
             due = self._context.clock.now() + self._context.attempt_seconds
-            inbound.inherited_key, key.expires_at = key, min(key.expires_at, due)
+            inbound.inherited_key = key
+            key.expires_at = min(key.expires_at, due)
 
     async def receive_datagram(self, data: bytes) -> bool:
         """Process `data` as if it had come on its sender's control lane. See `Mesh`."""
         peer = claimed_sender(data)
-        inbound, link = self._control_lanes.get(peer), self._links.get(peer)
+        inbound = self._control_lanes.get(peer)
+        link = self._links.get(peer)
         if inbound is None or link is None or link.target.is_guest:
             return False
         # A process that is reported as lost must not be heard again, or it would stop the election.

@@ -1,5 +1,8 @@
 """The datagrams to one peer, which bypass TCP's back-off and tell when a cut is over.
 
+A *cut* is a time in which the network drops all packets. A *lane* is a TCP connection that this
+node has dialled to the peer, and the *control lane* carries the heartbeats.
+
 TCP resends after 0.2, 0.6, 1.4 and 3 s, so a connection stays silent for up to twice as long as the
 cut that it has met. A new connection does not wait. A lane is therefore redialled when:
 
@@ -37,16 +40,16 @@ NOTE_LEVEL = 5
 
 OVERDUE_SECONDS = 0.025
 OVERDUE_ROUND_TRIPS = 4
-"""A ping is overdue after the sum of both."""
+"""A ping is overdue after `OVERDUE_SECONDS` plus this many round trips."""
 QUEUED_SECONDS = 0.2
 """The extra time for a ping that may wait behind entries, unless a cut has just ended."""
 MEASURED_PINGS = 4
 PING_SECONDS = 0.02
 """The time between two pings by datagram."""
 CALM_PING_SECONDS = 0.1
-"""The same while they are answered, and nothing points to a cut."""
+"""The pause after such a ping was answered, if nothing points to a cut."""
 CUT_DATAGRAMS = 4
-"""The loss of this many in a row shows a cut."""
+"""The loss of this many datagrams in a row shows a cut."""
 CUT_SILENCE_SECONDS = 0.06
 """A cut also means that nothing has arrived for this long. On a link with jitter, one datagram can
 overtake several others, which then seem lost although datagrams keep arriving."""
@@ -67,7 +70,7 @@ class WatchedLane(Protocol):
 
 
 class Bypass:
-    """`lanes` are the connections that this node dials, the control lane first."""
+    """Sends one peer's datagrams, and watches `lanes`, of which the control lane is the first."""
 
     def __init__(
         self, context: MeshContext, lanes: Sequence[WatchedLane], is_member: Callable[[], bool]
@@ -100,7 +103,7 @@ class Bypass:
 
     @property
     def _may_send(self) -> bool:
-        """False also if the peer has dropped the key by now, with its end of a silent lane."""
+        """True for a member that has our key. It drops the key if the control lane times out."""
         return self._way is not None and self._is_member() and not self._is_dead(self._lanes[0])
 
     def _is_dead(self, lane: WatchedLane) -> bool:
@@ -177,6 +180,7 @@ class Bypass:
         return min(map(self._overdue_at, self._lanes))
 
     async def run(self) -> None:
+        """Ping by datagram while any lane's ping is overdue."""
         clock = self._clock
         try:
             while True:
@@ -195,7 +199,9 @@ class Bypass:
             self.drop_key()
 
     async def _on_answer(self) -> None:
-        clock, cut_ended_at = self._clock, self._cut_ended_at
+        """The network works. If a cut has just ended, redial the lanes that stay silent."""
+        clock = self._clock
+        cut_ended_at = self._cut_ended_at
         if not self._follows_cut:
             await sleep(clock, CALM_PING_SECONDS)
             return

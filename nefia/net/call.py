@@ -79,11 +79,11 @@ class Call(Generic[Q, A]):
         """The limit on such calls from one member to another at a time. The rest wait in line."""
         self.witness_may_ask = witness_may_ask
         self.changes = changes
-        """True if it may change something, so that the loss of its answer leaves that open."""
+        """True if the call may change something, so that a lost answer means an unknown outcome."""
         self.waits = waits
         """True for a long poll, whose handler is cancelled when its caller is. Others run on."""
         self.alone = alone
-        """True if it gets a connection of its own, because it is expected to block one."""
+        """True if the call gets its own connection, because it might block the shared one."""
 
     def unanswered(self, peer: str, why: object) -> OutcomeUnknown:
         """Return the error for a request that may have arrived."""
@@ -120,6 +120,7 @@ def decode_error(data: bytes) -> NefiaError:
     except (ValueError, msgspec.MsgspecError, RecursionError) as why:
         raise Malformed(f"an error that does not decode: {why}") from None
     error = NefiaError.from_json(fields)
-    error.message, error.hint = without_controls(error.message), without_controls(error.hint)
+    error.message = without_controls(error.message)
+    error.hint = without_controls(error.hint)
     error.args = (error.message,)
     return error

@@ -1,7 +1,11 @@
-"""The frames of a connection for calls, and the order in which they are sent.
+"""The frames of a connection for calls between members, and the order in which they are sent.
 
-Requests and answers travel in pieces, which the large ones send in turn. No more than a window of
-them is under way, so that the kernel's buffer stays short, and a small message waits for little.
+All calls to one member share a *standing* connection, on which a large request must not hold up a
+small one. So requests and answers are split into *pieces*, and the large messages take turns
+sending a piece each. They pause while `WINDOW_BYTES` are unacknowledged, so the kernel's buffer
+stays short. A small message is sent at once.
+
+A *session* is the calls on a connection. It continues if a silent connection is replaced.
 """
 
 from __future__ import annotations
@@ -52,7 +56,7 @@ class Opening(Struct, array_like=True):
     """The caller's first frame. It begins a session, or continues one on a new connection."""
 
     serial: Count
-    """Numbers the connections of the caller's process, so that a late one replaces no newer."""
+    """Numbers the caller's connections, so that a delayed connection cannot replace a newer one."""
     session: Count
     """The `serial` of the session's first connection."""
     begun: Ids
@@ -65,7 +69,7 @@ class Piece(Struct, array_like=True, gc=False):
     """A part of a request or an answer. With `id` 0, it only carries the first two fields."""
 
     taken_bytes: Count
-    """All the `data` that its sender has received on this connection."""
+    """The acknowledgement: how much `data` the sender has received on this connection in all."""
     finished: Ids
     """The calls that the caller has had answered, or has given up."""
     id: Count = 0
@@ -88,7 +92,7 @@ class Wire:
         channel.set_limit(MAX_PIECE_FRAME_BYTES)
         self.channel = channel
         self.finished: list[int] = []
-        """Goes out with the next piece."""
+        """The ids of the finished calls, which are sent with the next piece."""
         self._queues: OrderedDict[Hashable, dict[int, tuple[int, memoryview]]] = OrderedDict()
         """For each `order`, the tag and the unsent rest of its messages. No queue is empty."""
         self._sent_bytes = self._confirmed_bytes = 0
@@ -97,7 +101,7 @@ class Wire:
         self._why = ""
 
     def send(self, call_id: int, tag: int, data: bytes, order: Hashable) -> None:
-        """Send a message. Those with the same `order` arrive in the order of sending."""
+        """Send a message. Messages with the same `order` arrive in the order of sending."""
         if len(data) <= SMALL_BYTES and order not in self._queues:
             self._post_piece(call_id, tag, data, 0)
         else:
@@ -106,7 +110,11 @@ class Wire:
 
     def drop(self, call_id: int, order: Hashable) -> None:
         """Send no more of a message."""
-        if (queue := self._queues.get(order)) and queue.pop(call_id, None) and not queue:
+        queue = self._queues.get(order)
+        if queue is None:
+            return
+        queue.pop(call_id, None)
+        if not queue:
             del self._queues[order]
 
     def flush(self) -> None:
@@ -149,7 +157,8 @@ class Wire:
         while self._queues and self._sent_bytes - self._confirmed_bytes < WINDOW_BYTES:
             order, queue = next(iter(self._queues.items()))
             call_id, (tag, rest) = next(iter(queue.items()))
-            data, rest = rest[:PIECE_BYTES], rest[PIECE_BYTES:]
+            data = rest[:PIECE_BYTES]
+            rest = rest[PIECE_BYTES:]
             self._post_piece(call_id, tag, bytes(data), len(rest))
             self._queues.move_to_end(order)
             if rest:
@@ -161,6 +170,7 @@ class Wire:
         if self._why:  # Nothing may follow a piece that was dropped.
             return
         piece = Piece(self._taken_bytes, self.finished, call_id, tag, data, left_bytes)
-        self._told_bytes, self.finished = self._taken_bytes, []
+        self._told_bytes = self._taken_bytes
+        self.finished = []
         self._sent_bytes += len(data)
         self.post(FrameKind.PIECE, _encode(piece))

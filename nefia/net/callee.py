@@ -1,7 +1,9 @@
 """The answering side of calls: the handlers, the limits for each member, and the sessions.
 
-A session remembers each call until its caller has finished with it. So a request that is repeated
-on a new connection (`caller`) is not performed again, and an answer that was lost is sent again.
+All calls from one member share a *standing* connection. Their *session* outlives that connection if
+the caller replaces it. The session remembers each call until its caller has finished with it. So a
+request that is repeated on a new connection (`caller`) is not performed again, and an answer that
+was lost is sent again.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ class _Asked:
 class _Session:
     peer: str
     name: tuple[str, int]
-    """The caller's incarnation, and `Opening.session`."""
+    """The random id of the caller's process (its incarnation), and `Opening.session`."""
     serial: int
     wire: Wire
     calls: dict[int, _Asked] = field(factory=dict)
@@ -165,7 +167,9 @@ class Callee:
         return frame.body
 
     async def _open(self, hello: Hello, wire: Wire) -> _Session:
-        peer, opening = hello.node_id, OPENINGS.decode(await self.first_request(wire.channel))
+        """Read the caller's opening, and return the session that it begins or continues."""
+        peer = hello.node_id
+        opening = OPENINGS.decode(await self.first_request(wire.channel))
         new = _Session(peer, (hello.incarnation, opening.session), opening.serial, wire)
         if hello.lane != STANDING:
             return new
@@ -175,7 +179,8 @@ class Callee:
         if old:
             old.wire.fail("replaced")
             if old.name == new.name:
-                old.serial, old.wire = opening.serial, wire
+                old.serial = opening.serial
+                old.wire = wire
                 self._resume(old, {*opening.begun}, drops_large=opening.drops_large)
                 return old
             self._end(old)
@@ -185,6 +190,7 @@ class Callee:
         return new
 
     def _resume(self, session: _Session, begun: set[int], *, drops_large: bool) -> None:
+        """Resend the answers that the caller still awaits. Forget partly received requests."""
         for call_id, asked in [*session.calls.items()]:
             if call_id not in begun or asked.request is not None:
                 self._forget(session, call_id)
@@ -203,7 +209,8 @@ class Callee:
 
     async def _watch(self, session: _Session, wire: Wire) -> None:
         """Close a silent connection, unless it is a member's idle standing one."""
-        clock, seconds = self._context.clock, self._context.transport_timeout_seconds
+        clock = self._context.clock
+        seconds = self._context.transport_timeout_seconds
         while True:
             due = wire.channel.heard_at + seconds
             await clock.sleep_until(due if due > clock.now() else clock.now() + seconds)
@@ -216,7 +223,8 @@ class Callee:
         clock = self._context.clock
         while True:
             frames = await wire.channel.receive()
-            needs_pong, shown_at = False, wire.channel.heard_at
+            needs_pong = False
+            shown_at = wire.channel.heard_at
             for frame in frames:
                 if not self.budget.covers(FRAME_COST_BYTES + len(frame.body)):
                     await self.budget.renewed()
@@ -248,7 +256,8 @@ class Callee:
             raise Malformed("the pieces of a request do not add up")
         if piece.left_bytes:
             return
-        request, reply = bytes(asked.request), partial(self._answer, session, piece.id, asked)
+        request = bytes(asked.request)
+        reply = partial(self._answer, session, piece.id, asked)
         if not self._is_member(session.peer):
             raise Disconnected("it has left the cluster while it sent a request")
         asked.request = None
@@ -264,7 +273,9 @@ class Callee:
     def _admit(self, session: _Session, piece: Piece) -> _Asked:
         if len(session.calls) >= MAX_CALLS:
             raise Malformed(f"more than {MAX_CALLS} calls at a time")
-        peer, size_bytes, asked = session.peer, len(piece.data) + piece.left_bytes, _Asked()
+        peer = session.peer
+        size_bytes = len(piece.data) + piece.left_bytes
+        asked = _Asked()
         session.calls[piece.id] = asked
         try:
             asked.call = self.admitted(peer, piece.tag, size_bytes)
@@ -293,13 +304,17 @@ class Callee:
         if session.calls.get(call_id) is not asked:
             return
         if isinstance(result, UnknownCall):
-            ending, data = Ending.UNKNOWN_CALL, b""
+            ending = Ending.UNKNOWN_CALL
+            data = b""
         elif isinstance(result, NefiaError):
-            ending, data = Ending.ERROR, encode_error(result)
+            ending = Ending.ERROR
+            data = encode_error(result)
         else:
-            ending, data = Ending.ANSWER, result
+            ending = Ending.ANSWER
+            data = result
         if len(data) > SMALL_BYTES and self._held_bytes[session.peer] + len(data) > MAX_HELD_BYTES:
-            ending, data = Ending.UNREAD, b""
+            ending = Ending.UNREAD
+            data = b""
         asked.answer = ending, data
         self._hold(session.peer, asked, len(data))
         session.wire.send(call_id, ending, data, order=call_id)
@@ -322,6 +337,7 @@ class Callee:
         self._hold(peer, asked, 0)
 
     def _hold(self, peer: str, asked: _Asked, size_bytes: int) -> None:
+        """Set how many bytes a call counts against its member's `MAX_HELD_BYTES`."""
         self._held_bytes[peer] += size_bytes - asked.held_bytes
         asked.held_bytes = size_bytes
         if not self._held_bytes[peer]:  # Strangers have any number of names.

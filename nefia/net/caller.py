@@ -4,10 +4,10 @@ The calls on a connection are a *session*, which ends when either side closes it
 only falls silent is replaced instead, and the session continues: the caller repeats its unanswered
 requests, and the other side performs none twice (`callee`). That happens
 
-* after a cut, when `bypass` finds the connection in TCP's back-off; and
-* when it stays silent while the lanes answer. A few lost packets do that too, but if the new
-  connection fares no better, a large message has probably met an MTU black hole. The large ones
-  then fail, and only the small ones are repeated.
+* after a network outage (a *cut*), when `bypass` finds the connection in TCP's back-off; and
+* when it stays silent while Raft's connections to the peer (the *lanes*) answer. A few lost packets
+  do that too, but if the new connection fares no better, a large message has probably met an MTU
+  black hole. The large ones then fail, and only the small ones are repeated.
 
 An idle connection carries nothing, not even pings.
 """
@@ -48,7 +48,7 @@ from nefia.state.codec import Malformed
 CHECK_SECONDS = 0.25
 """How often a connection with unanswered calls is checked."""
 STALL_CHECKS = 4
-"""A connection has stalled if a lane was heard instead of it in this many checks."""
+"""The connection has stalled if this many checks found it silent while a lane answered."""
 BLACK_HOLE_SECONDS = 5.0
 """A stall this soon after another is taken for an MTU black hole."""
 _BLACK_HOLE = "large messages seem to be lost; suspect the MTU"
@@ -96,7 +96,8 @@ class Caller:
         self._alone = alone
         self._ids: Iterator[int] = count(1)
         self._lines: defaultdict[int, dict[Pending, None]] = defaultdict(dict)
-        """For each call's number, those that wait for a connection or for their turn."""
+        """The calls that wait for a connection or for their turn, as an ordered set for each
+        `Call.number`."""
         self._begun: dict[int, Pending] = {}
         self._running = Counter[int]()
         self._answer_bytes = 0
@@ -110,7 +111,7 @@ class Caller:
         self._silent_checks = 0
         self._stalled_at = -math.inf
         self._drops_large = False
-        """For the next `Opening`."""
+        """Whether the next `Opening` asks the peer not to resend its large answers."""
         self._has_ended = False
 
     @property
@@ -137,7 +138,8 @@ class Caller:
     def _begin_waiting(self, call: Call[Any, Any]) -> None:
         line = self._lines[call.number]
         while line and self._wire and self._running[call.number] < call.max_running:
-            del line[pending := next(iter(line))]
+            pending = next(iter(line))
+            del line[pending]
             pending.id = next(self._ids)
             self._begun[pending.id] = pending
             self._running[call.number] += 1
@@ -151,7 +153,10 @@ class Caller:
     def _remove(self, pending: Pending) -> bool:
         """Forget a call. Return False if it has ended already."""
         if not pending.id:
-            return self._lines[pending.call.number].pop(pending, False) is None
+            line = self._lines[pending.call.number]
+            was_waiting = pending in line
+            line.pop(pending, None)
+            return was_waiting
         if self._begun.pop(pending.id, None) is None:
             return False
         self._running[pending.call.number] -= 1
@@ -204,7 +209,8 @@ class Caller:
         self._connection.cancel()
 
     async def _run_session(self) -> None:
-        channel, session = None, 0
+        channel = None
+        session = 0
         try:
             while not self._is_idle:
                 self._wire = None
@@ -212,8 +218,11 @@ class Caller:
                     # The old connection stays open so far, or the peer would end the session.
                     if (new := await self._dial()) is None:
                         continue
-                    old, channel, serial = channel, new, next(self._context.serials)
-                    session = session if self._begun else serial
+                    old = channel
+                    channel = new
+                    serial = next(self._context.serials)
+                    if not self._begun:
+                        session = serial
                     end = await self._serve(self._open(channel, serial, session), old)
                     self._wire = None
                     for pending in [*self._begun.values()]:
@@ -222,14 +231,16 @@ class Caller:
         except NefiaError as error:
             self._fail_all(error)
         finally:
-            self._wire, self._silent_checks = None, 0
+            self._wire = None
+            self._silent_checks = 0
             self._set_pinged_at(None)
             if channel is not None:
                 await channel.close()
 
     async def _dial(self) -> Channel | None:
         """Connect, or return None if nothing answers in time. Raises like `reach`."""
-        link, context = self._link, self._context
+        link = self._link
+        context = self._context
         lane = ALONE if self._alone else STANDING
         hello = hello_to(context.local(), CALLS, link.peer, link.target.instance, lane)
         self._set_pinged_at(self._clock.now())
@@ -333,7 +344,8 @@ class Caller:
         while True:
             with self._clock.deadline_scope(min(self._check_at, self._expiry)) as self._alarm:
                 await trio.sleep_forever()
-            self._alarm, now = None, self._clock.now()
+            self._alarm = None
+            now = self._clock.now()
             if self._expiry <= now:
                 self._expire(now)
             if self._check_at <= now:
@@ -342,7 +354,7 @@ class Caller:
 
     def _expire(self, now: float) -> None:
         link = self._link
-        # Those in line come first, so that the end of an earlier call does not begin them.
+        # Waiting calls expire first, so that the end of an earlier call does not begin them.
         for pending in [*self._waiting(), *self._begun.values()]:
             if pending.began + pending.seconds > now:
                 continue

@@ -1,4 +1,9 @@
-"""Typed calls between members: how a node serves them, and how it makes them."""
+"""Typed calls between members: how a node serves them, and how it makes them.
+
+A `Call` declares a request and its answer. `Calls.serve` registers its handler, and `Calls.ask`
+makes the call. All calls to one member share a *standing* connection, unless that member is too old
+for it (`old_calls`) or the call is declared as `alone`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ from nefia.state.codec import Malformed
 
 
 class Calls:
-    """`links` is the mesh's own mapping."""
+    """A node's calls. `links` has the connections to each peer, and the mesh keeps it current."""
 
     def __init__(self, context: MeshContext, links: Mapping[str, Link], callee: Callee) -> None:
         self._context = context

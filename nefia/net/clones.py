@@ -1,4 +1,9 @@
-"""Remembers the processes that run with a member's identity beside that member."""
+"""Remembers the processes that run with a member's identity beside that member.
+
+Such a *clone* appears when somebody copies a member's virtual machine and starts both. The two have
+the same node id and data, but each process has its own random *incarnation*. The process at the
+member's recorded address counts as the member (`Link.clone_refusal`).
+"""
 
 from __future__ import annotations
 

@@ -105,7 +105,8 @@ def _round_trips(connection: SocketType) -> tuple[float, float]:
 class LongestQueue:
     """The longest recent `queue_seconds` of the connections to one peer.
 
-    It outlasts them, since one that is opened through a full queue takes that queue for distance.
+    It outlasts the connections. A connection that is opened while the queue is full has no shorter
+    round trip to compare with, and so measures no queue.
     """
 
     def __init__(self, clock: NodeClock) -> None:

@@ -1,13 +1,15 @@
 """Authenticates datagrams between members (pure).
 
-A datagram is a frame that bypasses its sender's control lane, and has that lane's authority. The
-dialling side makes a random key and sends it as the lane's first frame. So a key has one sender and
-one recipient, and a datagram that is reflected or diverted fits no key.
+A member sends heartbeats on a TCP connection, its *control lane*, and some frames by UDP as well.
+Such a datagram is trusted like that lane. The dialling side makes a random key and sends it as the
+lane's first frame. So a key has one sender and one recipient, and a datagram that is reflected or
+diverted fits no key.
 
     magic (4) | sender's length (1) | sender | number (8) | kind (1) | body | HMAC-SHA256 (32)
 
-The numbers count from 1 for each key, and each is accepted once. Nothing is encrypted. Every such
-datagram is longer than a guard's secret and is no commitment, so no version takes it for either.
+The numbers count from 1 for each key, and each is accepted once. Nothing is encrypted. The same UDP
+port receives the secrets and hashes of `base.commitment`. No version can mistake a datagram for
+either, since it is longer than a secret and is not hex text.
 """
 
 from __future__ import annotations
@@ -85,7 +87,8 @@ class ReceivingKey:
 
     def verify(self, data: bytes, now: float) -> Datagram | None:
         """Return the content of `data`, or None if it is forged, replayed or too late."""
-        signed, tag = data[:-_TAG_BYTES], data[-_TAG_BYTES:]
+        signed = data[:-_TAG_BYTES]
+        tag = data[-_TAG_BYTES:]
         if now >= self.expires_at or not hmac.compare_digest(tag, _tag(self._secret, signed)):
             return None
         content = signed[_SENDER_AT + len(claimed_sender(signed)) :]

@@ -1,4 +1,10 @@
-"""The interfaces between the mesh and the node that uses it."""
+"""The interfaces between the mesh and the node that uses it.
+
+The *mesh* is all of a node's connections to other nodes. It dials each peer, and sends Raft
+messages on one-way connections called *lanes*; the *control lane* carries the heartbeats. A
+connection begins with a `Hello`, which the peer answers with a `Welcome`. A *guest* is a node that
+is no member, but is dialled so that it can be answered.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""One outgoing connection to a peer, which is redialled when it ends or has met a cut."""
+"""One outgoing connection for Raft messages, called a *lane*, and its reconnection.
+
+A lane gets a new connection in three ways:
+
+* It has ended, and is dialled again after a backoff. A *kick* cuts the backoff short.
+* `redial` is called, as when TCP stays silent after a network outage. The old connection then stays
+  until its replacement is up.
+* `renewal` is set, because certificates or the peer's address have changed. The lane is closed
+  first, and then dialled again.
+"""
 
 from __future__ import annotations
 
@@ -175,7 +184,8 @@ class DialledLane:
 
     async def _dial(self, address: str) -> tuple[Channel, Welcome]:
         """Connect, and start over at each `redial`. Raises like `reach`."""
-        link, context = self._link, self._context
+        link = self._link
+        context = self._context
         hello = hello_to(context.local(), RAFT, link.peer, link.target.instance, lane=self._number)
         while True:
             deadline = context.clock.now() + context.attempt_seconds
@@ -184,7 +194,8 @@ class DialledLane:
 
     async def _attempt(self) -> float | None:
         """Dial, and serve the lane. Return how long it was up, or None if the dial failed."""
-        link, context = self._link, self._context
+        link = self._link
+        context = self._context
         began = context.clock.now()
         address = link.address(self._failures)
         try:
@@ -198,7 +209,8 @@ class DialledLane:
         link.reached_at = address
         if welcome.incarnation != self._incarnation:
             # The failures of the peer's last process must not delay noticing this one's end.
-            self._incarnation, self._failures = welcome.incarnation, 0
+            self._incarnation = welcome.incarnation
+            self._failures = 0
         # Set both at once, since `disconnect_untrusted` may run at the next checkpoint.
         self.renewal = trio.Event()
         try:
@@ -210,7 +222,8 @@ class DialledLane:
                 assert self.channel is not None
                 channel = self.channel
         finally:
-            newest, self.channel = self.channel or channel, None
+            newest = self.channel or channel
+            self.channel = None
             try:
                 await channel.close()
             finally:
@@ -227,7 +240,8 @@ class DialledLane:
     def _take(self, channel: Channel, welcome: Welcome) -> None:
         """Send on `channel` from now on."""
         me = self._context.local()
-        self.channel, self._replacement_wanted = channel, trio.Event()
+        self.channel = channel
+        self._replacement_wanted = trio.Event()
         self._asked_at = self._key = None
         self._repeats = RepeatFilter(channel.undelivered_bytes, self._context.clock)
         if self._number == self._context.lane_count - 1:  # The last lane carries the entries.
@@ -246,7 +260,8 @@ class DialledLane:
 
     async def _serve(self, channel: Channel, welcome: Welcome) -> Disconnected | Malformed | None:
         """Serve one connection. Return why it has ended, or None if it was replaced."""
-        clock, end = self._context.clock, None
+        clock = self._context.clock
+        end = None
         self._replacement_failed = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._replace, nursery.cancel_scope)
@@ -264,7 +279,8 @@ class DialledLane:
 
     async def _replace(self, old: trio.CancelScope) -> None:
         """Dial a replacement when one is wanted, and then cancel the `old` connection."""
-        link, events = self._link, self._context.events
+        link = self._link
+        events = self._context.events
         while True:
             await self._replacement_wanted.wait()
             self._replacement_failed = trio.Event()
@@ -298,12 +314,14 @@ class DialledLane:
                     case FrameKind.GOODBYE:
                         self._link.liveness.goodbye(channel)
                     case FrameKind.HANDSHAKE if self._asked_at is not None:
-                        seconds, self._asked_at = self._context.clock.now() - self._asked_at, None
+                        seconds = self._context.clock.now() - self._asked_at
+                        self._asked_at = None
                         self._link.refreshed(_welcome_in(frame.body, self._link.peer), seconds)
                     case _:
                         raise Malformed(f"a {frame.kind.name} frame on a lane that we dialled")
 
     def _answered(self, channel: Channel) -> None:
+        """Note a sign of life. The first answer also shows that the peer has our datagram key."""
         bypass = self._link.bypass
         if self._key is not None:
             if path := channel.datagram_path():
@@ -315,7 +333,8 @@ class DialledLane:
         self._set_pinged_at(None)
 
     async def _ping(self, channel: Channel) -> None:
-        clock, period_seconds = self._context.clock, self._context.ping_seconds
+        clock = self._context.clock
+        period_seconds = self._context.ping_seconds
         while True:
             self.ping()
             await tick(clock, period_seconds)

@@ -1,4 +1,9 @@
-"""The outgoing lanes to one peer, which reconnect for as long as the peer is wanted."""
+"""The outgoing lanes to one peer, which reconnect for as long as the peer is wanted.
+
+A *lane* is a connection on which this node sends Raft messages. The peer accepts it with a
+`Welcome`, which names its data directory (*instance*) and its process (*incarnation*). The link
+also owns the connection for calls and the datagrams, and chooses among the peer's addresses.
+"""
 
 from __future__ import annotations
 
@@ -153,7 +158,8 @@ class Link:
 
     def _send_datagram(self, message: Message) -> bool:
         """Send `message` by datagram, and also on the control lane if it matters without UDP."""
-        body, control = MESSAGES.encode(message), self._lanes[Lane.CONTROL]
+        body = MESSAGES.encode(message)
+        control = self._lanes[Lane.CONTROL]
         is_sent = self.bypass.send(FrameKind.MESSAGE, body)
         matters = type(message) is Resigned or (
             type(message) is HeartbeatReply and message.is_stalled
@@ -175,9 +181,9 @@ class Link:
             await sleep(context.clock, RENEWAL_SECONDS)
 
     def shows(self, certificate: PeerCertificate | None) -> None:
-        """Replace the lanes that know the peer by another key or standing than its own new lane.
+        """Redial the lanes if the peer has dialled this node with another key or role.
 
-        Only what the peer shows where it is dialled is believed, and recorded by a leader.
+        A certificate is believed, and recorded by a leader, only if the peer shows it when dialled.
         """
         for lane in self._lanes:
             old = lane.channel.certificate if lane.channel else None
@@ -299,7 +305,10 @@ class Link:
 
     @property
     def gets_files(self) -> bool:
-        """False for a witness, for a provisional certificate, and if no lane is up."""
+        """Whether the peer may get the services' files, which hold secrets.
+
+        False for a witness, for a provisional certificate, and if no lane is up.
+        """
         shown = self.channels[0].certificate if self.channels else None
         says_so = bool(self.channels and self.welcome and self.welcome.may_lead)
         return says_so and (shown is None or shown.gets_files)

@@ -1,4 +1,8 @@
-"""Detects that a peer's process has died, so that an election can start before the timeout."""
+"""Detects that a peer's process has died, so that an election can start before the timeout.
+
+When a process dies, its kernel closes its connections and refuses new ones. An *incarnation* is the
+random id of one start of the peer's process. A peer that exits on purpose says *goodbye* first.
+"""
 
 from __future__ import annotations
 

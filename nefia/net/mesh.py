@@ -93,7 +93,8 @@ class Mesh:
         """
         me = self._context.local().node_id
         for peer in [*self._links]:
-            link, target = self._links[peer], targets.get(peer)
+            link = self._links[peer]
+            target = targets.get(peer)
             if target is None or target.address not in (link.target.address, link.reached_at):
                 self._links.pop(peer).scope.cancel()
         for peer, target in targets.items():

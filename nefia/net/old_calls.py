@@ -24,9 +24,10 @@ from nefia.net.link import Link
 from nefia.state.codec import Malformed
 
 FIRST_UNTAGGED = 32
-"""The number of the call that forwards a request, which begins with a user's name or a newline."""
+"""The number of the call that forwards an admin request. It is not sent: such a request is
+recognized by its first byte, which is a newline or begins a user's name."""
 _PUSHES = range(20, 24)
-"""These calls carry an error's code, message and hint behind the three fields of their answer."""
+"""The calls of a configuration push. They report an error inside their `_PushAnswer`."""
 _ANSWER_TAGS = {1: b"", 5: b"", 6: b"", 17: b"\x12", FIRST_UNTAGGED: b""}
 _ANSWER_TAGS |= dict.fromkeys(_PUSHES, b"\x14")
 """The tags that differ from the number of their call."""
@@ -63,7 +64,8 @@ async def _exchange(
     context: MeshContext, link: Link, call: Call[Any, Any], request: bytes, seconds: float
 ) -> bytes:
     began = context.clock.now()
-    deadline, turns = began + seconds, trio.Semaphore(1) if call.alone else link.old_turns
+    deadline = began + seconds
+    turns = trio.Semaphore(1) if call.alone else link.old_turns
     hello = hello_to(context.local(), WAIT if call.waits else ASK, link.peer, link.target.instance)
     with context.clock.deadline_scope(deadline) as queueing:
         await turns.acquire()
@@ -127,16 +129,17 @@ async def serve(callee: Callee, hello: Hello, channel: Channel) -> None:
 
     if hello.purpose == ASK:
         await answer()
-    elif isinstance(
-        end := await run_until_disconnected(answer_and_close, watch_for_close), Malformed
-    ):
+        return
+    end = await run_until_disconnected(answer_and_close, watch_for_close)
+    if isinstance(end, Malformed):
         raise Malformed(str(end))  # Raising `end` itself would make a reference cycle.
 
 
 async def _perform(callee: Callee, peer: str, request: bytes) -> bytes:
     number = FIRST_UNTAGGED
     if request and request[0] < FIRST_UNTAGGED and not request.startswith(b"\n"):
-        number, request = request[0], request[1:]
+        number = request[0]
+        request = request[1:]
     try:
         callee.admitted(peer, number, len(request))
     except UnknownCall as error:

@@ -22,7 +22,7 @@ ANSWER_SECONDS = 0.5
 
 
 class RepeatFilter:
-    """It belongs to one connection, and knows the newest unbroken run of entries on it."""
+    """Remembers the newest consecutive entries that were sent on one connection."""
 
     def __init__(self, undelivered_bytes: Callable[[], int], clock: NodeClock) -> None:
         self._undelivered_bytes = undelivered_bytes
@@ -49,7 +49,7 @@ class RepeatFilter:
         self._term = message.term
 
     def _is_on_its_way(self, message: AppendEntries) -> bool:
-        """Return whether the message's first entry is."""
+        """Return whether the message's first entry was sent, and a backlog explains the silence."""
         if message.term != self._term or message.entries[0].index not in self._run:
             return False
         if self._undelivered_bytes() >= BACKLOG_BYTES:

@@ -86,7 +86,7 @@ class _Name:
 
 
 class Resolver:
-    """The last addresses of each name. Its methods also take an IP address, which is its own."""
+    """The last addresses of each name. An IP address in place of a name resolves to itself."""
 
     def __init__(self, clock: NodeClock, look_up: LookUp | None = None) -> None:
         self.on_change: Callable[[], None] = lambda: None
@@ -163,7 +163,8 @@ class Resolver:
                 try:
                     listeners += await listen_at(ip)
                 except OSError as error:
-                    if error.errno != errno.EAFNOSUPPORT or (number == len(ips) and not listeners):
+                    all_have_failed = number == len(ips) and not listeners
+                    if error.errno != errno.EAFNOSUPPORT or all_have_failed:
                         raise
         except BaseException:
             await _close_all(listeners)
@@ -181,7 +182,8 @@ class Resolver:
         name = self._name(host)
         if name.lookup is None:
             patience = FIRST_PATIENCE_SECONDS if name.began_at == -math.inf else PATIENCE_SECONDS
-            name.lookup, name.began_at = trio.Event(), self._clock.now()
+            name.lookup = trio.Event()
+            name.began_at = self._clock.now()
             name.patient_until = name.began_at + patience
             # A lookup outlives its callers, or a slow name server's answer would never be used.
             trio.lowlevel.spawn_system_task(self._run_lookup, host, name, name.lookup)
@@ -207,7 +209,8 @@ class Resolver:
             nursery.cancel_scope.cancel()
 
     def _failed(self, host: str, name: _Name, error: OSError) -> None:
-        is_new, name.failure = name.failure is None, error
+        is_new = name.failure is None
+        name.failure = error
         if is_new and self._log_throttle.should_log(f"{host} fails"):
             _log.warning("name_not_resolved", reason=self.problem(host))
 
@@ -216,7 +219,8 @@ class Resolver:
         is_news = name.failure is not None or (has_changed and name.ips)
         if is_news and self._log_throttle.should_log(f"{host} is {sorted(ips)}"):
             _log.info("name_resolved", name=host, addresses=", ".join(ips))
-        name.ips, name.failure = ips, None
+        name.ips = ips
+        name.failure = None
         if has_changed:
             for scope in name.watchers:
                 scope.cancel()
