@@ -6,8 +6,9 @@ Each node goes through three steps, and each step is one atomic write:
 2. `SWITCH`: install the node's new certificate, once all certified members have taken step 1.
 3. `DISTRUST`: remove the old CAs, once all certified members have taken step 2.
 
-Two members are never more than one step apart, so they always accept each other. A node's next
-step follows from its files alone, so it continues after a crash at any point.
+A member is *certified* if the plan has a new certificate for it. Two members are never more than
+one step apart, so they always accept each other. A node's next step follows from its files alone,
+so it continues after a crash at any point.
 """
 
 from __future__ import annotations
@@ -96,7 +97,9 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
                 return False
             return step is Step.SWITCH or other.issuer not in self.replaces
 
-        return [] if step is Step.TRUST else [n for n in sorted(others) if not is_ready(others[n])]
+        if step is Step.TRUST:
+            return []
+        return [node_id for node_id in sorted(others) if not is_ready(others[node_id])]
 
     def take(self, step: Step, files: TlsFiles, node_id: str, now: datetime) -> None:
         """Write the files for `step`, unless they are past it. Raises TLSFailed and Permission."""
@@ -134,7 +137,8 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
             _rename(path, path.with_name(RETIRED_CA_KEY))
 
     def _adopt_new_key(self, files: TlsFiles) -> None:
-        path, pending = files.ca.with_name(CA_KEY), self.pending_key(files)
+        path = files.ca.with_name(CA_KEY)
+        pending = self.pending_key(files)
         if pending.exists():
             if path.exists():
                 _rename(path, path.with_name(RETIRED_CA_KEY))

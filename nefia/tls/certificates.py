@@ -1,6 +1,9 @@
 """Creates, describes and validates the certificates of nodes and of the cluster's CA.
 
 The module uses no files and no clock: the time is a parameter. RFC 5280 defines the fields.
+
+A *provisional* certificate replaces an expired certificate for up to an hour, until a leader has
+confirmed that its node is still a member.
 """
 
 from __future__ import annotations
@@ -221,7 +224,8 @@ def sign_node(
     CA, if its key matches none of its certificates, or if it has expired.
     """
     parse_node_id(node_id)
-    cas, signing_key = parse_certificates(ca.certificate), private_key(ca.key)
+    cas = parse_certificates(ca.certificate)
+    signing_key = private_key(ca.key)
     signer = next((each for each in cas if each.public_key() == signing_key.public_key()), cas[0])
     if not describe(signer).is_ca:
         raise ValueError("the certificate is not a CA certificate (its CA flag is not set)")

@@ -65,7 +65,8 @@ class Credentials:
 
         It names a CA that ends no later than the node's certificate, since no renewal helps then.
         """
-        own, ending = self.path[0], min(reversed(self.path), key=lambda each: each.not_after)
+        own = self.path[0]
+        ending = min(reversed(self.path), key=lambda each: each.not_after)
         for each in reversed(self.path):
             if now >= each.not_after:
                 kind = remarks.CertificateExpired if each is own else remarks.CaExpired
@@ -73,7 +74,8 @@ class Credentials:
         for each in self.path:
             if now + CERTIFICATE_CLOCK_SKEW < each.not_before:
                 return remarks.CertificateNotYetValid(each.subject)
-        name, end = ending.subject, ending.not_after
+        name = ending.subject
+        end = ending.not_after
         if ending is own and own.is_provisional:
             return remarks.CertificateProvisional(end)
         if ending is own:
@@ -99,7 +101,8 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
 
     Raises TLSFailed. Its message names the file, and its detail `key` the configuration key.
     """
-    ca, cert = _File(files.ca, "tls_ca_file"), _File(files.cert, "tls_cert_file")
+    ca = _File(files.ca, "tls_ca_file")
+    cert = _File(files.cert, "tls_cert_file")
     cas = ca.certificates()
     # Tools write a chain in any order. The node's certificate is the one that issued no other.
     given = cert.certificates()

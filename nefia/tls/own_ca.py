@@ -1,8 +1,9 @@
 """nefia's own CA: how it is recognized, where its key is, and how it renews a certificate.
 
 A renewal keeps the node's key. So no private key travels, a revoked key stays revoked, and one
-atomic write installs the result. The earlier certificates are kept, because the clock that ended
-them may have been wrong.
+atomic write installs the result. The earlier certificates are kept, because a wrong clock may have
+caused the renewal. Once the clock is corrected, the new certificate lies in the future, and the
+node falls back to an earlier one.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ CLUSTER_CA_PREFIX = "nefia "
 RENEWAL_SPREAD = 0.05
 """The share of a certificate's life by which its renewal may be delayed."""
 MAX_PREVIOUS = 4
-"""How many earlier certificates are kept, so that the right one outlasts several wrong dates."""
+"""How many earlier certificates are kept, so that a valid one survives several wrong renewals."""
 
 _CA_EXTENSIONS = [x509.SubjectKeyIdentifier, x509.BasicConstraints, x509.KeyUsage]
 _NODE_EXTENSIONS = [
@@ -122,7 +123,8 @@ def is_due(credentials: Credentials, now: datetime) -> bool:
 
     The random serial number adds a little, so that the members do not all reconnect at once.
     """
-    own, ca = credentials.path[0], credentials.path[-1]
+    own = credentials.path[0]
+    ca = credentials.path[-1]
     share = 0.5 + RENEWAL_SPREAD * (int(own.serial, 16) % 1000) / 1000
     return own.not_after < ca.not_after and now >= own.not_before + lifetime_of(own) * share
 
@@ -137,7 +139,8 @@ def certify(
     is_provisional: bool = False,
 ) -> bytes:
     """Return a certificate with the key and role of `old`. Raises TLSFailed for another node's."""
-    key, described = old.public_key(), describe(old)
+    key = old.public_key()
+    described = describe(old)
     if described.node_ids != {node_id} or not isinstance(key, ec.EllipticCurvePublicKey):
         raise TLSFailed(f"the certificate is not one that nefia has issued to {node_id}")
     is_witness = described.is_witness
@@ -184,7 +187,8 @@ def install(
 
     `new` comes from another node, so it must be valid now, trusted here and for the same key.
     """
-    found, described = load_credentials(files, node_id), describe(new)
+    found = load_credentials(files, node_id)
+    described = describe(new)
     if found.certificate != old:
         raise TLSFailed(f"{files.cert} has changed, and is not loaded yet")
     if read_file(files.cert).count(b"-----BEGIN") != 1:
@@ -199,7 +203,8 @@ def install(
     if not described.is_valid_at(now):
         raise TLSFailed("the new certificate is not valid now; are all clocks right?")
     if not found.path[0].is_provisional:
-        # A fallback stays in the file, since this process may end between the two writes.
+        # If `new` is itself an earlier certificate, it sorts first and so stays among the kept
+        # ones. Otherwise a crash between the two writes could lose it.
         earlier = sorted(_previous(files), key=lambda each: each != new)
         kept = [old, *(each for each in earlier if each != old)][:MAX_PREVIOUS]
         write_file(previous_path(files), b"".join(map(pem_of, kept)), 0o644, owner_of=files.cert)
@@ -226,7 +231,8 @@ def fallback(
 
     One that began before `first_second` is revoked.
     """
-    own, issuer = current.path[0], own_issuer(current.certificate, current.cas)
+    own = current.path[0]
+    issuer = own_issuer(current.certificate, current.cas)
 
     def is_usable(certificate: x509.Certificate) -> bool:
         it = describe(certificate)

@@ -34,7 +34,8 @@ class _Sender(SendStream):
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         async with self._turns:
-            data, self.unsent = self.unsent + data, b""
+            data = self.unsent + data
+            self.unsent = b""
             await self._transport.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -48,7 +49,9 @@ class _Sender(SendStream):
 class TlsStream(Stream):
     """A `trio.SSLStream` that also knows the peer's verified certificate.
 
-    A server gives a renewal connection to `serve_renewal`. Its own reader finds it closed.
+    On a *renewal connection*, a member asks to have its expired certificate replaced. Raft must
+    never see such a connection. So a server's first read hands it to `serve_renewal`, and then
+    raises ClosedResourceError.
     """
 
     def __init__(
@@ -129,7 +132,8 @@ class TlsStream(Stream):
         rest = send_now(self.transport_stream, self._tls.outgoing.read())
         if rest is None:
             return None
-        self._may_send_now, self._sender.unsent = False, rest
+        self._may_send_now = False
+        self._sender.unsent = rest
         return b""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -155,7 +159,8 @@ class TlsStream(Stream):
                     await self._sender.send_all(alert)
         if self._serve_renewal is not None:
             await self._stream.do_handshake()
-            serve, self._serve_renewal = self._serve_renewal, None
+            serve = self._serve_renewal
+            self._serve_renewal = None
             if tls.verdict.is_renewal:
                 try:
                     await serve(self)
@@ -165,5 +170,6 @@ class TlsStream(Stream):
         return await self._stream.receive_some(max_bytes)
 
     async def aclose(self) -> None:
-        self._may_send_now, self._is_closed = False, True
+        self._may_send_now = False
+        self._is_closed = True
         await self._stream.aclose()
