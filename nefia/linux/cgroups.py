@@ -110,7 +110,8 @@ def name_for(mark: str) -> str:
 class ServiceGroups:
     """The cgroups of a guard's services, by run. They exist only while they have processes.
 
-    Raises OSError with the reason if this guard cannot have any.
+    A *run* is the number of one start of a service. `mark` is the same for all guards of one state
+    directory. Raises OSError with the reason if this guard cannot have any.
     """
 
     def __init__(self, mark: str) -> None:
@@ -147,7 +148,7 @@ class ServiceGroups:
         return members(self._by_run[run]) if run in self._by_run else []
 
     def kill(self, run: int) -> None:
-        """Kill the processes of a run. After an error, the next census finds the run again."""
+        """Kill the processes of a run. After an error, `populated` still finds the run."""
         if run in self._by_run:
             with suppress(OSError):
                 kill(self._by_run[run])

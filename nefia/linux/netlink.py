@@ -324,7 +324,8 @@ class Netlink:
         Raises OSError with the first error that the kernel answers.
         """
         self._socket.send(content)
-        first_error, bodies = 0, []
+        first_error = 0
+        bodies = []
         for kind, start, end in self._answers():
             if kind == _ERROR:
                 (negative,) = struct.unpack_from("=i", self._answer, start)

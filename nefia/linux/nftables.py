@@ -94,7 +94,8 @@ class Table:
 
     def fill_set(self, name: str, keys: Iterable[bytes]) -> bytes:
         """Make these the only elements of a set."""
-        named, elements = attribute(2, _text(name)), [*map(_element, keys)]
+        named = attribute(2, _text(name))
+        elements = [*map(_element, keys)]
         return self._message(_DELETE_ELEMENT, 0, named) + b"".join(
             self._message(_NEW_ELEMENT, CREATE, named, nest(3, *elements[at : at + _ELEMENTS]))
             for at in range(0, len(elements), _ELEMENTS)

@@ -36,10 +36,12 @@ _libc = ctypes.CDLL(None, use_errno=True)
 # have functions for 64-bit times, and musl gives those out under the plain names too.
 if hasattr(_libc, "__timer_settime64"):
     _ITIMERSPEC = struct.Struct("qqqq")
-    _timer_settime, _timerfd_settime = _libc.__timer_settime64, _libc.__timerfd_settime64
+    _timer_settime = _libc.__timer_settime64
+    _timerfd_settime = _libc.__timerfd_settime64
 else:
     _ITIMERSPEC = struct.Struct("llll")
-    _timer_settime, _timerfd_settime = _libc.timer_settime, _libc.timerfd_settime
+    _timer_settime = _libc.timer_settime
+    _timerfd_settime = _libc.timerfd_settime
 
 
 def boottime() -> float:

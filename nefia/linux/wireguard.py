@@ -73,7 +73,10 @@ def in_userspace(name: str) -> Identity | None:
         connection.sendall(b"get=1\n\n")
         with connection.makefile("rb") as answer:
             lines = iter(lambda: answer.readline(MAX_LINE_BYTES).strip(), b"")
-            values = dict(line.partition(b"=")[::2] for line in islice(lines, MAX_OWN_LINES))
+            values = {}
+            for line in islice(lines, MAX_OWN_LINES):
+                setting, _, value = line.partition(b"=")
+                values[setting] = value
     try:
         key = bytes.fromhex(values.get(b"private_key", b"").decode())
         return Identity(key, int(values.get(b"listen_port", 0)))
