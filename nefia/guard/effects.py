@@ -1,13 +1,16 @@
 """The effects that the state machine asks `loop` to perform, in order.
 
+A *census* looks for what is left of the services: processes, links and addresses. To *fence* a
+service is to end it by force.
+
 Three fields recur:
 
 * `run` identifies one run of a service: from its start, or from the removal of its leftovers, until
   nothing of it is left.
 * `number` identifies one step. The loop passes it back to `TenureMachine.done`.
 * `not_after` is the time from which a step must not begin. It is compared with the clock once more,
-  as the last thing before the step. A call may have waited for its thread meanwhile, so for it a
-  finite value stands for the end of the lease as it is by then.
+  as the last thing before the step. A `CallAction` may wait long for its thread, and the lease may
+  be renewed meanwhile. So for a call, any finite value means the lease's current end.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Sends the proof that a tenure is over to the other members, by UDP."""
+"""Sends the proof that a tenure is over to the other members, by UDP.
+
+A *tenure* is one period in which this node may run the services. The proof is a secret whose hash
+the other members know (`base.commitment`). With it, the next leader need not wait for the old lease
+to run out. `fence_proof` decides when to send it.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Decides when the guard reveals a tenure's secret, which proves that the tenure is over.
 
+A *tenure* is one period in which this node may run the services. At its start the guard makes a
+secret, and the daemon replicates the secret's hash, the *commitment*. If the daemon crashes, a
+successor that receives the secret can start the services without waiting for the lease to run out.
+
 The secret is revealed only when two things are certain. Nothing of the tenure is left, including
 its clean-up. And the daemon's process has ended, since it may have run services of its own until
 then. Both stay true for ever, so the secret may be sent repeatedly. After `PROOF_SECONDS` no

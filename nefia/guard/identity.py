@@ -1,8 +1,9 @@
 """Tells one guard process from every other, so that a daemon knows whose hooks are still promoted.
 
-A guard runs the `on_demote` of each hook that it has started, unless it dies. So a daemon that
-finds recorded hooks (`services.guarded.promotions`) need not have them demoted if their guard
-still runs, or has exited cleanly.
+A *hook* is a service that consists of two commands. It is *promoted* from its `on_promote` until
+its `on_demote`. A guard runs the `on_demote` of each hook that it has started, unless it dies. So a
+daemon that finds recorded hooks (`services.guarded.promotions`) need not have them demoted if their
+guard still runs, or has exited cleanly.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def identity_of(pid: int) -> str:
 
 
 def note_clean_exit(state_dir: Path) -> None:
-    """Say that this guard has demoted its hooks. It may wait for the disk, since nothing runs.
+    """Record that this guard has demoted its hooks. No service runs by now, so it may block.
 
     If the note is lost, an `on_demote` runs twice.
     """

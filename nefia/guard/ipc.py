@@ -1,5 +1,10 @@
 """The messages between the daemon and its guard: one JSON object each, over SOCK_SEQPACKET.
 
+A *tenure* is one period in which the node may run the services. The daemon sends `Begin`, a `Start`
+for each service, and a `Renew` whenever its lease is extended. When the tenure ends, the guard
+sends `Ending`, `Fenced` and `Over`. If the lease has merely run out, which is a *lapse*, the guard
+may briefly *keep* the services that the kernel can silence by itself.
+
 A guard may still be running after an upgrade, so `GuardHello` carries the version. A request has a
 `seq`, which its `Answered` repeats. All times are seconds on CLOCK_BOOTTIME, which all processes of
 a machine share.

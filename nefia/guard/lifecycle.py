@@ -7,6 +7,10 @@
                                                  └──> CLEANING ── nothing is left ──> forgotten
 
 The removal of an earlier guard's leftovers begins in CLEANING.
+
+A *run* is one pass of a service through these phases. Its `Plan` lists the steps of each phase. A
+*census* looks for what is left of a run, such as processes or addresses. A *tenure* is one period
+in which the node holds the lease and may run services.
 """
 
 from __future__ import annotations

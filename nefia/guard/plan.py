@@ -1,7 +1,7 @@
 """A plan describes how to start, stop and fence one service.
 
-`kinds` makes the plans. The rest of the guard performs their steps in order, and knows nothing
-about the kinds of service.
+To *fence* a service is to end it by force. `kinds` makes the plans. The rest of the guard performs
+their steps in order, and knows nothing about the kinds of service.
 """
 
 from __future__ import annotations
@@ -106,8 +106,9 @@ class Plan:
     is_present: Callable[[], bool] = _never
     """Returns True while something other than a process is left."""
     renew: Callable[[float, float], None] = _no_lease
-    """Gets the end of the lease and its extension in seconds, after each step of the start and at
-    each renewal. The kernel is to silence the service when both have passed."""
+    """Is called with the lease's end and an extension in seconds, after each step of the start and
+    at each renewal. The kernel is to silence the service at their sum. During the extension, the
+    service may go on in case the lease is renewed late (`state_machine`)."""
     has_kernel_lease: Callable[[], bool] = _never
     """Returns True if the kernel holds that lease now, so that the service may use the extension.
     It must not raise."""

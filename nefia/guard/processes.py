@@ -1,8 +1,8 @@
 """Starts the commands of services, finds their descendants however they detach, and kills them.
 
-Each service runs in its own cgroup (`cgroups`). /proc is searched for the processes that are in
-none of these: all of them if the guard has no cgroups, and otherwise those that have moved out, as
-`su` does through pam_systemd.
+A *run* is the number of one start of a service. Each service runs in its own cgroup (`cgroups`).
+/proc is searched for the processes that are in none of these: all of them if the guard has no
+cgroups, and otherwise those that have moved out, as `su` does through pam_systemd.
 
 The guard is a child subreaper. An orphan becomes its child, so every process that a service starts
 stays below the guard. In /proc, a process is attributed to a service by its parent, by its session,

@@ -1,5 +1,9 @@
 """The guard's decisions about a tenure: a pure state machine without a clock, processes or files.
 
+A *tenure* is one period in which this node may run the services. The *stop budget* is the time
+after the lease in which they must end. To *fence* a service is to end it by force, and a *census*
+looks for what is left of it.
+
 The loop calls an input method with the current time, then calls `take` and performs the effects in
 order. `deadline` says when `tick` is due. These rules hold for any order of events:
 

@@ -7,7 +7,8 @@ never waits for it. It also acts when the guard dies. The guard asks it now and 
 there, and replaces one that has died or does not answer.
 
 It is a fork of the guard and shares its memory, so it needs no disk either. It keeps the guard's
-lock, so the next guard waits for it, and starts nothing that it could kill.
+lock, so the next guard waits for the watchdog's exit. Otherwise an old watchdog could kill the new
+guard's services.
 """
 
 from __future__ import annotations

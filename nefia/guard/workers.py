@@ -65,7 +65,10 @@ def wait_for(lock: KernelLock) -> None:
 
 @cache
 def _queue_of(_lock: KernelLock) -> SimpleQueue[Callable[[], None]]:
-    """A service has only a few calls pending at a time, which bounds the queue."""
+    """Return the lock's queue, and start its thread at the first call.
+
+    A service has only a few calls pending at a time, which bounds the queue.
+    """
     calls: SimpleQueue[Callable[[], None]] = SimpleQueue()
     start_thread(lambda: _work(calls))
     return calls

@@ -184,7 +184,7 @@ class Lease:
     # The tables.
 
     def _needed(self, headroom: float = 1.0) -> int:
-        """Return the longest timeout that the lease needs."""
+        """Return the longest timeout, in milliseconds, that the current lease needs."""
         longest = self._longest_ms
         while longest < (self._end - boottime()) * 1000 * headroom:
             longest *= 2
@@ -204,7 +204,11 @@ class Lease:
         self._made = {table: (table.describe(), nft.count_rules(made[table])) for table in made}
 
     def _is_intact(self, table: Table) -> bool:
-        """A copy from a saved ruleset has another description. The daemon may add a rule."""
+        """Tell whether the table is still the one that `_commit` made.
+
+        A copy from a saved ruleset has another description. Extra rules are fine: the daemon may
+        add one.
+        """
         rules, (description, rule_count) = table.rules(), self._made.get(table, (None, 0))
         has_mark = any(self._marks[table] in rule for rule in rules)
         return has_mark and table.describe() == description and len(rules) >= rule_count
@@ -322,7 +326,7 @@ def _new_ticket() -> bytes:
 
 
 def _ticket_ms(longest_ms: int) -> int:
-    """A long lease is a sign of a slow machine, and can spare a step."""
+    """Return a ticket's lifetime. It grows with the lease, which is long on a slow machine."""
     return max(longest_ms // STEPS, LATE_MS)
 
 

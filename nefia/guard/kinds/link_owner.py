@@ -85,7 +85,7 @@ def _identity_of(link: Link) -> wireguard.Identity | None:
 
 
 def _hook_sets_key(file: TunnelFile) -> bool:
-    """Only the running hook knows such a key, so the file's port and addresses stand for it."""
+    """Tell whether a hook sets the key. The link is then recognized by its port and addresses."""
     return not file.private_key or any("private-key" in hook for hook in file.post_up)
 
 

@@ -82,12 +82,12 @@ class TunnelLease(Lease):
     """The lease of one tunnel's port."""
 
     _may_write = True
-    """False once the kernel has refused that, since a refused commit delays the start."""
+    """False once the kernel has refused `_Way.WRITE`. Trying it again would delay each start."""
 
     def __init__(self, interface: str, port: int, sources: Sequence[str] = ()) -> None:
         self._table, self._sources = Table(table_name(interface)), [*map(ip_address, sources)]
         self._zone = bytes([byte | 0x80 for byte in os.urandom(2)])
-        """Far above the small numbers that people choose."""
+        """A random conntrack zone, far above the small numbers that people choose."""
         self.port = port
         """The port that the next `make` covers."""
         self.lacks_nat = False

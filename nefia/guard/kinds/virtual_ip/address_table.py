@@ -1,4 +1,8 @@
-"""This machine's addresses, and where virtual IPs belong among them."""
+"""This machine's addresses, and the choice of an interface for a virtual IP.
+
+nefia adds a virtual IP with a short lifetime, which it keeps renewing. That lifetime tells such a
+*leased* address from the machine's *own* addresses.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,10 @@ class AddressTable:
                     yield each
 
     def link_for(self, address: Address) -> int:
-        """Return the index of the only interface in the address's network. Raises OSError."""
+        """Return the index of the interface in the address's network. The longest prefix wins.
+
+        Raises OSError if there is no such interface, or a tie.
+        """
         ranks: dict[int, int] = {}
         # An address from DHCP or SLAAC may be about to expire, and so look like one of nefia's.
         for own in _neighbours(address, self.own) or _neighbours(address, self._expiring):

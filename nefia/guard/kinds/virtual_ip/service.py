@@ -342,9 +342,11 @@ class _Service(_Resources):
         """The lifetime in seconds: an address outlives the lease by a second, even just before its
         renewal.
 
-        It also outlives the extension that it may be kept for, unless its expiry would then no
-        longer fence it in time. With a lifetime beyond the longest lease, `is_leased` would take it
-        for the node's own.
+        After a lapse of the lease, the service may be kept for `_extension` more seconds. If the
+        plain lifetime ends within the stop budget, the expiry serves as a fence, so the lifetime
+        stays as it is. Otherwise only nftables fences in time, and the lifetime covers the
+        extension too. Above `MAX_LEASE_SECONDS`, `is_leased` would take the address for the node's
+        own.
         """
         seconds = math.ceil(self._longest_lease + self._period) + 1
         is_in_time = seconds + EXPIRY_SECONDS <= self._extension + KEPT_BUDGET
