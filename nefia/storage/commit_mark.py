@@ -1,7 +1,9 @@
 """Remembers across a restart up to which entry the log was committed (`node.monitors.losses`).
 
-Raft does not need that, so the file is only a hint: no change waits for its sync, and a missing or
-corrupt one at most costs a warning. It is overwritten in place, which a full disk allows.
+The *mark* is the index and term of that entry. With it, a restarted node can warn if a leader
+overwrites committed entries. Raft does not need the mark, so the file is only a hint: no change
+waits for its sync, and a missing or corrupt one at most costs a warning. It is overwritten in
+place, which a full disk allows.
 """
 
 from __future__ import annotations
@@ -30,7 +32,11 @@ _MAX_BYTES = 512
 
 
 def _encode(mark: Mark, identity: Identity) -> bytes:
-    """The checksum covers the lineage, because `recover` may give up committed entries."""
+    """Return the file's line.
+
+    `recover` may give up committed entries, and gives the cluster a new *lineage* id. The checksum
+    covers that id, so an earlier mark becomes invalid.
+    """
     text = b"nefia committed 1 %020d %020d" % mark
     whose = f"{identity.instance_id} {identity.lineage}".encode()
     return b"%s %08x\n" % (text, crc32(whose + text))

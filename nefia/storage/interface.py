@@ -114,7 +114,10 @@ class LogStore(Protocol):
         ...
 
     def record_loss(self, loss: Loss) -> None:
-        """Record a loss soon, without waiting. That of a `Write` is recorded before the write."""
+        """Record a loss of committed entries soon, without waiting.
+
+        A `Write.loss` needs no such call: it is recorded before its write.
+        """
         ...
 
     async def load(self, tail_bytes: int) -> Stored:
@@ -145,7 +148,7 @@ class LogStore(Protocol):
         ...
 
     async def test_write(self) -> None:
-        """Return once the disk has completed or refused a write of no value. It raises nothing."""
+        """Make a throwaway write, and return when the disk has answered. It raises nothing."""
         ...
 
     async def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:

@@ -84,6 +84,7 @@ async def record_found_corruption(store: LogStore, random: Random) -> None:
     corruption, before = stored.corruption, stored.hard_state.repair
     if corruption is None:
         return
+    # `RepairState.place` is (term, index), whereas `Gap.place` is (index, term).
     if (
         isinstance(corruption, Gap)
         and before is not None
@@ -95,6 +96,7 @@ async def record_found_corruption(store: LogStore, random: Random) -> None:
 
 
 def _noted(stored: Stored, corruption: Corruption, random: Random) -> HardState:
+    """Return the hard state that records this corruption, under a new random id."""
     generation = random.getrandbits(GENERATION_BITS) + 1
     return record_corruption(stored.hard_state, corruption, log_of(stored).last_term, generation)
 

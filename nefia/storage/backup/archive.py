@@ -147,6 +147,7 @@ def _members(packed: BytesIO) -> dict[str, ArchivedFile]:
     with tarfile.open(fileobj=packed, mode="r:") as archive:
         headers = {header.name: header for header in archive}
     members = {}
+    # The snapshot comes last, because `_take` destroys the rest of the archive.
     for name, header in sorted(headers.items(), key=lambda each: each[0] == SNAPSHOT):
         if not header.isfile() or header.issparse():
             raise ValueError(f"{name} is not a plain file")

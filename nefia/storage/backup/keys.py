@@ -1,4 +1,8 @@
-"""The keys and certificates that `nefia restore` makes for a cluster's new first node."""
+"""The keys and certificates that `nefia restore` makes for a cluster's new first node.
+
+A backup may hold three private keys: the node's, the CA's, and the *operator key*, which signs
+configuration pushes. The *pin* is the file with the public operator key that the node trusts.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""A backup's passphrase, as it is typed or saved in a file."""
+"""A backup's passphrase, as it is typed or saved in a file.
+
+The same words can be different bytes, depending on the editor and the system. So a backup warns of
+a doubtful passphrase, and a restore tries several *spellings* of it. A spelling is *garbled* if
+U+FFFD has replaced the bytes that were not UTF-8.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ _CODE_PAGES = ("cp1252", "cp1251", "cp1250")
 
 @frozen
 class Passphrase:
-    """Every byte counts, so nothing is cleaned up. `doubts` tells what the user may not mean."""
+    """A passphrase exactly as it was given. `doubts` names likely mistakes in it."""
 
     secret: bytes = field(repr=False)
     as_text: str = field(repr=False)
@@ -41,7 +46,7 @@ class Passphrase:
 
     @property
     def is_heading(self) -> bool:
-        """Whether this is a comment or a ruler above the passphrase that was meant."""
+        """Whether this first line looks like a comment or a ruler above the real passphrase."""
         is_comment = self.as_text.startswith(("# ", "// ", "; ")) or is_ruler(self.as_text)
         return self.has_more_lines and is_comment
 

@@ -1,7 +1,8 @@
 """Finds the secrets that a restore brings back, and the signs that one was replaced since.
 
-A backup cannot know what happened after it. There are only two sources: its own state, which may be
-newer than its files, and what is left on this machine.
+Suppose that a key was stolen and replaced after the backup was made. A restore would put the stolen
+key back in force, so the operator has to be told. The signs have only two sources: the backup's
+replicated state, which may be newer than its files, and what is left on this machine.
 """
 
 from __future__ import annotations
@@ -52,7 +53,8 @@ def revived_keys(
     """Return the secrets among the files that are about to be `written`, and in the file sets."""
     manifest = backup.manifest
     cert, key, ca = map(Path, manifest.tls_files or ("", "", ""))
-    public = {Path(manifest.config), ca, *({cert} - {key})}
+    public = {Path(manifest.config), ca, *({cert} - {key})}  # One file may hold both cert and key.
+    # A file counts as secret if it holds a key, or is neither world-readable nor a program.
     secrets = {
         path: file.content
         for path, file in written.items()

@@ -1,4 +1,9 @@
-"""Carries out a recovery: reads the survivors, probes the other members and writes the result."""
+"""Carries out a recovery: reads the survivors, probes the other members and writes the result.
+
+After the quorum is lost for good, the operator runs `recover` on the *winner*: the surviving node
+with the newest log. That gives the cluster a new *lineage*, a random id by which the survivors
+refuse the lost nodes. It returns a *ticket*, with which each other survivor runs `follow`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Plans a recovery: compares the survivors' logs, picks the winner and builds its first entry."""
+"""Plans a recovery: compares the survivors' logs, picks the winner and builds its first entry.
+
+A cluster needs a recovery if a majority of its voters is lost for good. The *winner* is the
+survivor with the newest log. Its first entry is a configuration without the lost nodes. The
+recovery also starts a new *lineage*, a random id by which the survivors refuse the lost nodes if
+they return.
+"""
 
 from __future__ import annotations
 

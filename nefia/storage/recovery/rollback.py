@@ -1,4 +1,8 @@
-"""`recover --from-log`: rolls a node back to a log that was set aside (`wal.set_aside`)."""
+"""`recover --from-log`: rolls a node back to a log that was set aside (`wal.set_aside`).
+
+A node keeps a copy of a log that was corrupt or discarded, and of entries that a leader has
+overwritten. If acknowledged changes survive only in such a copy, the operator can continue from it.
+"""
 
 from __future__ import annotations
 
@@ -91,5 +95,5 @@ async def discard_log(store: FileStore) -> None:
 
 
 def _without_vote(hard_state: HardState) -> HardState:
-    """A node that gives up entries must not vote until it is repaired or recovered."""
+    """Mark the node as under repair: having given up entries, it must not vote for now."""
     return evolve(hard_state, repair=RepairState(secrets.randbits(GENERATION_BITS) + 1))

@@ -63,7 +63,10 @@ class Summary:
         return format_second(self.utc_ms / 1000) if self.utc_ms else "an unknown date"
 
     def cluster_ms_at(self, utc_ms: int) -> int:
-        """Return the cluster time if the cluster had run until then, which extends no expiry."""
+        """Return the cluster time as if the cluster had run until `utc_ms`.
+
+        Cluster time stands still in a backup, which would otherwise postpone every expiry.
+        """
         passed_ms = max(utc_ms - self.changed_ms, 0) if self.changed_ms else 0
         return self.info.described.cluster_ms + passed_ms
 

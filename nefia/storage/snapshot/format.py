@@ -32,7 +32,8 @@ oldest possible format, so that the previous release can read it. That release r
 format as newer, whereas it would take an unknown record for corruption."""
 SNAPSHOT_FORMAT = max(FORMATS.values())
 _MARKS = {level: f"level_{level}_values" for level in FORMATS}
-"""Kinds without records. Each says that a record of an older kind has a value of that level."""
+"""Pseudo-kinds, which the metadata list with no records. If an old kind of record has a field of
+level 6 set, for example, `level_6_values` raises the snapshot's format accordingly."""
 _FORMAT_OF_KIND = {name: FORMATS[kind.stored.level] for name, kind in KINDS.items()} | {
     mark: FORMATS[level] for level, mark in _MARKS.items()
 }
@@ -42,7 +43,7 @@ _MAY_NEED_MARK = {
     if has_grown(cast(type, kind)) or kind.level_of_values is not Record.level_of_values
 }
 _LISTED_AT = {7: 11.1, 8: 11.2, 20: 15.1}
-"""The metadata list the kinds by type byte, except that the releases have put these elsewhere."""
+"""Sort keys that replace these type bytes, so that the metadata keep their released order."""
 
 CHUNK_BYTES = 128 * 1024
 """A chunk ends with the record that reaches this size."""

@@ -1,4 +1,9 @@
-"""The in-memory index of the log: the location and term of each entry. No I/O."""
+"""The in-memory index of the log: the location and term of each entry. No I/O.
+
+The log's files are *segments*, and each write adds one *frame* of entries to a segment. A corrupt
+frame leaves a gap. If entries 5 and 6 of ten are unreadable, the log has two *runs*: 1 to 4, and 7
+to 10. A `LogIndex` covers one run, and `Runs` holds them all.
+"""
 
 from __future__ import annotations
 
@@ -112,6 +117,7 @@ class Runs:
         """Return the gap, if any, of a log that once extended to `reached`, an index and its
         term.
         """
+        # Reversed, the pairs are (term, index), by which logs are compared.
         if not self.behind and self.log.last_place[::-1] >= reached[::-1]:
             return None
         behind = self.behind[0].first_place if self.behind else reached
@@ -153,6 +159,7 @@ class LogIndex:
         """The index and term of the first entry, and of each entry that starts a new term."""
         if self.last_index < self.first_index:
             return ()
+        # Terms that began before the base all move to `first_index`, where only the last stays.
         starts = [(max(index, self.first_index), term) for index, term in self._term_starts]
         return tuple([s for s, after in pairwise([*starts, (0, 0)]) if s[0] != after[0]])
 

@@ -1,4 +1,10 @@
-"""Replays the files of a log, and finds out what is missing. Nothing here changes a file."""
+"""Replays the files of a log, and finds out what is missing. Nothing here changes a file.
+
+The log's files are *segments*, and each write adds one numbered *frame* of entries to a segment.
+The *state files* hold the term, the vote and the list of segments. A replay can find two kinds of
+corruption. With a `Gap`, entries are missing, but the end of the log is known. With `Amnesia`, the
+node cannot tell what it has acknowledged, or how it has voted.
+"""
 
 from __future__ import annotations
 
@@ -202,7 +208,7 @@ def _is_old(reader: LogReader, state: StableState, cursor: WriteCursor, last: Fr
 
 
 def is_foreign(path: Path, state: StableState, identity: Identity) -> bool:
-    """Return True if `state` is another node's, while the segments at `path` belong to `noted`."""
+    """Return True if `state` is another node's, while the segments belong to `identity`."""
     if state.identity.instance_id == identity.instance_id:
         return False
     reader = LogReader(path, identity.instance_id)
