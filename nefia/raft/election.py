@@ -7,6 +7,10 @@ An election takes as long as its slowest disk, so no timer ends it. A candidate 
 for pre-votes again, but the votes of its term count until it has won those. A node that is storing
 a term, vote or tenure neither campaigns nor grants a pre-vote. It then backs off for longer than
 that has taken, and a candidate also refuses its rivals meanwhile. No lease depends on these times.
+
+A vote also says how much is left of the last leader's *tenure*: the time for which its services may
+still run (`timing`). A voter's *rank* is its place among the preferred leaders
+(`leader_preference`).
 """
 
 from __future__ import annotations
@@ -74,6 +78,7 @@ class Election:
         self._resigned: tuple[int, str] | None = None
         """The term and the id of the last leader that has said that it gives up."""
         self._backs_until = -math.inf
+        """See `backs_another`."""
         self._back_off_until = -math.inf
         """Until then, slower voters may be storing what this node has just stored."""
         self._timeout_inputs: object = None

@@ -1,4 +1,8 @@
-"""The follower's side of replication (paper 5.3) and of snapshots (dissertation 5.3)."""
+"""The follower's side of replication (paper 5.3) and of snapshots (dissertation 5.3).
+
+Each reply echoes the *round* of the leader's message: the number of its latest heartbeat. The
+leader's lease counts from the newest round that a majority has answered.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ class Follower:
     def answer_alive(self, leader_id: str, round_: int) -> None:
         """Answer a round without acknowledging entries. The term and tenure are stored first."""
         raft = self._raft
-        if raft.hard_state.repair is None:  # This reply could not say whether it counts.
+        if raft.hard_state.repair is None:  # This reply has no field to report a repair.
             raft.send(
                 HeartbeatReply(
                     sender=raft.node_id,

@@ -1,8 +1,10 @@
 """Lets a leader whose lease has lapsed resume its term, which is quicker than an election.
 
-The node has stepped down and is a follower in every respect. Besides, it asks the voters whether
-its term is still current. The question restarts no timer, so it delays no election. Once a majority
-has answered in that term, the node leads again, with a new `Leader` and no lease yet.
+Suppose that the leader's link drops all packets for a little longer than the lease. The lease
+*lapses*, although nobody else has been elected. The node has then stepped down, and is a follower
+in every respect. Besides, it asks the voters whether its term is still current. The question
+restarts no timer, so it delays no election. Once a majority has answered in that term, the node
+leads again, with a new `Leader` and no lease yet.
 
 This is safe because a term has one winner, and Raft lets that node act whenever it likes, provided
 that it has every entry that it ever sent. So a lapse lives in memory alone, and ends if the log has
@@ -44,7 +46,8 @@ class Lapse:
     ) -> None:
         self.elected_at = elected_at
         self.awaited = awaited
-        """The voters that may still be storing the term, if the lease lacked only them."""
+        """The voters whose disks may still be storing this term, and whose answers would have saved
+        the lease (`Leader._awaited_voters`)."""
         self.latest_round = latest_round
         """Rounds go on from here, so that a late answer cannot pass for a new one."""
         self.due = raft.now

@@ -2,6 +2,9 @@
 
 A `Leader` is created when an election is won or a term is resumed (`raft.lapse`), and dropped when
 the node steps down. So match indexes, the lease, reads and transfers cannot survive that.
+
+Each heartbeat begins a numbered *round*, and the lease counts from the newest round that a majority
+has answered. A leader's *tenure* is its lease plus the time to stop its services (`raft.timing`).
 """
 
 from __future__ import annotations
@@ -212,8 +215,10 @@ class Leader:
     def _awaited_voters(self) -> frozenset[str]:
         """Return the voters that may still be storing this term, if the lease lacked only them.
 
-        A far voter can elect a leader and end its lapses, and yet answer too late for a lease. If
-        the leader gave way, a voter with a slow disk would have to begin again with the next term.
+        Suppose that one voter is far away, and the other has a slow disk. The far voter elects this
+        node, but answers too late for a lease. The near voter is silent until it has stored the
+        term. If this leader gave up now, the near voter would have to begin again with the next
+        term.
         """
         raft, lapse = self.raft, self.lapse
         if raft.now - self._elected_at > STORE_TERM_SECONDS:

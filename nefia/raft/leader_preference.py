@@ -69,7 +69,8 @@ class Eligibility:
     cause: Cause | None = None
     """Why `ability` is not FIT."""
     drift: str = ""
-    """The settings in which it differs from the leader, or "". It would undo a change."""
+    """The settings in which it differs from the leader, or "". If it led, it would undo a change of
+    these settings."""
     failed: FailedChecks = NONE_FAILED
     """Orders UNFIT voters, except for its `weight`, for which `priority` accounts."""
     lowered_by: str = ""
@@ -93,7 +94,11 @@ UNKNOWN = Eligibility()
 
 
 def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, ...]:
-    """Return a sort key that is larger for a better leader. Drift is worse than a past failure."""
+    """Return a sort key that is larger for a better leader.
+
+    It compares, in this order: the ability, with SUSPECT and FIT as equals; the failed checks;
+    whether the configuration has drifted; FIT against SUSPECT; and the priority.
+    """
     known = eligibility.get(node_id, UNKNOWN)
     ability, *checks = known.fitness
     return min(ability, Ability.SUSPECT), *checks, not known.drift, ability, known.priority
@@ -117,7 +122,7 @@ def should_defer(node_id: str, voters: Collection[str], eligibility: Eligibility
 
 
 def is_second_choice(node_id: str, others: Collection[str], eligibility: EligibilityMap) -> bool:
-    """Return whether this voter is suspect or has drift, and one of `others` is better for that."""
+    """Return whether this voter is suspect or has drift, and is outranked whatever its priority."""
     own = eligibility.get(node_id, UNKNOWN)
     if own.ability is not Ability.SUSPECT and not own.drift:
         return False

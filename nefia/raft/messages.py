@@ -2,6 +2,10 @@
 
 Messages carry round numbers instead of clock readings. The leader remembers when it began each
 round, so no other node's clock can extend its lease (`raft.timing`).
+
+A *round* is one heartbeat to all followers. A leader's *tenure* is how long its services may run
+after a heartbeat: the lease, plus the time to stop them. A node has *amnesia* if corruption has
+erased its vote or the end of its log.
 """
 
 from __future__ import annotations

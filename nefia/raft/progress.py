@@ -3,6 +3,8 @@
 probe      The follower's position is a guess. One message goes at a time, until one matches.
 replicate  The position is known. Messages follow each other without waiting, within limits.
 snapshot   The next entry is compacted. Only heartbeats go until a snapshot is installed.
+
+A *round* is one numbered heartbeat to all followers. Each reply names the round that it answers.
 """
 
 from __future__ import annotations
@@ -43,7 +45,8 @@ class Progress:
     heard_at: float = -math.inf
     """When the follower last answered, on the leader's clock."""
     heard_since: float = 0.0
-    """Since when it has answered without a pause as long as a lease, or else has been tracked."""
+    """When it first answered after its last silence as long as a lease. Before any answer, this is
+    when the leader began to track it."""
     replied_at: float = 0.0
     """When it last said how far its log reaches, or else `heard_since`."""
     is_stalled: bool = False
