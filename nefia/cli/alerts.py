@@ -62,7 +62,7 @@ R = TypeVar("R")
 
 @click.group(cls=Group)
 def alerts() -> None:
-    """Have somebody told of failovers and warnings, by mail, chat or push message."""
+    """Send alerts about failovers and warnings, by mail, chat or push message."""
 
 
 @alerts.command()

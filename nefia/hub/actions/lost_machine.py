@@ -118,7 +118,7 @@ class LostMachine:
         for part in await self._hubs.in_thread(lambda: [*_in_parts(new_seals())]):
             outcome = await self._hubs.context.commit(Reseal(service, part), "")
             assert isinstance(outcome, SweepOutcome)
-            count += outcome.affected
+            count += outcome.matched
         return count
 
     def _secrets_of(self, directory: PeerDirectory) -> dict[str, bytes]:

@@ -36,7 +36,10 @@ def store_secret(tunnels: Tunnels, command: StoreSecret) -> Outcome:
 
 
 def reseal(tunnels: Tunnels, command: Reseal) -> Outcome:
-    """Replace secrets after the hub's key has changed. Skip any that has changed meanwhile."""
+    """Replace secrets after the hub's key has changed. Skip any that has changed meanwhile.
+
+    In the outcome, `matched` counts the replaced secrets, and `affected` all of the command's.
+    """
     try:
         command.check()
     except (InvalidArgument, TooLarge) as error:
