@@ -9,8 +9,9 @@ import pytest
 from attrs import NOTHING, fields
 
 from nefia.api.remarks import Notice, StatusWarning, declared
+from nefia.api.remarks.fencing import WeakFencing
 from nefia.api.remarks.tunnels import TunnelNeedsRestart
-from nefia.api.services import ServiceDetail, WeakFencing
+from nefia.api.services import ServiceDetail
 from nefia.config import kinds as config_kinds
 from nefia.config.schema.services import KINDS
 from nefia.guard.kinds import factory as guard_kinds

@@ -1,4 +1,4 @@
-"""What an operator sees of the leader's services: their status, details and warnings."""
+"""What an operator sees of the leader's services: their status and their details."""
 
 from __future__ import annotations
 
@@ -7,30 +7,8 @@ from collections.abc import Iterable
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
-from nefia.api.fields import Public, always_sent
-from nefia.api.remarks.access import AccessNotApplied as AccessNotApplied
-from nefia.api.remarks.access import AccessRulesOrphaned as AccessRulesOrphaned
-from nefia.api.remarks.access import GroupsWithoutRules as GroupsWithoutRules
-from nefia.api.remarks.access import PeopleUngrouped as PeopleUngrouped
-from nefia.api.remarks.fencing import FencingFailed as FencingFailed
-from nefia.api.remarks.forwarding import ForwardingOff as ForwardingOff
-from nefia.api.remarks.forwarding import OnlyHubReachesPeers as OnlyHubReachesPeers
-from nefia.api.remarks.gateways import HookNatGone as HookNatGone
-from nefia.api.remarks.hooks import CheckCannotStart as CheckCannotStart
-from nefia.api.remarks.portal import ServiceCannotStart as ServiceCannotStart
-from nefia.api.remarks.remark import Coded, Remark, StatusWarning
-from nefia.api.remarks.tunnels import EndpointsNotKept as EndpointsNotKept
-from nefia.api.remarks.tunnels import EndpointsUnresolved as EndpointsUnresolved
-from nefia.api.remarks.tunnels import FileNamesLockedOut as FileNamesLockedOut
-from nefia.api.remarks.tunnels import NatMissing as NatMissing
-from nefia.api.remarks.tunnels import PeersLeftOut as PeersLeftOut
-from nefia.api.remarks.tunnels import PeersNotSet as PeersNotSet
-from nefia.api.remarks.tunnels import RoutesMissing as RoutesMissing
-from nefia.api.remarks.tunnels import TunnelNeedsRestart as TunnelNeedsRestart
-from nefia.api.remarks.tunnels import TunnelsNearlyFull as TunnelsNearlyFull
-from nefia.api.remarks.virtual_ips import AddressRestored as AddressRestored
-from nefia.api.remarks.virtual_ips import StrayAddress as StrayAddress
-from nefia.api.remarks.virtual_ips import StrayAddressStays as StrayAddressStays
+from nefia.api.fields import always_sent
+from nefia.api.remarks.remark import Coded, Remark
 
 
 class Fencing(Struct):
@@ -188,22 +166,3 @@ class Flows(Struct):
     """The connections that it holds for the leader."""
     error: str | None
     """Why a failover may lose connections."""
-
-
-class WeakFencing(StatusWarning, tag="weak_fencing"):
-    """Nothing would end the services of a kind in time if the guard froze."""
-
-    headline = "a service of kind {kind} is only weakly fenced"
-    remedy = (
-        "`nefia cluster status` on that node says why each mechanism is unavailable. Make one of "
-        "them work, for example by running nefia with its shipped systemd unit."
-    )
-    subject_fields = ("kind",)
-    kind: Public[str]
-    """The kind of service."""
-    mechanisms: list[Fencing]
-    """Those that work without the guard. None of them is `ok`."""
-
-    def __str__(self) -> str:
-        why = "; ".join(f"{each.by}: {each.reason}" for each in self.mechanisms)
-        return f"if nefia freezes here, a service of kind {self.kind} may run on two nodes ({why})"

@@ -8,7 +8,8 @@ from typing import TypeAlias
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.services import Fencing, ServiceDetail, WeakFencing
+from nefia.api.remarks.fencing import WeakFencing
+from nefia.api.services import Fencing, ServiceDetail
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.kinds.virtual_ip.service import EXPIRY_SECONDS

@@ -32,7 +32,6 @@ def _import_declarations() -> None:
 
     This reads the disk, which may hang. So it runs only once, while the daemon imports its modules.
     """
-    import_module("nefia.api.services")
     for module in iter_modules(__path__):
         import_module(f"{__name__}.{module.name}")
 

@@ -4,6 +4,26 @@ from __future__ import annotations
 
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
+from nefia.api.services import Fencing
+
+
+class WeakFencing(StatusWarning, tag="weak_fencing"):
+    """Nothing would end the services of a kind in time if the guard froze."""
+
+    headline = "a service of kind {kind} is only weakly fenced"
+    remedy = (
+        "`nefia cluster status` on that node says why each mechanism is unavailable. Make one of "
+        "them work, for example by running nefia with its shipped systemd unit."
+    )
+    subject_fields = ("kind",)
+    kind: Public[str]
+    """The kind of service."""
+    mechanisms: list[Fencing]
+    """Those that work without the guard. None of them is `ok`."""
+
+    def __str__(self) -> str:
+        why = "; ".join(f"{each.by}: {each.reason}" for each in self.mechanisms)
+        return f"if nefia freezes here, a service of kind {self.kind} may run on two nodes ({why})"
 
 
 class FencingFailed(StatusWarning, tag="fencing_failed"):
