@@ -159,7 +159,8 @@ async def test_a_secret_that_has_changed_meanwhile_stays(office):
     await vault.put("a", b"1")
     old = office.tunnels.of(SealedSecret).records["a"].sealed
     await vault.put("a", b"2")
-    await Context(leader_of(office)).commit(Reseal("", (NewSeal("a", old, old),)), "")
+    outcome = await Context(leader_of(office)).commit(Reseal("", (NewSeal("a", old, old),)), "")
+    assert outcome.matched == 0
     assert vault.get("a") == b"2"
 
 
