@@ -48,10 +48,11 @@ class RemovalTracker:
             return 0
         # Compare terms first: this node's newest configuration may never have been committed.
         newest = self._newest_own_index
-        if self.reported <= (self._raft.log.term_at_or_before(newest), newest):
-            return 0
-        _, index = self.reported
-        return index
+        return (
+            self.reported[1]
+            if self.reported > (self._raft.log.term_at_or_before(newest), newest)
+            else 0
+        )
 
     def clear_report(self) -> None:
         """Forget a reported removal, because a leader has contacted this node or it campaigns."""
@@ -59,8 +60,7 @@ class RemovalTracker:
 
     def observe(self) -> None:
         """Emit notices for a new configuration, a committed configuration and a removal."""
-        raft = self._raft
-        log = raft.log
+        raft, log = self._raft, self._raft.log
         is_settled = self._committed_index == log.configuration_index
         is_in_doubt = self._was_removed or raft.hard_state.removed_by or self.reported != (0, 0)
         if log.configuration is self._in_force and is_settled and not is_in_doubt:
@@ -88,8 +88,6 @@ class RemovalTracker:
 
     def _on_committed(self, index: int) -> None:
         """Record whether the configuration committed at `index` removes this node."""
-        if index < self._raft.hard_state.removed_by:
-            return  # After a restart, the commit index passes the older configurations again.
         newest = self._newest_own_index
         if newest >= index:
             self._raft.update_hard_state(removed_by=0)

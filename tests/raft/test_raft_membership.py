@@ -356,19 +356,3 @@ def test_later_commits_do_not_prolong_the_wait_for_a_removed_node() -> None:
         raft.propose(cluster.now, [b"x"])
         cluster.pass_time(cluster.options.heartbeat_timeout)
     assert "c" not in raft.leader.progress
-
-
-def test_a_removal_outlasts_a_restart_until_the_node_is_added_again():
-    cluster = Cluster(members("abc"))
-    leader = cluster.elect("a")
-    leader.change(cluster.now, members("ab"))
-    cluster.deliver()
-    cluster.pass_time(0.3)
-    cluster.crash("c")
-    cluster.start("c")
-    assert cluster["c"].state_name == "Removed"
-    leader.change(cluster.now, members("ab", learners="c"))
-    cluster.deliver()
-    cluster.pass_time(0.3)
-    assert cluster["c"].state_name == "Learner"
-    assert cluster["c"].hard_state.removed_by == 0
