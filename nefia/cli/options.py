@@ -16,6 +16,7 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.base.text import format_duration, parse_duration
 from nefia.cli.framework import new_request_id, remember, remember_form
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -28,8 +29,12 @@ def api_duration(
     context: click.Context, parameter: click.Parameter, value: str | None
 ) -> Duration | None:
     """An option callback that parses a Go-style duration."""
+    if value is None:
+        return None
     try:
-        return None if value is None else Duration(value)
+        if "d" in value:  # A daemon before 0.7 knows no days.
+            return Duration(format_duration(parse_duration(value)))
+        return Duration(value)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 

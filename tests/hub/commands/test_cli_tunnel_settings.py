@@ -44,6 +44,7 @@ def test_below_level_4_settings_go_only_into_the_file(tmp_path: Path) -> None:
     ("options", "params"),
     [
         (("--expires", "2d"), {"expires": "48h"}),
+        (("--expires", "1.5d"), {"expires": "36h"}),
         (("--expires", "never", "--owner", ""), {"unset": ["expires", "owner"]}),
         (("--group", "never", "--unset", "dns"), {"group": "never", "unset": ["dns"]}),
         (("--full-tunnel",), {"client": {"routes": ["0.0.0.0/0", "::/0"]}}),

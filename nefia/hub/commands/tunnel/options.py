@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import re
 from collections.abc import Callable
 from ipaddress import ip_network
 from pathlib import Path
@@ -62,12 +61,10 @@ def parse_routes(text: str) -> tuple[str, ...]:
 
 
 def with_days(context: click.Context, option: click.Parameter, text: str | None) -> Duration | None:
-    """Convert days to hours, the largest unit that a daemon before 0.7 knows."""
-    hours = text and re.sub(r"^([0-9]{1,5})d", lambda days: f"{24 * int(days[1])}h", text)
+    """Parse a duration that is usually some days long, and suggest days after a mistake."""
     try:
-        return api_duration(context, option, hours)
+        return api_duration(context, option, text)
     except click.BadParameter:
-        # The parser's own message would quote the hours instead of what was typed.
         raise click.BadParameter(
             f'write a duration of up to 99999 days, such as "30d" or "12h", not "{text}"'
         ) from None
