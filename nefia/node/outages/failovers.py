@@ -2,7 +2,8 @@
 
 No two wall clocks are compared. Every member notes when it last knew that all services ran, and
 tells the next leader how long ago that was. The old leader knows it exactly. If it is gone, the
-downtime counts from the last heartbeat that any member received from it.
+downtime counts from the last heartbeat that any member received from it. If a failed check has
+stopped the services, the old leader counts from its first failure.
 """
 
 from __future__ import annotations
@@ -151,7 +152,10 @@ class FailoverRecorder:
 
     def note_outage(self, since: float) -> None:
         """Note that the services have not worked `since` then. They are probably about to stop."""
-        self._outage = _Outage(began_at=since, confirmed_at=self._clock.now())
+        now = self._clock.now()
+        if self._outage and now - self._outage.confirmed_at < REACTION_SECONDS:
+            since = min(since, self._outage.began_at)  # Two checks have found the same outage.
+        self._outage = _Outage(began_at=since, confirmed_at=now)
 
     def services_down(self, since: float, *, failed: Collection[str] = ()) -> None:
         """Note that they do not all run here. `since` is in the past if this process was frozen.

@@ -159,7 +159,7 @@ class Findings:
     # Disks.
 
     @property
-    def stalled_voters(self) -> set[str]:
+    def self_reported_stalled(self) -> set[str]:
         """The voters that report their own disk as stalled. A merely slow disk is not stalled."""
         return {node_id for node_id, reach in self._results.items() if node_id in reach.stalled}
 

@@ -123,7 +123,7 @@ class LeaseTrial:
         since = self._clock.now() - GAP_LEASES * raft.options.leader_lease
         heard = {peer for peer, at in self._mesh.poll().items() if max(at, began_at) >= since}
         # A voter with a stalled disk answers pings, but renews no lease in a term it cannot store.
-        heard -= self._findings.stalled_voters
+        heard -= self._findings.self_reported_stalled
         timely = [peer for peer in others if peer in heard and self._is_near(peer, began_at)]
         has_stood_still = polled_at < since
         if has_stood_still or 1 + len(timely) < majority(voters):
