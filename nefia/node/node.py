@@ -197,6 +197,8 @@ class Node:
         self._incarnation = secrets.token_hex(8)
         self._untried: frozenset[str] = frozenset()
         """The members that have not been dialled since the start."""
+        self.leaves_working_successor = False
+        """`leave` has handed over to a node that keeps its majority when this daemon exits."""
         self._recorded_term = 0
         """The newest term whose election this node has recorded in the history."""
         self._revoked_key = ""
@@ -459,6 +461,8 @@ class Node:
                 await self._transfers.transfer(None, cause, leaves=True)
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
+            else:
+                self.leaves_working_successor = self.takeover.is_majority_without(self.node_id)
         if self.leads:
             await self.services.stand_down(str(cause))
         await self._mesh.goodbye()

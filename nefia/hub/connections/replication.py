@@ -287,11 +287,8 @@ class Replication:
         return ""
 
     def _is_successor_starting(self) -> bool:
-        node = self._node
-        if node.leader_id == node.node_id:
+        if not self._node.leaves_working_successor:
             return False
-        if len(node.configuration.voters) <= 2:
-            return False  # The successor has no majority until this node is back.
         return any(each.awaits_successor for each in self._successions.values())
 
     async def _follow_ruleset(self) -> None:

@@ -19,7 +19,6 @@ from nefia.hub.connections.replication import Replication
 from nefia.hub.connections.succession import Succession
 from tests.hub.connections.samples import DEVICES, VIRTUAL_IP, peers, tcp
 from tests.hub.connections.stub_node import Node
-from tests.raft.raft_cluster import members
 
 SERVED_TERM = 5
 CONNECTION = tcp(1, 40_000)
@@ -139,13 +138,13 @@ async def test_a_batch_is_refused_by_a_leader_and_in_a_later_term(leads, term):
 
 
 @pytest.mark.parametrize(
-    ("voters", "successor_serves", "stays"),
-    [("abc", False, True), ("abc", True, False), ("ab", False, False)],
+    ("has_successor", "successor_serves", "stays"),
+    [(True, False, True), (True, True, False), (False, False, False)],
 )
 async def test_the_table_of_an_exiting_leader_stays_while_its_successor_starts(
-    autojump_clock, voters, successor_serves, stays
+    autojump_clock, has_successor, successor_serves, stays
 ):
-    node = Mock(node_id="a", leader_id="b", configuration=members(voters))
+    node = Mock(node_id="a", leaves_working_successor=has_successor)
     replication = Replication(node, TrioNodeClock(), NO_TASKS)
     succession = replication._successions["wg0"] = former_leader(Node(), NO_TASKS)
     if successor_serves:
