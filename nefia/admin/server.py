@@ -5,6 +5,9 @@ or forwarded together, and answered together, without a task. Any other request 
 and gets a task, and so does a change for a leader below feature level 4. One writer for each
 connection sends all completed answers at once.
 
+Whoever can open the admin socket is trusted. The portal and the workers have sockets of their own,
+which serve only their actions: see `serve_portal` and `serve_workers`.
+
 The cost of a client is bounded. While too many of its requests are unanswered or its answers
 unread, the server stops reading from it. A client that does not read at all is disconnected.
 
@@ -477,7 +480,7 @@ class _Connection:
         for answer in results:
             request, result = answer
             if request.forward:
-                if type(result) is NotLeader:  # and not `NotForwarded`
+                if type(result) is NotLeader:  # Its subclass `NotForwarded` is a final answer.
                     self._forward_sender.send_nowait(request)
                     continue
                 self._count(-TASK_BYTES)

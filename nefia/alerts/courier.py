@@ -44,7 +44,9 @@ if TYPE_CHECKING:
     from nefia.services.reactor.rules import ActionRequest
 
 FAILING_MS = 120_000
-"""A channel keeps failing once a message has waited this long."""
+"""A channel keeps failing once a message has waited this long, and has had `FAILING_ATTEMPTS`."""
+FAILING_ATTEMPTS = 3
+"""By the third attempt, the leader has failed, and so has another server if there is one."""
 ERRAND_SECONDS = 70.0
 """It exceeds the limit that the other server has for its attempt."""
 MAX_WAITING = 50
@@ -55,7 +57,10 @@ STAND_IN = (
     "conditions and nefia cluster history."
 )
 REFUSALS = f"{OWN_PREFIX}alerts refused"
-"""The place in the replicated state that says, by channel, who has missed its last message."""
+"""The place in the replicated state that says, by channel, who has missed its last message.
+
+`Machine.service_lease` holds it, like everything that the command `Remember` stores.
+"""
 
 
 class Errand(msgspec.Struct, frozen=True):
@@ -73,6 +78,7 @@ SEND_FOR_LEADER = Call(
 class Attempt(msgspec.Struct, frozen=True):
     errand: Errand
     reached: tuple[str, ...]
+    """The recipients that have the message already, and that this attempt skips."""
 
 
 ATTEMPT_FOR_LEADER = Call(
@@ -97,13 +103,13 @@ class Courier:
     async def send_for_leader(self, peer: str, errand: Errand) -> bool:
         """Answer `SEND_FOR_LEADER`. Raises NefiaError."""
         self._require_leader(peer)
-        await self._channels.send(*await self._unpacked(errand))
+        await self._channels.send(*await self._channel_and_message(errand))
         return True
 
     async def attempt_for_leader(self, peer: str, attempt: Attempt) -> Receipt:
         """Answer `ATTEMPT_FOR_LEADER`. Raises NefiaError."""
         self._require_leader(peer)
-        channel, message = await self._unpacked(attempt.errand)
+        channel, message = await self._channel_and_message(attempt.errand)
         return await self._channels.attempt(channel, message, attempt.reached)
 
     def _require_leader(self, peer: str) -> None:
@@ -117,9 +123,10 @@ class Courier:
         replica = self._node.replica
         encoded = msgspec.Raw(msgspec.json.encode(message))
         names = [each.name for each in self._channels.now.for_messages]
+        # To the outbox, a channel is a Reactor's rule with a single action.
         tasks = [
             NewTask(
-                msgspec.json.encode(ActionRequest(name, 0, "alert", encoded)),
+                msgspec.json.encode(ActionRequest(rule=name, action=0, do="alert", event=encoded)),
                 queue=ALERTS_QUEUE,
                 host=name,
                 key=f"{key}:{name}",
@@ -157,7 +164,7 @@ class Courier:
     async def _send(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         """See `outbox.Perform`."""
         name = task.host
-        _, message = await self._unpacked(Errand(name, bytes(request.event)))
+        _, message = await self._channel_and_message(Errand(name, bytes(request.event)))
         if self._refusal(name):
             message = replace(message, body=f"{message.body}\n\n{MISSED}")
         servers = self._servers_in_turn(task.attempt)
@@ -175,6 +182,7 @@ class Courier:
             is_outdated=lambda: bool(_tasks(self._node.machine, name, TaskState.PENDING, 1)),
         )
         await self.record_refusal(name, receipt.error)
+        # `server` was the first to reach a recipient. Other servers may have reached the rest.
         return {"sent_by": server} | ({"refused": receipt.error} if receipt.error else {})
 
     async def _try_stand_in(
@@ -204,15 +212,19 @@ class Courier:
     async def _attempt(
         self, server: str, name: str, message: Message, reached: tuple[str, ...] = ()
     ) -> Receipt:
-        """Raises InvalidArgument if the channel has been removed, which cancels the task."""
+        """Have `server` send the message to all recipients except those already `reached`.
+
+        A server of 0.6.0 cannot skip recipients, so this node makes such an attempt itself. Raises
+        InvalidArgument if the channel has been removed, which cancels the task.
+        """
         errand = Errand(name, msgspec.json.encode(message))
-        channel, _ = await self._unpacked(errand)
+        channel, _ = await self._channel_and_message(errand)
         calls = self._node.calls
-        can_skip = calls.knows(server, ATTEMPT_FOR_LEADER)
-        if server == self._node.node_id or (reached and not can_skip):
+        knows_receipts = calls.knows(server, ATTEMPT_FOR_LEADER)
+        if server == self._node.node_id or (reached and not knows_receipts):
             return await self._channels.attempt(channel, message, reached)
         try:
-            if can_skip:
+            if knows_receipts:
                 attempt = Attempt(errand, reached)
                 return await calls.ask(server, ATTEMPT_FOR_LEADER, attempt, ERRAND_SECONDS)
             await calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
@@ -230,8 +242,8 @@ class Courier:
         memory = self._node.machine.service_lease.table.records.get((REFUSALS, name))
         return memory.value if memory else ""
 
-    async def _unpacked(self, errand: Errand) -> tuple[Channel, Message]:
-        """Raises InvalidArgument."""
+    async def _channel_and_message(self, errand: Errand) -> tuple[Channel, Message]:
+        """Look up the errand's channel, and decode its message. Raises InvalidArgument."""
         channel = (await self._channels.refresh()).named(errand.channel)
         if channel is None or channel.is_heartbeat:
             raise InvalidArgument(f"{self._node.node_id} has no such channel")
@@ -245,9 +257,9 @@ class Courier:
         if replica.applier.failure is not None:
             return
         # A leader of 0.6.0 would never end the warning about a refusal.
-        is_kept = self._node.leads or replica.feature_level >= RECEIPTS_LEVEL
+        are_refusals_current = self._node.leads or replica.feature_level >= RECEIPTS_LEVEL
         for channel in self._channels.now.for_messages:
-            if is_kept and (why := self._refusal(channel.name)):
+            if are_refusals_current and (why := self._refusal(channel.name)):
                 yield AlertRefused(channel.name, why)
             if self._node.leads:
                 now_ms = replica.cluster_ms(self._clock.now())
@@ -266,7 +278,7 @@ def _lasting_error(machine: Machine, name: str, now_ms: int) -> str:
         task
         for state in (TaskState.DEAD, TaskState.LEASED, TaskState.PENDING)
         for task in _tasks(machine, name, state, MAX_WAITING)
-        if task.attempt > 2 and now_ms - task.created_ms >= FAILING_MS
+        if task.attempt >= FAILING_ATTEMPTS and now_ms - task.created_ms >= FAILING_MS
     ]
     if not failed:
         return ""

@@ -40,7 +40,10 @@ class Consistency:
         """The queue and key of each unfinished task that has a key."""
 
     def check(self, sessions: Iterable[Session], tasks: Iterable[Task]) -> None:
-        """Check the next records; tasks come in order. Raises InvalidArgument, which is final."""
+        """Check the next records. Tasks must come in the order of their numbers.
+
+        Raises InvalidArgument, after which this object must not be used again.
+        """
         for session in sessions:
             if session.id in self._sessions:
                 raise InvalidArgument(f"Session {session.id} is there twice.")
@@ -51,7 +54,10 @@ class Consistency:
             self._check_task(task)
 
     def check_period(self, period: Period) -> None:
-        """A period must come before its task, since it decides when the task is removed."""
+        """Check the record that makes a task a schedule's run for one period, such as a week.
+
+        The record must come before its task, since it decides when the task is removed.
+        """
         if not self._newest_task < period.number <= self._last_task:
             raise InvalidArgument(f"The period of task {period.number} is out of place.")
 
@@ -93,7 +99,8 @@ def _checked(
     records: Iterable[tuple[str, Record]], counters: Counters
 ) -> Iterator[tuple[str, Record]]:
     consistency = Consistency(counters.time_ms, counters.last_task, counters.last_token)
-    keys: defaultdict[type[Record], set[object]] = defaultdict(set, {Counters: {()}})
+    keys: defaultdict[type[Record], set[object]] = defaultdict(set)
+    check_unique(counters, keys[Counters])  # So that a second `Counters` is refused below.
     peers: list[TunnelPeer] = []
     newest_event = 0
     last_expiry_ms = 0
@@ -110,6 +117,7 @@ def _checked(
             case Session():
                 consistency.check((record,), ())
             case Request():
+                # The remembered requests must be sorted by their expiry.
                 if record.expires_ms < last_expiry_ms:
                     raise InvalidArgument(f'Request "{record.id}" comes too late.')
                 last_expiry_ms = record.expires_ms
@@ -125,9 +133,14 @@ def _checked(
 
 
 def check_unique(record: Record, keys: set[object]) -> None:
-    """Add the record's key to the `keys` of its class. Raises InvalidArgument if it is there."""
+    """Add the record's key to the `keys` of its class. Raises InvalidArgument if it is there.
+
+    A class whose `stored.key` is None may repeat its records. In a class whose key has no fields,
+    every record has the key (), so only one is allowed.
+    """
     stored = record.stored
     key = stored.key_of(record)
-    if key in keys and stored.key is not None:
+    must_be_unique = stored.key is not None
+    if must_be_unique and key in keys:
         raise InvalidArgument(f'The record "{stored.kind}" with the key {key!a} is there twice.')
     keys.add(key)

@@ -1,4 +1,12 @@
-"""The `LogStore` protocol. `file_store` implements it, and the tests have a version in memory."""
+"""The `LogStore` protocol. `file_store` implements it, and the tests have a version in memory.
+
+*Corruption* is damage that a store finds when it opens its log. One kind is a *gap*: entries 5 and
+6 are unreadable, say, but the vote and the log's end are certain. The store keeps the corrupt files
+as a *set-aside log*, and continues in new files. The gap is then filled from another member, or
+from the set-aside log if the read error has passed.
+
+A *loss* is what the operator is warned of: committed entries are gone from a log that had them.
+"""
 
 from __future__ import annotations
 
@@ -175,12 +183,18 @@ class LogStore(Protocol):
         ...
 
     async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
-        """Return the entries that follow `place`, an index and its term, in the corrupt log that
-        was set aside last. They are limited as in `read`, and there may be none."""
+        """Read from the newest set-aside log. This sets nothing aside.
+
+        Returns the entries that follow `place`, which is an index and its term. They are limited as
+        in `read`, and there may be none.
+        """
         ...
 
     async def term_before(self, place: tuple[int, int]) -> int | None:
-        """Return the term of the lost entry before `place`, which is `Gap.behind`, or None."""
+        """Return the term of the gap's last entry, or None if no set-aside log tells it.
+
+        `place` is the index and term of the first known entry after the gap (`Gap.behind`).
+        """
         ...
 
     async def close(self) -> None: ...

@@ -1,4 +1,10 @@
-"""Routes each admin request to its handler, or forwards it to the leader."""
+"""Routes each admin request to its handler, or forwards it to the leader.
+
+One client's changes must apply in the order in which it sent them. Suppose that this node proposes
+change 1, loses the leadership, and forwards change 2 to the new leader. If change 1 then turns out
+to be dropped, forwarding it would put it after change 2. So changes are numbered as they arrive,
+and a change that has been overtaken is refused with `NotForwarded`.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +73,7 @@ class Dispatcher:
         self.actions = {each.name: each for owner in owners for each in actions_of(type(owner))}
         self._handlers = {each.name: owner for owner in owners for each in actions_of(type(owner))}
         """For each action, the object whose method it is."""
-        self._asked = 0
+        self._next_number = 0
         """Numbers the changes of local clients, in the order of their arrival."""
         self._last_forwarded: WeakKeyDictionary[Hashable, int] = WeakKeyDictionary()
         """For each client, the number of its newest change that has gone to another leader."""
@@ -83,39 +89,38 @@ class Dispatcher:
 
     def propose(self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]) -> None:
         """Act as the admin server's `Proposer`."""
-        first = self._asked
-        self._asked += len(requests)
+        first = self._next_number
+        self._next_number += len(requests)
         forward = partial(
             self._forward_in_order, requests, first, caller_user(), caller_key(), reply
         )
         if not self._node.forwarder.takes_batches:
-            self._propose_here(requests, partial(self._forward_refused, forward, reply))
+            self._propose_here(requests, partial(self._forward_dropped, forward, reply))
             return
         if local := [request for request in requests if not request.forward]:
             self._propose_here(local, reply)
         forward([request for request in requests if request.forward])
 
-    def _forward_refused(
+    def _forward_dropped(
         self,
         forward: Callable[[list[AdminRequest]], bool],
         reply: Callable[[Answers], None],
         answers: Answers,
     ) -> None:
         """Forward the changes that this node has dropped with its leadership, and answer others."""
-        if self._node.forwarder.takes_batches:
-            dropped = [
-                (request, result)
-                for request, result in answers
-                if request.forward and isinstance(result, NotLeader)
-            ]
-            answers = [
-                (request, result)
-                for request, result in answers
-                if not (request.forward and isinstance(result, NotLeader))
-            ]
-            if not forward([request for request, _ in dropped]):
-                answers += [(request, NotForwarded.of(error)) for request, error in dropped]
-        reply(answers)
+        if not self._node.forwarder.takes_batches:
+            reply(answers)
+            return
+        dropped: list[tuple[AdminRequest, NotLeader]] = []
+        final: list[tuple[AdminRequest, Result]] = []
+        for request, result in answers:
+            if request.forward and isinstance(result, NotLeader):
+                dropped.append((request, result))
+            else:
+                final.append((request, result))
+        if not forward([request for request, _ in dropped]):
+            final += [(request, NotForwarded.of(error)) for request, error in dropped]
+        reply(final)
 
     def _forward_in_order(
         self,
@@ -126,9 +131,9 @@ class Dispatcher:
         reply: Callable[[Answers], None],
         requests: list[AdminRequest],
     ) -> bool:
-        """Forward some of `batch`, unless later changes of their client have gone ahead.
+        """Forward `requests`, a part of `batch`, unless later changes of `client` have gone ahead.
 
-        `first` is the number of the batch's first change. Returns False if it is too late.
+        `first` is the number of the batch's first change. Returns False if nothing may be sent.
         """
         if requests:
             number = first + next(n for n, each in enumerate(batch) if each is requests[0])

@@ -55,18 +55,7 @@ def read_tokens(path: Path, warn: Callable[[str], None] = lambda _: None) -> dic
     `warn` gets a sentence for each line that may have been meant otherwise. The host `*` settles
     that a line is a token.
     """
-    lines = []
-    doubts = []
-    for where, line in _lines(path):
-        first, *rest = line.split()
-        is_marked_as_token = rest == ["*"]
-        if is_marked_as_token or not is_comment(line):
-            lines.append((where, line))
-        elif len(first) >= MIN_SECRET_CHARACTERS and not is_ruler(first):
-            doubts.append(
-                f"{where} is taken for a comment; begin it with # if it is one, or put only the "
-                "host * after it if it is a token"
-            )
+    lines, doubts = _token_lines(path)
     if len(lines) > MAX_TOKENS:
         raise InvalidConfiguration(
             f"{path} has more than {MAX_TOKENS} tokens; is it the right file?"
@@ -92,6 +81,23 @@ def read_tokens(path: Path, warn: Callable[[str], None] = lambda _: None) -> dic
     for doubt in doubts:
         warn(doubt)
     return tokens
+
+
+def _token_lines(path: Path) -> tuple[list[tuple[str, str]], list[str]]:
+    """Return `_lines` without the comments, and a warning for each comment that may be a token."""
+    lines = []
+    doubts = []
+    for where, line in _lines(path):
+        first, *rest = line.split()
+        is_marked_as_token = rest == ["*"]
+        if is_marked_as_token or not is_comment(line):
+            lines.append((where, line))
+        elif len(first) >= MIN_SECRET_CHARACTERS and not is_ruler(first):
+            doubts.append(
+                f"{where} is taken for a comment; begin it with # if it is one, or put only the "
+                "host * after it if it is a token"
+            )
+    return lines, doubts
 
 
 def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
@@ -153,7 +159,10 @@ def read_headers(path: Path) -> dict[str, str]:
 
 
 def _lines(path: Path) -> list[tuple[str, str]]:
-    """Return the location and text of a private file's lines, but blanks, rulers and `#`."""
+    """Return each line of a private file as its location for messages, and its text.
+
+    Blank lines, rulers such as `-----`, and lines that begin with `#` are left out.
+    """
     try:
         content = read_file(path, MAX_FILE_BYTES, is_private=True)
     except (OSError, UnusableFile) as error:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from binascii import a2b_base64
 from collections.abc import Callable
 from contextlib import closing
+from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 
 from nefia.config.tunnel.wg_quick import TunnelFile, read_tunnel_file
@@ -27,10 +28,10 @@ class OwnerUnknown(OSError):
     """The link has a key, but the tunnel's file cannot say whether it is the hub's."""
 
 
-def is_foreign(index: int, hub: Callable[[], TunnelFile]) -> bool:
+def is_foreign(index: int, read_file: Callable[[], TunnelFile]) -> bool:
     """Return True if the link exists and has to stay. Raises OSError if that cannot be told.
 
-    `hub` is called only for a link that has a key and no mark.
+    `read_file` reads the tunnel's file. It is called only for a link that has a key and no mark.
     """
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         link = netlink.describe_link(index)
@@ -49,21 +50,19 @@ def is_foreign(index: int, hub: Callable[[], TunnelFile]) -> bool:
         return has_address
     # A link with the hub's key would be a second owner. It is from `wg-quick up`, or from a release
     # that did not mark its links.
-    file = hub()
+    file = read_file()
     if _hook_sets_key(file):
-        hook_sets_port = any("listen-port" in hook for hook in (*file.pre_up, *file.post_up))
-        has_port = hook_sets_port or file.listen_port in (None, identity.port)
-        own = {each.ip for each in file.addresses}
-        return not (has_port and own and own <= addresses)
-    keys = (file.private_key, *file.former_keys)
-    return all(_clamped(a2b_base64(key)) != _clamped(identity.private_key) for key in keys)
+        is_hub = _has_hubs_port(identity, file) and _has_hubs_addresses(addresses, file)
+    else:
+        is_hub = _has_hubs_key(identity, file)
+    return not is_hub
 
 
-def why_foreign(interface: str, hub: Callable[[], TunnelFile]) -> str:
+def why_foreign(interface: str, read_file: Callable[[], TunnelFile]) -> str:
     """Return a clause if somebody else's link has the tunnel's name, or "". Raises OSError."""
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         index = netlink.find_link(interface)
-    return "" if index is None or not is_foreign(index, hub) else name_is_taken(interface)
+    return "" if index is None or not is_foreign(index, read_file) else name_is_taken(interface)
 
 
 def name_is_taken(interface: str) -> str:
@@ -87,6 +86,23 @@ def _identity_of(link: Link) -> wireguard.Identity | None:
 def _hook_sets_key(file: TunnelFile) -> bool:
     """Tell whether a hook sets the key. The link is then recognized by its port and addresses."""
     return not file.private_key or any("private-key" in hook for hook in file.post_up)
+
+
+def _has_hubs_port(identity: wireguard.Identity, file: TunnelFile) -> bool:
+    """Any port matches if the file names none, or if a hook sets it."""
+    hook_sets_port = any("listen-port" in hook for hook in (*file.pre_up, *file.post_up))
+    return hook_sets_port or file.listen_port in (None, identity.port)
+
+
+def _has_hubs_addresses(addresses: set[IPv4Address | IPv6Address], file: TunnelFile) -> bool:
+    """The link must have every address of the file. A file without addresses matches no link."""
+    in_file = {each.ip for each in file.addresses}
+    return bool(in_file) and in_file <= addresses
+
+
+def _has_hubs_key(identity: wireguard.Identity, file: TunnelFile) -> bool:
+    keys = (file.private_key, *file.former_keys)
+    return any(_clamped(a2b_base64(key)) == _clamped(identity.private_key) for key in keys)
 
 
 def _clamped(key: bytes) -> bytes:

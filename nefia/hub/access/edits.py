@@ -58,6 +58,7 @@ def revoke(
     if included and not targets and not ports:
         return set_included(remove(policy, own), group, ())
     revoked = []
+    # Here "" stands for a target or port that was not given, and matches every rule.
     for to, port in product(targets or ("",), ports or ("",)):
         found = [rule for rule in own if to in ("", rule.to) and port in ("", rule.ports)]
         if not found:

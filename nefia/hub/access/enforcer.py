@@ -67,13 +67,15 @@ class Enforcer:
         self._wanted: Restriction | None = None
         self._settled: Restriction | None = None
         """The last restriction with which the link's peers have agreed."""
-        self._layout: tuple[Restriction | None, MemberPorts, Layout] | None = None
-        """The last arguments of `layout_of`, and its result."""
+        self._layout: Layout | None = None
+        self._layout_for: tuple[Restriction | None, MemberPorts] | None = None
+        """The rules and ports from which `_layout` was computed."""
         self._pending_since = math.inf
         """Since when `_wanted` has waited for its pass."""
         self._error = ""
         self._is_starting = False
         self._was_used = False
+        """A tunnel has needed a table, so there may be one to remove at the end."""
         self._has_ended = False
         self._turn = threading.Lock()
         """The thread of a cancelled pass goes on, and must not undo the last removal."""
@@ -190,7 +192,7 @@ class Enforcer:
         done.set()
 
     def _put(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
-        """Return the error, or ""."""
+        """Update the tables, or remove them if `ports` is None. Return the error, or ""."""
         with self._turn:
             is_removal = ports is None
             if self._has_ended and not is_removal:
@@ -200,16 +202,18 @@ class Enforcer:
     def _commit(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
         if ports is None:
             self._layout = None
-        elif self._layout is None or self._layout[:2] != (wanted, ports):
-            self._layout = wanted, ports, layout_of(self._interface, wanted, ports)
+            self._layout_for = None
+        elif self._layout is None or self._layout_for != (wanted, ports):
+            self._layout = layout_of(self._interface, wanted, ports)
+            self._layout_for = wanted, ports
         why_open = ""
         try:
             if self._layout is None:
                 self._tables.remove()
             elif wanted is None:
-                why_open = self._put_without_rules(self._layout[2])
+                why_open = self._put_without_rules(self._layout)
             else:
-                self._tables.put(self._layout[2])
+                self._tables.put(self._layout)
         except OSError as error:
             return explained(error)
         self.why_ports_open = why_open

@@ -94,6 +94,7 @@ class _Table(KeptTable):
                     self.remember(rules)
                 self.layout = layout
                 return
+        # The table is new or damaged, or has refused the changes. Replace all of it.
         self.forget()
         through.request(nft.batch(*self.replacement(layout)))
         self.layout = layout
@@ -214,7 +215,8 @@ class AccessTables:
         with self._lock:
             if self._socket is not None:
                 self._socket.close()
-            self._socket = self._owned.layout = None
+            self._socket = None
+            self._owned.layout = None
 
 
 def interfaces_with_copy(configured: Iterable[str]) -> set[str]:

@@ -53,7 +53,11 @@ class Terrain:
         """What only a rule that names it opens."""
 
     def after_failover(self) -> Terrain:
-        """Return the terrain in which the other members' addresses are the hub's, and not ours."""
+        """Return the terrain as it would be if a standby led.
+
+        The hub then lacks this member's own address. Any standby may lead, so the addresses of all
+        standbys count as the hub's.
+        """
         known = (ip for ip, _ in self._members if ip not in WILDCARDS)
         members = Spans.of_networks(str(ip_network(ip)) for ip in known)
         moving = self._hub - members

@@ -1,4 +1,8 @@
-"""The actions on people. The portal's administrators share them, within limits."""
+"""The actions on people. The portal's administrators share them, within limits.
+
+An *operator* calls the `person_*` actions on the admin socket. A *visitor* is an administrator who
+calls the `portal_*` actions. A visitor's command names their sign-in in `by`.
+"""
 
 from __future__ import annotations
 
@@ -160,6 +164,8 @@ class PersonAdmin:
     async def change(
         self, command: ChangePerson, verb: Verb, request_id: str = ""
     ) -> api.PersonDetail:
+        """Commit the command and update the tunnels. The history gets only a real change."""
+
         def stored() -> tuple[Person, list[TunnelPeer]]:
             people = self._people
             return people.tunnels.person(command.identity), people.devices(command.identity)
@@ -172,12 +178,16 @@ class PersonAdmin:
         person, _ = after
         new_groups = self._groups_of_devices(command.identity)
         regrouped = [
-            it.name for it, group in new_groups.items() if old_groups.get(it, group) != group
+            it.name
+            for it, group in new_groups.items()
+            if it in old_groups and old_groups[it] != group
         ]
         in_effect = await self._hubs.sync_all()
         if after != before:
             roster = Roster.of(self._hubs)
-            was, now = (roster.shown(each, 0) for each in (before[0], person))
+            old_person, _ = before
+            was = roster.shown(old_person, 0)
+            now = roster.shown(person, 0)
             settings = new_settings(was, now, "group", "expires_at", "device_limit")
             await self._hubs.record(PersonChanged(person.name, person.id, verb, settings))
         return replace(
@@ -192,6 +202,7 @@ class PersonAdmin:
         return {it: self._device(it, roster).group or "" for it in self._people.devices(who)}
 
     async def _assign(self, asked: api.PersonAssign, by: str = "") -> PeerResult:
+        """Give a device to a person, or to nobody if `asked.who` is empty."""
         hubs = self._hubs
         tunnel, directory = await hubs.find_as_leader(asked.service)
         hubs.require_people()
@@ -251,6 +262,7 @@ class PersonAdmin:
 
 
 def _command(person: Person, asked: api.Who, verb: Verb) -> ChangePerson:
+    """Removing a person suspends them and also removes their devices."""
     command = ChangePerson(person.identity, person.name)
     if not isinstance(asked, api.PersonSettings):
         return replace(command, is_suspended=verb != "resumed", removes_devices=verb == "removed")

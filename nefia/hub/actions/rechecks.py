@@ -13,6 +13,9 @@ The portal starts the rounds and talks to the provider. The daemon hands it one 
 since a provider may replace a token at each use. So a failover loses at most one token. A new
 leader begins a new round.
 
+The outcome "lost" is no loss: the provider's answer never arrived. The provider may have replaced
+the token all the same, so the token *may be spent*, and its next refusal proves nothing.
+
 "In a turn" means within `Gate.turn`, which runs the portal's changes one at a time.
 """
 
@@ -92,6 +95,7 @@ class Findings:
     round: _Round | None = None
     no_token: set[Identity] = Factory(set)
     causes: dict[Identity, str] = Factory(dict)
+    """For each person whose last check has failed, the reason."""
     held: dict[Identity, HeldLoss] = Factory(dict)
 
     def forget(self, who: Identity) -> None:

@@ -6,6 +6,11 @@ tuple, identifies each entry.
 
 Only one batch is under way at a time, on the members' connection for calls, which heartbeats do not
 use. An entry that changes several times before its turn is sent once, as it is then.
+
+The *ledger* is this node's list of connections, and `ledger.copied` has those that the standbys
+should have. The ledger is *whole* if it has missed no event of the kernel. A batch is *complete* if
+the ledger is whole and nothing more waits to be sent. Once the standby has taken such a batch, its
+copy is *current* until the next change.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ IDLE_PROBE_SECONDS = 10.0
 """The longest pause while there is no connection to copy."""
 RETRY_SECONDS = 0.5
 STUCK_SECONDS = 0.25
-"""A hand-over does not wait for a standby that has owed its answer for this long."""
+"""A hand-over skips a standby that has already owed its answer for this long."""
 
 Send: TypeAlias = Callable[[Batch], Awaitable[Receipt]]
 """Raises NefiaError."""
@@ -70,15 +75,17 @@ class Feed:
         self._number = 0
         self._pending: dict[Path, None] = {}
         """The connections that have changed since they were last sent, oldest first."""
-        self._has_all = False
-        """The present stream has been complete once."""
-        self._asked_at = math.inf
+        self._was_complete = False
+        """The standby has taken a complete batch of the present stream."""
+        self._unanswered_since = math.inf
+        """When the batch that is under way was sent. Infinity if there is none."""
         self._woken = trio.Event()
-        self._settled = trio.Event()
+        self._current_or_failed = trio.Event()
         """Set and replaced when the copy is current, or a batch has failed."""
         self.behind_since = clock.now()
         """Since when the copy has lacked a change. Infinity while it is current."""
         self.held = 0
+        """The number of connections in the standby's copy, by its last answer."""
         self.lacking = 0
         """The connections for which the standby had no room when it was last current."""
         self.error = ""
@@ -92,28 +99,30 @@ class Feed:
 
     def wake(self) -> None:
         """Send what is pending. After an error, the next attempt comes in its own time."""
-        if self._is_behind:
+        if self._needs_batch:
             self._woken.set()
 
     @property
-    def _is_behind(self) -> bool:
-        """True if a batch would help."""
+    def _needs_batch(self) -> bool:
+        """True if the copy lacks a change, and the last batch has not failed."""
         return math.isfinite(self.behind_since) and not self.error
 
     async def flush(self, *, probe: bool) -> None:
-        """Wait until the standby has everything, unless it is failing.
+        """Wait until the copy is current or a batch fails. The caller must set a deadline.
 
-        With `probe` it is asked in any case, since it may have restarted a moment ago.
+        A standby that is stuck already is skipped, but one that becomes slow now gets until that
+        deadline. With `probe`, a standby that seems current or failing is asked too, since it may
+        have restarted a moment ago.
         """
-        is_stuck = self._clock.now() > self._asked_at + STUCK_SECONDS
-        if (probe or self._is_behind) and not is_stuck:
+        is_stuck = self._clock.now() > self._unanswered_since + STUCK_SECONDS
+        if (probe or self._needs_batch) and not is_stuck:
             self._woken.set()
-            await self._settled.wait()
+            await self._current_or_failed.wait()
 
     def status(self, node_id: str) -> StandbyCopy:
         behind_ms = round(1000 * max(self._clock.now() - self.behind_since, 0))
         return StandbyCopy(
-            node_id, self.held, behind_ms if self._has_all else None, self.error or None
+            node_id, self.held, behind_ms if self._was_complete else None, self.error or None
         )
 
     async def run(self) -> None:
@@ -153,7 +162,7 @@ class Feed:
             self.behind_since = min(self.behind_since, self._clock.now())
         count = len(copied)
         began = self._clock.now()
-        self._asked_at = began
+        self._unanswered_since = began
         try:
             receipt = await self._send(batch)
         except NefiaError as error:
@@ -161,27 +170,27 @@ class Feed:
             self.behind_since = min(self.behind_since, began)
             for path in paths:
                 self.note(path)
-            self._settle()
+            self._end_flushes()
             return
         finally:
-            self._asked_at = math.inf
+            self._unanswered_since = math.inf
         self.error = ""
         self.held = receipt.held
         if not receipt.is_taken:
             self._begin_again()
         elif batch.is_complete and batch.stream == self._stream:
-            self._has_all = True
+            self._was_complete = True
             self.lacking = max(count - receipt.held, 0)
             self.behind_since = began if self._pending else math.inf
             if not self._pending:
-                self._settle()
+                self._end_flushes()
 
     def _begin_again(self) -> None:
         self._stream = None
         self._pending = {}
-        self._has_all = False
+        self._was_complete = False
         self.behind_since = min(self.behind_since, self._clock.now())
 
-    def _settle(self) -> None:
-        self._settled.set()
-        self._settled = trio.Event()
+    def _end_flushes(self) -> None:
+        self._current_or_failed.set()
+        self._current_or_failed = trio.Event()

@@ -28,11 +28,12 @@ Device: TypeAlias = tuple[TunnelPeer, PeerProfile]
 
 @frozen(eq=False)
 class PeopleIndex:
-    """Each part is built at its first use, so use it in a thread."""
+    """Use it in a thread: each part is built at its first use, which would stall the event loop."""
 
     records: rule.PersonRecords
     peers: Mapping[tuple[str, str], TunnelPeer]
     profiles: Mapping[tuple[str, str], PeerProfile]
+    """Like `peers`, by the tunnel's service and the peer's public key."""
     grants: Mapping[str, Grant]
     now: int
 
@@ -57,27 +58,42 @@ class PeopleIndex:
         return self.records, self.peers, self.profiles, self.grants
 
     def _live(self) -> Iterator[tuple[TunnelPeer, PeerProfile]]:
-        pairs = ((self.peers[place], profile) for place, profile in self.profiles.items())
+        pairs = ((self.peers[key], profile) for key, profile in self.profiles.items())
         return (pair for pair in pairs if not pair[0].is_removed)
 
     @cached_property
     def everybody(self) -> list[Person]:
-        """All people. A name comes from the record, a sign-in, an owner label or the subject."""
-        names = {each.identity: each.name for each in self.records.values()}
+        """All people. Somebody without a name is listed under the subject of their identity."""
+        names: dict[Identity, str] = {}
+        for who, name in self._mentions():
+            if not names.get(who):
+                names[who] = name
+        people = []
+        for who, name in names.items():
+            person = rule.person_of(who, self.records)
+            if not person.has_moved:  # Otherwise the person is listed under a newer identity.
+                people.append(replace(person, name=name or who.subject))
+        return people
+
+    def _mentions(self) -> Iterator[tuple[Identity, str]]:
+        """Yield each mention of a person, with a name or "".
+
+        The best source of names comes first: records, then sign-ins, then owner labels.
+        """
+        for person in self.records.values():
+            yield person.identity, person.name
         for grant in self.grants.values():
             if grant.kind is not GrantKind.USED_INVITATION and self.now < grant.expires_ms:
+                name = grant.name if grant.identity else ""
                 for who in grant.people:
-                    names[who] = names.get(who) or (grant.name if grant.identity else "")
+                    yield who, name
         for _, profile in sorted(self._live(), key=lambda pair: pair[0].name):
-            if profile.identity and not names.get(profile.identity):
-                names[profile.identity] = "" if profile.identity.is_local else profile.owner
+            if profile.identity:
+                # A local identity comes from no OpenID provider. Its subject is a name already.
+                name = "" if profile.identity.is_local else profile.owner
+                yield profile.identity, name
             if profile.admitted_by:
-                names.setdefault(profile.admitted_by, "")
-        return [
-            replace(rule.person_of(who, self.records), name=name or who.subject)
-            for who, name in names.items()
-            if not rule.person_of(who, self.records).has_moved
-        ]
+                yield profile.admitted_by, ""
 
     @cached_property
     def in_order(self) -> list[Person]:

@@ -1,6 +1,7 @@
 """Compares what an invitation gives with what its person's other devices have.
 
-A group or an expiry that was given to one device binds no later one, which is easy to forget.
+A contractor's laptop is in a narrow group and expires in a month. Both were set on the laptop, not
+on the person, so an invitation for a phone has neither limit. Whoever invites is warned of that.
 """
 
 from __future__ import annotations
@@ -22,10 +23,14 @@ class _Device:
     name: str
     group: str
     has_own_expiry: bool
+    """The expiry was set for this device, and does not come from its person."""
 
 
 def group_of(invitation: Grant, person: Person) -> str:
-    """Return the group that an invited device would have now."""
+    """Return the group that an invited device would have now.
+
+    The claimed group is the one that follows from the claims of the OpenID provider.
+    """
     return person.group or invitation.group or person.claimed_group or ""
 
 

@@ -64,16 +64,30 @@ class Forwarded:
 
 _LINES = Form(Forwarded.encode, Forwarded.decode)
 _MAX_BYTES = MAX_ASK_BYTES - 1
+"""One byte is left for the call's number, which identifies the call on the wire."""
 ACTION = Call(
-    FIRST_UNTAGGED, _LINES, RAW, level=1, changes=True, max_bytes=_MAX_BYTES, max_running=48
+    FIRST_UNTAGGED,  # Number 32, which `old_calls` sends without its number.
+    _LINES,
+    RAW,
+    level=1,
+    changes=True,
+    max_bytes=_MAX_BYTES,
+    max_running=48,
 )
 """Performs one action, if members may ask for it. The answer is one line."""
 WAITING_CLAIM = Call(
-    33, _LINES, RAW, level=1, changes=True, max_bytes=_MAX_BYTES, max_running=1024, waits=True
+    33,  # The call's number.
+    _LINES,
+    RAW,
+    level=1,
+    changes=True,
+    max_bytes=_MAX_BYTES,
+    max_running=1024,
+    waits=True,
 )
 """The same for a claim that waits. It has a limit of its own, so that it blocks no change."""
 CHANGES = Call(
-    34,
+    34,  # The call's number.
     _LINES,
     RAW,
     level=4,
@@ -114,7 +128,7 @@ class Forwarder:
     async def ask(self, node_id: str, request: Request[R], timeout_seconds: float) -> R:
         """Have a member perform `request`. Raises its error, and like `Calls.ask`."""
         line = await self._calls.ask(node_id, ACTION, _one(_fields(request)), timeout_seconds)
-        return request.result_of(_result_from(node_id, line))
+        return request.result_of(_decode_with_upgrade_hint(node_id, line))
 
     async def ask_leader(self, request: Request[R], timeout_seconds: float | None = None) -> R:
         """Like `forward`, for a request of nefia's own."""
@@ -148,15 +162,17 @@ class Forwarder:
             finally:
                 del self._open[scope.cancel]
             try:
-                return _result_from(f"the leader {leader_id}", line, request_id)
+                return _decode_with_upgrade_hint(f"the leader {leader_id}", line, request_id)
             except NotLeader as error:
                 raise self._passed_on(error) from None
+        # `run` has cancelled the scope, because another node leads now.
         raise _for_client(_deposed(leader_id), leader_id, request_id)
 
     @property
     def takes_batches(self) -> bool:
         """True if another node leads, and its version knows `forward_changes`."""
         leader_id = self._other_leader
+        # Batches need the standing connection that all calls share from feature level 4 on.
         return leader_id is not None and self._calls.is_standing(leader_id)
 
     def forward_changes(
@@ -166,9 +182,10 @@ class Forwarder:
         client: Hashable,
         reply: Callable[[list[Raw | NefiaError]], None],
     ) -> None:
-        """Forward changes without a task. The leader proposes those of one `client` in order.
+        """Forward changes and return at once. The leader proposes one `client`'s changes in order.
 
-        `reply` gets the result of each as JSON, or an error as from `forward`.
+        `reply` is called later with the result of each as JSON, or an error as from `forward`. A
+        callback is cheaper than a Trio task that waits for the answer.
         """
         leader_id = self._other_leader
         assert leader_id is not None
@@ -178,7 +195,7 @@ class Forwarder:
             if isinstance(answer, NefiaError):
                 reply([_for_client(answer, leader_id, each) for each in request_ids])
             else:
-                results = _results_in(answer, request_ids)
+                results = _split_batch_answer(answer, request_ids)
                 reply([self._passed_on(it) if isinstance(it, NotLeader) else it for it in results])
 
         def give_up() -> None:
@@ -236,7 +253,9 @@ def _one(request: dict[str, object]) -> Forwarded:
     return Forwarded(caller_user(), [msgspec.json.encode(request)])
 
 
-def _result_from(who: str, line: bytes, request_id: str | None = None) -> dict[str, object]:
+def _decode_with_upgrade_hint(
+    who: str, line: bytes, request_id: str | None = None
+) -> dict[str, object]:
     """Like `result_of`, but an unknown action or parameter becomes a request to upgrade.
 
     This node has parsed the request, so the name is not misspelt: the other member is older.
@@ -269,7 +288,7 @@ class _Success(msgspec.Struct, gc=False):
 _decode_success = msgspec.json.Decoder(_Success).decode
 
 
-def _results_in(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaError]:
+def _split_batch_answer(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaError]:
     """Split the answer to `CHANGES`. A result is checked to be a JSON object, but not decoded."""
     lines = answer.split(b"\n", len(request_ids))[:-1]
     if len(lines) != len(request_ids):

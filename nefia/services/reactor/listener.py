@@ -1,4 +1,8 @@
-"""Accepts and serves the connections of beacons, within limits, and closes them at the end."""
+"""Accepts and serves the connections of beacons, within limits, and closes them at the end.
+
+A *beacon* is a program that sends events to the Reactor over a WebSocket. Its token is checked
+once, in the handshake, and decides for which hosts the connection may send.
+"""
 
 from __future__ import annotations
 

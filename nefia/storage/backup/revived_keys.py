@@ -51,23 +51,8 @@ def revived_keys(
     backup: Backup, summary: Summary, written: Mapping[Path, ArchivedFile]
 ) -> list[RevivedKey]:
     """Return the secrets among the files that are about to be `written`, and in the file sets."""
-    manifest = backup.manifest
-    cert, key, ca = map(Path, manifest.tls_files or ("", "", ""))
-    public = {Path(manifest.config), ca, *({cert} - {key})}  # One file may hold both cert and key.
-    # A file counts as secret if it holds a key, or is neither world-readable nor a program.
-    secrets = {
-        path: file.content
-        for path, file in written.items()
-        if file == backup.files.get(path)
-        and (not file.mode & (stat.S_IROTH | stat.S_IXUSR) or _KEY.search(file.content))
-        and not (path in public or path.name == OPERATOR_PIN)
-    }
-    secrets |= {
-        Path(path): entry.content
-        for each in backup.file_sets
-        for path, entry in each.entries.items()
-        if entry.kind == "file" and (not each.is_public(path) or _KEY.search(entry.content))
-    }
+    _, _, ca = _tls_paths(backup)
+    secrets = _secret_files(backup, written) | _secrets_in_file_sets(backup)
 
     def signs(path: Path) -> Iterator[str]:
         pin = path.with_name(OPERATOR_PIN)
@@ -79,6 +64,37 @@ def revived_keys(
             yield "this machine has another version of it"
 
     return [*(RevivedKey(path, next(signs(path), None)) for path in secrets), *_env(backup)]
+
+
+def _tls_paths(backup: Backup) -> list[Path]:
+    """Return the paths of the node's certificate, its key and the CA's certificate."""
+    return [Path(each) for each in backup.manifest.tls_files or ("", "", "")]
+
+
+def _secret_files(backup: Backup, written: Mapping[Path, ArchivedFile]) -> dict[Path, bytes]:
+    cert, key, ca = _tls_paths(backup)
+    public = {Path(backup.manifest.config), ca}
+    if cert != key:  # One file may hold both.
+        public.add(cert)
+    secrets = {}
+    for path, file in written.items():
+        is_from_backup = file == backup.files.get(path)
+        if not is_from_backup or path in public or path.name == OPERATOR_PIN:
+            continue
+        is_private = not file.mode & stat.S_IROTH
+        is_program = file.mode & stat.S_IXUSR
+        if (is_private and not is_program) or _KEY.search(file.content):
+            secrets[path] = file.content
+    return secrets
+
+
+def _secrets_in_file_sets(backup: Backup) -> dict[Path, bytes]:
+    return {
+        Path(path): entry.content
+        for each in backup.file_sets
+        for path, entry in each.entries.items()
+        if entry.kind == "file" and (not each.is_public(path) or _KEY.search(entry.content))
+    }
 
 
 def _env(backup: Backup) -> Iterator[RevivedKey]:

@@ -3,6 +3,9 @@
 The log's files are *segments*, and each write adds one *frame* of entries to a segment. A corrupt
 frame leaves a gap. If entries 5 and 6 of ten are unreadable, the log has two *runs*: 1 to 4, and 7
 to 10. A `LogIndex` covers one run, and `Runs` holds them all.
+
+A run's *base* is the entry just before its first one. For the first run, that is the last entry
+that a snapshot has replaced. An entry's *place* is its index and term; a frame's is its `Location`.
 """
 
 from __future__ import annotations
@@ -102,7 +105,9 @@ class Runs:
         for run in (self.log, *self.behind):
             if not run.first_index <= index + 1 <= run.last_index:
                 continue
-            # Adjacent entries of one term come from one leader. For a snapshot see `spans_after`.
+            # `nearest` is this run's term at the end of `log`, or else at the next entry. An equal
+            # term means one leader, so the copies agree. If `log` is empty after its snapshot, a
+            # later term will do too, as `spans_after` explains.
             nearest = run.term_at(max(index, run.first_index))
             follows_base = run.first_index == log.first_index == index + 1 and nearest > term
             if nearest != term and not follows_base:
@@ -160,8 +165,8 @@ class LogIndex:
         if self.last_index < self.first_index:
             return ()
         # Terms that began before the base all move to `first_index`, where only the last stays.
-        starts = [(max(index, self.first_index), term) for index, term in self._term_starts]
-        return tuple([s for s, after in pairwise([*starts, (0, 0)]) if s[0] != after[0]])
+        starts = {max(index, self.first_index): term for index, term in self._term_starts}
+        return tuple(starts.items())
 
     def term_at(self, index: int) -> int:
         """Return the term of an entry, which must be in the index."""
