@@ -277,7 +277,7 @@ def _lasting_error(machine: Machine, name: str, now_ms: int) -> str:
     failed = [
         task
         for state in (TaskState.DEAD, TaskState.LEASED, TaskState.PENDING)
-        for task in _tasks(machine, name, state, MAX_WAITING)
+        for task in _all_tasks(machine, name, state)
         if task.attempt >= FAILING_ATTEMPTS and now_ms - task.created_ms >= FAILING_MS
     ]
     if not failed:
@@ -289,3 +289,10 @@ def _lasting_error(machine: Machine, name: str, now_ms: int) -> str:
 
 def _tasks(machine: Machine, name: str, state: TaskState, limit: int) -> tuple[Task, ...]:
     return machine.list_tasks(ALERTS_QUEUE, state, name, limit)[0]
+
+
+def _all_tasks(machine: Machine, name: str, state: TaskState) -> Iterator[Task]:
+    cursor: str | None = ""
+    while cursor is not None:
+        page, cursor = machine.list_tasks(ALERTS_QUEUE, state, name, MAX_WAITING, cursor)
+        yield from page

@@ -10,10 +10,13 @@ import os
 from pathlib import Path
 
 
-def write_atomically(path: Path, content: bytes, mode: int, owner_of: Path | None = None) -> None:
+def write_atomically(
+    path: Path, content: bytes, mode: int, owner_of: Path | None = None, gid: int | None = None
+) -> None:
     """Write a file that is at no time more readable than `mode` allows. Raises OSError.
 
-    If root writes it, it gets the user and group of the file `owner_of`.
+    If root writes it, it gets the user and group of the file `owner_of`. With `gid`, it gets that
+    group, whoever writes it.
     """
     temporary = path.with_name(f".{path.name}.new")
     temporary.unlink(missing_ok=True)
@@ -21,6 +24,8 @@ def write_atomically(path: Path, content: bytes, mode: int, owner_of: Path | Non
         if owner_of is not None and os.geteuid() == 0:
             found = owner_of.stat()
             os.fchown(file.fileno(), found.st_uid, found.st_gid)
+        if gid is not None:
+            os.fchown(file.fileno(), -1, gid)
         os.fchmod(file.fileno(), mode)
         file.write(content)
         file.flush()

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import grp
 import os
-import shutil
 import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -101,9 +100,8 @@ class File:
                     directory.mkdir()
                     directory.chmod(0o755)
                     sync_directory(directory.parent)
-            write_file(path, self.content, self.mode)
-            if self.group:
-                shutil.chown(path, group=self.group)
+            gid = grp.getgrnam(self.group).gr_gid if self.group else None
+            write_file(path, self.content, self.mode, gid=gid)
         except OSError as error:
             raise Permission(f"{path} cannot be written: {error.strerror}") from None
 

@@ -110,14 +110,16 @@ def write_files(directory: Path, files: Mapping[str, bytes], *, replace: bool = 
         ) from None
 
 
-def write_file(path: Path, content: bytes, mode: int, *, owner_of: Path | None = None) -> None:
+def write_file(
+    path: Path, content: bytes, mode: int, *, owner_of: Path | None = None, gid: int | None = None
+) -> None:
     """Write one file atomically, with the given mode. Raises Permission.
 
-    If root writes it, it gets the user and group of the file `owner_of`.
+    For `owner_of` and `gid`, see `write_atomically`.
     """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_atomically(path, content, mode, owner_of)
+        write_atomically(path, content, mode, owner_of, gid)
     except OSError as error:
         raise Permission(f"{path} cannot be written: {error.strerror}", changed="unknown") from None
 

@@ -214,3 +214,18 @@ def test_whom_an_acl_shuts_out_cannot_read_the_copy(pair: Pair, closed: str, tag
     assert install(pair.config, pair.sets("main.cfg"))
     assert readers(pair.target / "main.cfg") <= readers(key) < everybody
     assert not File.read(key).mode & 0o007
+
+
+@as_root
+def test_a_copy_has_its_group_before_the_group_may_read(tmp_path: Path, monkeypatch) -> None:
+    gids = []
+    fchmod = os.fchmod
+
+    def note_group(descriptor: int, mode: int) -> None:
+        gids.append(os.fstat(descriptor).st_gid)
+        fchmod(descriptor, mode)
+
+    monkeypatch.setattr(os, "fchmod", note_group)
+    File(b"secret", 0o640, "daemon").write(tmp_path / "key")
+    assert gids == [pwd.getpwnam("daemon").pw_gid]
+    assert mode_of(tmp_path / "key") == 0o640

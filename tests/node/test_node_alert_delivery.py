@@ -6,11 +6,12 @@ import pytest
 import trio
 
 from nefia.alerts.courier import MISSED, REFUSALS, Courier
-from nefia.alerts.message import Message
+from nefia.alerts.message import ALERTS_QUEUE, Message
 from nefia.api.alerts import AlertsTest, AlertsTestUrl
-from nefia.api.remarks.alerts import AlertRefused
+from nefia.api.remarks.alerts import AlertChannelFails, AlertRefused
 from nefia.base.caller import set_caller
 from nefia.base.errors import Permission
+from nefia.state.records import TaskState
 from tests.alerts.simulated import MAIL, Phone
 from tests.node.cluster import Cluster
 
@@ -161,3 +162,19 @@ async def test_a_lost_quorum_reaches_a_greylisted_recipient(nodes: Cluster, phon
     await trio.sleep(60)
     assert len(phone.inboxes["alice"]) == 1
     assert phone.inboxes["bob"] == phone.inboxes["alice"]
+
+
+async def test_old_dead_messages_hide_no_new_failure(nodes: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr("nefia.alerts.courier.MAX_WAITING", 1)
+    monkeypatch.setattr("nefia.alerts.courier.MAX_ATTEMPTS", 3)
+    monkeypatch.setattr("nefia.alerts.courier.FAILING_MS", 0)
+    phone = Phone(nodes)
+    await nodes.form("n1")
+    await trio.sleep(1)
+    for title, broken in (("old", {"n1"}), ("delivered", set()), ("new", {"n1"})):
+        phone.broken = broken
+        await post(nodes, phone, title)
+        await trio.sleep(15)
+    dead, _ = nodes.up["n1"].machine.list_tasks(ALERTS_QUEUE, TaskState.DEAD)
+    assert len(dead) == 2
+    assert [*nodes.up["n1"].node.status().find(AlertChannelFails)]

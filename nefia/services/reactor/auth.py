@@ -15,7 +15,7 @@ from nefia.config.parsing.reactor_files import ALL_HOSTS, Hosts, read_tokens, se
 from nefia.config.schema.reactor import ReactorConfig
 
 AUTHORIZATION = b"authorization"
-BEARER = b"Bearer "
+BEARER = b"bearer"
 
 _log = structlog.get_logger()
 
@@ -27,14 +27,14 @@ class Authenticator:
     tokens: Mapping[bytes, Hosts] = field(factory=dict, repr=False)
     """The hosts for which each token may send. If there are no tokens, anybody may send.
 
-    The key is the digest of the Authorization header, so a lookup's timing reveals no token.
+    The key is the digest of the token, so a lookup's timing reveals no token.
     """
     context: SSLContext | None = None
     """None without TLS."""
 
     @classmethod
     def of(cls, tokens: Mapping[bytes, Hosts], context: SSLContext | None = None) -> Authenticator:
-        return cls({sha256(BEARER + each).digest(): tokens[each] for each in tokens}, context)
+        return cls({sha256(each).digest(): tokens[each] for each in tokens}, context)
 
     def wrapped(self, stream: Stream) -> Stream:
         if self.context is None:
@@ -48,7 +48,10 @@ class Authenticator:
         if not self.tokens:
             return ALL_HOSTS
         given = next((value for name, value in headers if name.lower() == AUTHORIZATION), b"")
-        return self.tokens.get(sha256(given).digest(), ())
+        scheme, _, token = given.partition(b" ")
+        if scheme.lower() != BEARER:
+            return ()
+        return self.tokens.get(sha256(token).digest(), ())
 
 
 async def load_authenticator(config: ReactorConfig) -> Authenticator:

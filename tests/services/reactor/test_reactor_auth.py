@@ -274,3 +274,10 @@ def test_root_may_let_a_group_read(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root's files may have a group")
     assert read_tokens(written(tmp_path, TOKEN, 0o640)) == {TOKEN.encode(): ALL_HOSTS}
+
+
+def test_case_matters_in_the_token_but_not_in_the_scheme() -> None:
+    authenticator = Authenticator.of({b"Secret": ALL_HOSTS})
+    assert authenticator.hosts_of([(b"authorization", b"bearer Secret")]) == ALL_HOSTS
+    for wrong in (b"bearer secret", b"Basic Secret", b"Secret", b"Bearer"):
+        assert not authenticator.hosts_of([(b"authorization", wrong)])

@@ -75,10 +75,16 @@ class Handout:
         text = file.text(answer.result.peer, self.private_key, self.preshared_key)
         if self.path or not (self.qr or is_data()):
             write(text)
-        show(answer.json | {"config": None if self.path else text})
-        if self.qr:
-            _show_code(text)
-        sys.stdout.flush()
+        try:
+            show(answer.json | {"config": None if self.path else text})
+            if self.qr:
+                _show_code(text)
+            sys.stdout.flush()
+        except OSError as error:
+            if self.path is None:
+                raise
+            what = f"the configuration is in {self.path}, but printing failed: {error.strerror}"
+            raise DiskFailed(what, changed=True, hint="use that file") from None
 
     def explain(self, peer: api.Peer) -> None:
         """Say where the private key is, and what may surprise in the configuration."""
