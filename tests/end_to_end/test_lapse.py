@@ -10,7 +10,7 @@ from tests.lab.remotes import Remotes
 from tests.lab.services import command
 from tests.lab.site import Site
 from tests.lab.tunnels import needs_wireguard
-from tests.waiting import IN_GUEST, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
 
@@ -19,7 +19,6 @@ TIMEOUTS = {"leader_lease": "1s", "heartbeat_timeout": "4s", "election_timeout":
 
 
 @needs_wireguard
-@pytest.mark.skipif(IN_GUEST, reason="the guest's daemons cannot have timeouts of their own")
 def test_a_hub_whose_daemon_was_frozen_keeps_its_tunnel(workdir) -> None:
     with Site(workdir, namespaces(raft=TIMEOUTS)) as site:
         script = f"trap '' TERM; echo $NEFIA_TERM >> {workdir}/terms; exec sleep 987"

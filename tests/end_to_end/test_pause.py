@@ -16,7 +16,7 @@ from tests.lab.remotes import Remotes
 from tests.lab.site import Site
 from tests.lab.tunnels import PORT, needs_wireguard
 from tests.lab.virtual_ip_watch import lists
-from tests.waiting import IN_GUEST, at_leisure, until
+from tests.waiting import at_leisure, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
 
@@ -30,7 +30,6 @@ LIMIT_SECONDS = 10
 
 
 @needs_hosts
-@pytest.mark.skipif(IN_GUEST, reason="the guest's daemons cannot have timeouts of their own")
 def test_a_woken_leader_fences_at_once_and_no_warning_stays(workdir) -> None:
     """No member's own connection reaches it, so it has to learn the term from its heartbeats."""
     with dual_stack_site(workdir) as site:

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import fcntl
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from tests.kernel.image import code_disk, debian, system_disk
@@ -15,20 +12,18 @@ from tests.kernel.image import code_disk, debian, system_disk
 STATUS_LINE = "guest-exit-status "
 """init.sh prints it after the job."""
 NO_STATUS = 99
+OWN_TIME = "-icount shift=0,sleep=off -rtc clock=vm"
+"""The guest's clocks advance by a nanosecond for each instruction, and skip its idle time.
+
+So it sees a processor of 1 GHz, however slow the emulation is, and however busy its host.
+"""
 MACHINE = (
-    "-accel tcg,thread=multi -cpu qemu64 -smp 2 -m 3072 -device virtio-rng-pci "
+    f"-accel tcg {OWN_TIME} -cpu qemu64 -smp 1 -m 3072 -device virtio-rng-pci "
     "-nic none -display none -monitor none -no-reboot"
 )
-TSC_KHZ = 5_000_000
-"""The guest tells the time by its host's cycles. This overstates their rate, to slow its clocks.
-
-At the real pace, the heartbeats and polls of three daemons fill both emulated cores on a host of
-2 GHz, and their leases run out.
-"""
 KERNEL_OPTIONS = (
     "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=job.service "
     "tsc=reliable clocksource=tsc "  # The kernel would otherwise choose the slow, emulated HPET.
-    f"tsc_early_khz={TSC_KHZ} "
     "norandmaps"  # qemu translates a library again for each address at which it is loaded.
 )
 
@@ -37,9 +32,8 @@ def run_in_guest(job: str, seconds: float) -> int:
     """Print the script's output and return its exit status. Writes to the disks are discarded."""
     with tempfile.TemporaryDirectory(prefix="nefia-guest-") as name:
         code, console = code_disk(Path(name), job), Path(name) / "console"
-        with _only_guest():
-            qemu = _qemu((system_disk(), code), console)
-            status = _follow(["timeout", "--foreground", str(seconds), *qemu])
+        qemu = _qemu((system_disk(), code), console)
+        status = _follow(["timeout", "--foreground", str(seconds), *qemu])
         if status is not None:
             return status
         if console.exists():
@@ -75,15 +69,3 @@ def _qemu(disks: tuple[Path, ...], console: Path) -> list[str]:
         *("-serial", f"file:{console}", "-serial", "stdio"),
         *(w for disk in disks for w in ("-drive", f"file={disk},format=raw,if=virtio,snapshot=on")),
     ]
-
-
-@contextmanager
-def _only_guest() -> Iterator[None]:
-    """Two guests would slow each other down until their leases run out."""
-    with (debian().parent / "guest.lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            print("Waiting for another guest to end.", file=sys.stderr)
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        yield

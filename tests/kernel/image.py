@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import shutil
 import subprocess
@@ -85,7 +86,10 @@ def system_disk() -> Path:
     packages = (*dependencies, *TEST_PACKAGES)
     base, recipe = debian(), repr((packages, DEVELOPMENT_LOCK.read_text(), FILES, SETUP))
     disk = base.with_name(f"{base.name}-{hashlib.sha256(recipe.encode()).hexdigest()[:8]}.img")
-    if not disk.exists():
+    with disk.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another guest may be building it.
+        if disk.exists():
+            return disk
         with tempfile.TemporaryDirectory(dir=base.parent) as name:
             root, unfinished = Path(name) / "root", Path(name) / "disk"
             with layer(base, root):

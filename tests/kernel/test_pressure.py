@@ -1,6 +1,8 @@
 """The shipped units in a slice that runs out of memory, as a container or a small machine does.
 
-It takes the guest, which has the controllers of cgroup v2 and may lower an OOM score.
+It takes the guest, which has the controllers of cgroup v2 and may lower an OOM score. The one node
+runs under the guest's own systemd, so it has no site. Of the observer's checks, only that of the
+log applies.
 """
 
 import json
@@ -13,7 +15,7 @@ import pytest
 from nefia.admin.client import AdminClient
 from tests import ROOT
 from tests.kernel.unit_machine import DAEMON, GUARD, needs_guest
-from tests.lab.daemon import EMULATED
+from tests.lab.observer import TRACEBACK
 from tests.processes import lives, memory_kib
 from tests.waiting import at_leisure
 
@@ -72,7 +74,7 @@ def node():
     }
     for directory in (ORDERS, CONFIG.parent):
         directory.mkdir(exist_ok=True)
-    CONFIG.write_text(json.dumps({"cluster": cluster | {"raft": EMULATED}, "services": [service]}))
+    CONFIG.write_text(json.dumps({"cluster": cluster, "services": [service]}))
     (UNITS / SLICE.name).write_text("[Slice]\nMemoryMax=256M\n")
     for name in (DAEMON, GUARD):
         shipped = (ROOT / "packaging" / name).read_text()
@@ -87,6 +89,8 @@ def node():
         (UNITS / name).unlink()
     for directory in (ORDERS, CONFIG.parent, STATE):
         shutil.rmtree(directory)
+    log = subprocess.check_output(["journalctl", "-u", DAEMON, "-u", GUARD], text=True)
+    assert not TRACEBACK.search(log), log
 
 
 def test_the_kernel_has_the_units_settings():

@@ -15,13 +15,10 @@ from tests import fork_server
 from tests.lab.node import Node
 from tests.releases.installed import program_of
 from tests.tls.certificates import Recipe, bake, write
-from tests.waiting import IN_GUEST, SLOWDOWN
+from tests.waiting import SLOWDOWN
 
 PATIENT = {"heartbeat_timeout": "3s", "election_timeout": "3s", "leader_lease": "1500ms"}
 """With these timeouts only a test's faults cost a leader its lease, and a busy machine does not."""
-EMULATED = {"heartbeat_timeout": "6s", "election_timeout": "6s", "leader_lease": "3s"}
-"""Every daemon has these in the guest of tests/kernel, whatever its test asks for."""
-EMULATED_SERVICE = {"start_timeout": "60s", "stop_timeout": "30s"}
 STOP_SECONDS = 15.0 * SLOWDOWN
 
 
@@ -59,7 +56,7 @@ class Daemon(Node):
             "bind_addr": address,
             "advertise_addr": address,
             "peers": [{"id": peer, "address": at} for peer, at in (peers or {}).items()],
-            "raft": (raft or {}) | (EMULATED if IN_GUEST else {}),
+            "raft": raft or {},
         }
         if tls is not None:
             paths = {"cert": tls.cert, "key": tls.key, "ca": tls.ca}
@@ -84,8 +81,6 @@ class Daemon(Node):
         """Replace these top-level keys of its nefia.yaml. Those of `cluster` are added instead."""
         values = json.loads(self.config.read_text())
         keys["cluster"] = values["cluster"] | keys.get("cluster", {})
-        if IN_GUEST and "services" in keys:
-            keys["services"] = [EMULATED_SERVICE | each for each in keys["services"]]
         self.config.write_text(json.dumps(values | keys))
 
     def argv(self, *arguments: str) -> list[str]:

@@ -273,8 +273,7 @@ def kernel(name: str, tests: str, sample: str) -> Stage:
     """Return a stage that runs `tests` in the guest, or in its short form those named `sample`."""
     # pytest follows only the last -k.
     command = f"tests.kernel {PLUGIN} {tests} {{-k {sample}|}}"
-    # The guest is so slow that its leases run out if it must share a core.
-    return Stage(f"kernel-{name}", [command], GUEST, alone=True)
+    return Stage(f"kernel-{name}", [command], GUEST)
 
 
 def for_guest_in(directory: str) -> str:
@@ -294,13 +293,15 @@ SURVIVAL = "survive or outlast"
 CLIENTS = "client or gateway"
 ONLY_ON_THE_HOST = "last_release"
 """The guest would skip this test, for lack of the git history. The stage `tests` runs it."""
+SATURATING = "amid_applies"
+"""It never lets the processor rest, which takes the guest too long. The stage `tests` runs it."""
 COPIES = f"not ({SURVIVAL} or {CLIENTS} or {ONLY_ON_THE_HOST})"
 KERNEL = (
     kernel("guard", for_guest_in("tests/guard/"), sample="kernel_lease"),
     kernel("tables", for_guest_in("tests/hub/"), sample="inherited_entries"),
     kernel("system", f"tests/kernel --ignore {HUBS}", sample="module"),
     kernel("host", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
-    kernel("access", end_to_end("access", "flows"), sample="flows"),
+    kernel("access", f"{end_to_end('access', 'flows')} -k 'not {SATURATING}'", sample="flows"),
     kernel("gateway", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
     kernel("hubs", f"{HUBS} -k 'not ({UNDER_LOAD})'", sample="apparmor"),
     kernel("load", f"{HUBS} -k '{UNDER_LOAD}'", sample="deletes"),
@@ -312,7 +313,7 @@ KERNEL = (
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 
-STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, *ALONE, *KERNEL, *TESTS)
+STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, *KERNEL, *ALONE, *TESTS)
 """Fresh seeds come first, since a bug that they find outdates everything. The correction of any
 trial outdates `TESTS`."""
 
