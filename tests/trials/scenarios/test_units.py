@@ -3,6 +3,7 @@
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import ManualHub
+from tests.lab.observer import Check
 from tests.lab.procedures import PUSH, append, edit, lead_with
 from tests.lab.site import Site
 from tests.manual.pages import blocks
@@ -20,6 +21,7 @@ def where(site: Site, *argv: str) -> list[NspawnMachine]:
 
 def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
     """Debian's postgresql.service only pulls in the server's unit."""
+    site.observer.waive(Check.WRONG_DOWNTIME, because="the client does not use the slow database")
     for _ in range(2):
         install = "apt-get install --yes --no-install-recommends postgresql"
         site.add_machine().type(f"DEBIAN_FRONTEND=noninteractive {install}")
