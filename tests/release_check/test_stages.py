@@ -106,8 +106,8 @@ def test_each_trial_runs_once_and_each_sample_is_of_its_stage():
 
 @pytest.mark.release
 def test_each_test_of_the_guest_runs_once_and_each_sample_is_of_its_stage():
-    [left_out] = collected([*SESSION, "-k", ONLY_ON_THE_HOST])
-    staged = [left_out]
+    staged = [*collected([*SESSION, "-k", ONLY_ON_THE_HOST])]
+    assert len(staged) == 2
     for stage in KERNEL:
         [[_, *whole]], [[_, *sample]] = stage.commands(NORMAL), stage.commands(SHORT)
         tests = collected(whole)
