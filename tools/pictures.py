@@ -58,7 +58,7 @@ def picture_status(browser: Browser, picture: Path) -> None:
     site = browser.company.site
     follower = site.others(site.serving())[0]
     page = browser.person(viewport={"width": WIDTH, "height": 600})
-    browser.own_hosts.add(follower.ip)
+    browser.own_hosts.add(f"{follower.ip}:{HTTP_PORT}")
     page.goto(f"http://{follower.ip}:{HTTP_PORT}/")
     expect(page.locator("body")).to_contain_text(f"Peers of wg0: {len(CONNECTED)} of")
     peers = page.locator("#tunnels").bounding_box()
