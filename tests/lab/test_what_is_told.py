@@ -3,34 +3,17 @@
 import json
 import os
 import signal
-import subprocess
 
 import pytest
 
-from tests.alerts.servers import WebServer
 from tests.lab import faults
-from tests.lab.hub import SERVER, Hub
+from tests.lab.chat import Chat
+from tests.lab.hub import Hub
 from tests.lab.links import Link
 from tests.lab.tunnels import needs_wireguard
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, pytest.mark.timeout(900)]
-
-
-class Chat:
-    """A channel of all nodes, on the office's server."""
-
-    def __init__(self, hub):
-        self._web = hub.server.call(lambda: hub.site.add(WebServer(SERVER)))
-        for machine in hub.site.machines:
-            subprocess.run(
-                machine.argv("alerts", "add"), input=self._web.chat_url, text=True, check=True
-            )
-
-    def hears(self, words, seconds=90):
-        found = at_leisure(lambda: [it for it in self._web.posts if words in it], words, seconds)
-        print(found[0])
-        return found[0]
 
 
 def test_a_laptop_in_the_office_does_not_hide_the_people_at_home(site):

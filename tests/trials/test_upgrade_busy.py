@@ -1,4 +1,7 @@
-"""A rolling upgrade of a hub that has open connections, a running job and a Reactor rule."""
+"""A rolling upgrade of a hub in use.
+
+It has open connections, access rules, a running job, an alert channel and a Reactor rule.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ from pathlib import Path
 
 from nefia.state.codec import FEATURES
 from tests.lab import faults
+from tests.lab.chat import Chat
 from tests.lab.cluster import all_tasks
 from tests.lab.conversations import lost_among
 from tests.lab.jobs import JOB
@@ -26,6 +30,8 @@ from tests.waiting import until
 
 pytestmark = needs_wireguard
 
+CLOSED = "192.0.2.199"
+"""An address of the server that no rule opens."""
 JOB_SECONDS = 3.0
 """A job goes on for this long after its node's upgrade has begun."""
 RULE = {
@@ -72,6 +78,22 @@ def events(site: Site, kind: str) -> list[str]:
     return [each["id"] for each in payloads if each["type"] == kind]
 
 
+def add_access_rules(hub: OfficeHub) -> None:
+    laptop = hub.laptops[0]
+    hub.server.run("ip", "address", "add", f"{CLOSED}/24", "dev", "eth0")
+    laptop.host.run("wg-quick", "down", str(laptop.file))
+    laptop.connect(IPV4.server, CLOSED)
+    until(lambda: laptop.reaches(hub.server, CLOSED), "everything is open without rules")
+    leader = hub.site.serving()
+    for target in (IPV4.server, HUB_IN_TUNNEL):
+        leader.json("tunnel", "access", "allow", "staff", target, "--default", "group:staff")
+
+
+def assert_rules_hold(hub: OfficeHub) -> None:
+    hub.await_server()
+    assert not hub.laptops[0].reaches(hub.server, CLOSED)
+
+
 def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Path) -> None:
     with Site(workdir, network=DUAL_STACK) as site:
         for machine in site.machines:
@@ -79,6 +101,8 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         reactor = {"name": "reactor", "kind": "reactor", "listen": "0.0.0.0:9500", "rules": [RULE]}
         hub = OfficeHub(site)
         hub.form(*hub.services(nat_source=VIRTUAL_IP), reactor, worker(workdir))
+        add_access_rules(hub)
+        chat = Chat(hub)
         hub.await_endpoints()
         site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
         site.observer.waive(Check.WRONG_DOWNTIME, because="0.6.0 counts its wait for a job")
@@ -87,6 +111,7 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
             for machine in moves.in_turn():
                 hub.await_copies(len(traffic))
                 upgrade_beside_a_job(site, machine)
+                assert_rules_hold(hub)
                 site.serving().ok("event", "send", "--type", "test.step", "--id", machine.node_id)
             until(lambda: site.serving().status()["feature_level"] == FEATURES, "the level rises")
             hub.await_copies(len(traffic))
@@ -96,3 +121,9 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         assert len(events(site, "nefia.failover")) == 2
         assert sorted(events(site, "test.step")) == ["node-1", "node-2", "node-3"]
         assert not (workdir / "overlap").exists()
+        assert_rules_hold(hub)
+
+        lost = site.settle()
+        chat.forget()
+        with faults.kill(lost):
+            chat.hears(f"{lost.node_id} is down")
