@@ -128,6 +128,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--trials", type=positive, default=10)
     with_nat_source = RELEASES[RELEASES.index("7d08af8") :]
     parser.add_argument("--release", choices=with_nat_source, default=RELEASES[-1])
+    parser.add_argument("--alone", action="store_true", help="leave the release out")
     scene = parser.add_mutually_exclusive_group()
     scene.add_argument("--ssh", action="store_true")
     scene.add_argument("--cloud", action="store_true")
@@ -141,7 +142,9 @@ def main() -> None:
     require_programs(TUNNEL_PROGRAMS | (SSH_PROGRAMS if options.ssh else {}))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
-    versions = {"nefia": None, "release": options.release}
+    versions: dict[str, str | None] = {"nefia": None}
+    if not options.alone:
+        versions["release"] = options.release
     rows = []
     with ExitStack() as stack:
         trials = {name: set_up(release, options, stack) for name, release in versions.items()}
