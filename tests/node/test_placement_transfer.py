@@ -1,6 +1,8 @@
 """The steps of a switchover, and what the operator is told when one of them fails."""
 
 import math
+from contextlib import suppress
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +18,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     PeerUnreachable,
 )
+from nefia.node.leader_services import LeaderServices, services_stopped
 from nefia.node.placement.leadership_transfer import allowance
 from tests.node.staged import LOG_END, TERM
 from tests.node.staged_switchover import SwitchingNode
@@ -310,3 +313,25 @@ async def test_a_node_that_is_elected_again_reports_the_failure(nursery):
     error = await failure(node, PeerUnreachable)
     assert error.message == "b did not become the leader, so this node leads again"
     assert error.hint == STOPPED + "run nefia cluster members to see whether b answers"
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_of_two_switchovers_only_the_last_to_fail_resigns(is_cancelled):
+    replica = Mock()
+    replica.raft.leader.transfer_sent = False
+    replica.raft.options.stop_budget = 1
+    services = LeaderServices()
+    services.stand_down = AsyncMock(return_value=True)
+    services.resign_when_stopped = replica.resign
+
+    async def fail_after(seconds):
+        with suppress(PeerUnreachable), trio.move_on_after(seconds if is_cancelled else math.inf):
+            async with services_stopped(replica, services, "a switchover"):
+                await trio.sleep(seconds + 0.1)
+                raise PeerUnreachable("b does not answer")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fail_after, 2)
+        await fail_after(1)
+        replica.resign.assert_not_called()
+    replica.resign.assert_called_once()
