@@ -87,7 +87,7 @@ def test_all_conflicting_files_are_named_at_once(
     shared = workdir / "shared"
     mount = f"mount -t tmpfs none {shared} && echo other >{shared}/token && exec {{}}"
     command = mount.format(shlex.join(second.argv(*line)))
-    refused = second.run(["unshare", "-m", "sh", "-c", command])
+    refused = second.execute(["unshare", "-m", "sh", "-c", command])
     if "unshare" in refused.stderr or "mount" in refused.stderr:
         pytest.skip("this machine has no mounts to give")
     assert refused.returncode == 1
