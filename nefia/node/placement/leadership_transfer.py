@@ -104,9 +104,9 @@ class LeadershipTransfer:
             async with services_stopped(self.replica, self.services(), str(cause)):
                 phases["stop_ms"] = _milliseconds(self.clock.now() - recorded)
                 to = to or self._successor(enough) or target
-                seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
                 # The time for the last check stands for the target's sync, which is not known here.
-                phases |= await self._run_transfer(to, seconds, allowance(recorded - check_began))
+                extra_seconds = allowance(recorded - check_began)
+                phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
         return Transferred(raft.leader_id, raft.term, phases)
 
     async def require_successor(
@@ -215,15 +215,24 @@ class LeadershipTransfer:
         return successor_among(dict.fromkeys(near or voters, 0), self.replica.raft.eligibility)
 
     async def _run_transfer(
-        self, target: str, seconds: float, extra_seconds: float
+        self, target: str, extra_seconds: float, *, leaves: bool
     ) -> dict[str, int]:
-        """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""
+        """Run the Raft transfer, and return its phases in milliseconds."""
+        seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
         raft = self.replica.raft
         began = self.clock.now()
         await self.replica.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
         self.replica.require_leader()
         term = raft.term
-        await self.replica.ask(lambda now: raft.transfer(now, target, extra_seconds))
+
+        def begin(now: float) -> None:
+            # If another switchover has come first, an exiting daemon waits for that one. After a
+            # refusal it would exit before any successor is told to campaign.
+            is_under_way = raft.leader is not None and raft.leader.transferring
+            if not (leaves and is_under_way):
+                raft.transfer(now, target, extra_seconds)
+
+        await self.replica.ask(begin)
 
         def decided() -> bool:
             return raft.leader is None or raft.leader.transfer_sent or not raft.leader.transferring
