@@ -1,8 +1,12 @@
 """Runs a few seeds of `python -m tests.simulation.run --kind jobs`."""
 
+from itertools import permutations
+
 import pytest
+import trio
 
 from tests.simulation.jobs import Job, perform
+from tests.simulation.long_jobs import LongJobs
 
 pytestmark = pytest.mark.release
 
@@ -12,3 +16,22 @@ def test_services_are_looked_after_while_jobs_finish(seed):
     job = Job("jobs", seed, seconds=20)
     report = perform(job)
     assert not report.violation, f"{report.violation}\nreplay: {job.replay}"
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize(
+    ("first", "second"), list(permutations(["_switch_over", "_exit", "_drain"], 2))
+)
+def test_two_planned_moves_that_await_one_job_cost_one_switchover(monkeypatch, first, second, seed):
+    async def one_round(self):
+        leader = await self.world.new_leader()
+        for each in self._workers_of(leader):
+            each.job_seconds = 1.0
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._take, getattr(self, first), leader, 0)
+            nursery.start_soon(self._take, getattr(self, second), leader, 0.3)
+            await trio.sleep(3)
+        assert self.world.leader != leader
+
+    monkeypatch.setattr(LongJobs, "_round", one_round)
+    assert not perform(Job("jobs", seed, seconds=1)).violation
