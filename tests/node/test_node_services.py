@@ -119,7 +119,7 @@ async def test_a_cancelled_request_leaves_no_leader_without_services(
 ) -> None:
     """A request is cancelled when its client has gone, as after Ctrl-C."""
 
-    async def hang(*_) -> None:
+    async def hang(*_, **__) -> None:
         await trio.sleep_forever()
 
     node, asked = services.cluster.up["n1"].node, trio.current_time()
