@@ -21,6 +21,7 @@ from pathlib import Path
 
 import pytest
 
+from nefia.hub import diverted_ports
 from nefia.hub.gateway import firewalld
 from nefia.hub.gateway.keeper import RECORDS
 from tests.lab import faults
@@ -159,7 +160,8 @@ def routes_for_strangers(hub: ManualHub, server: Host, leader: NspawnMachine) ->
 def assert_idle(leader: NspawnMachine) -> None:
     """Nothing changes the ruleset, and no firewall program runs."""
     at_leisure(lambda: "nefia_answers" in "".join(rules(leader)), "the watch's table is back")
-    time.sleep(IDLE_SECONDS / 2)
+    # The search for diverted ports lists the rules once more, at its first turn after a change.
+    time.sleep(diverted_ports.INTERVAL_SECONDS + IDLE_SECONDS / 2)
     ask = "from nefia.linux.nftables import generation; print(generation())"
     before = leader.host.run(sys.executable, "-c", ask)
     began = time.monotonic()
