@@ -168,7 +168,15 @@ def test_a_fence_silences_the_addresses_without_the_network_lock_but_only_with_t
 
 def test_idle_services_make_no_commit(scene):
     generation = "from nefia.linux.nftables import generation; print(generation())"
+
+    def commits():
+        # Python may take longer than a lease to start, and the end of a lease is a commit.
+        return scene.renewing(
+            lambda: scene.lan.node.run(sys.executable, "-c", generation), "the count is read"
+        )
+
     scene.start(ADDRESS)
-    first, end = scene.lan.node.run(sys.executable, "-c", generation), boottime() + 2 * LEASE
+    first = commits()
+    end = boottime() + 2 * LEASE
     scene.renewing(lambda: boottime() > end, "two leases pass")
-    assert scene.lan.node.run(sys.executable, "-c", generation) == first
+    assert commits() == first
