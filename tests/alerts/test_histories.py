@@ -24,6 +24,9 @@ pytestmark = pytest.mark.timeout(900)
 SEEDS = range(1, 13)
 FIND_VIOLATIONS = """
 import sys
+from nefia.api import services
+from nefia.api.remarks import gateways
+gateways.GatewayWithoutNat = services.GatewayWithoutNat  # The histories import it from there.
 from tests.alerts.histories import faults, violations_of, violations_of_fault
 found = violations_of_fault(faults.loose_network_cable)
 for seed in range(1, 7):
@@ -51,6 +54,7 @@ def test_the_same_histories_find_the_false_messages_of_0_6_0(tmp_path: Path) -> 
         capture_output=True,
         text=True,
     )
+    assert run.returncode == 0, run.stderr
     assert {*run.stderr.splitlines()} >= {
         "down, while it is in maintenance",
         "all clear, during an outage",
