@@ -194,8 +194,8 @@ async def test_the_log_keeps_little_in_memory_under_a_small_limit(nodes):
 async def test_a_snapshot_brings_the_limit_and_frees_the_state_that_it_replaces(nodes):
     having(nodes, snapshots=SnapshotSettings(trailing_logs=1))
     await nodes.form("n1", "n2", "n3")
-    former = nodes.up["n3"].machine
-    tasks = weakref.ref(former._queue)
+    former = weakref.ref(nodes.up["n3"].machine)
+    tasks = weakref.ref(former()._queue)
     nodes.isolate("n3")
     reload(nodes, "n1", 200)
     await trio.sleep(5)
@@ -203,8 +203,9 @@ async def test_a_snapshot_brings_the_limit_and_frees_the_state_that_it_replaces(
         await nodes.push("n1", 1)
     await nodes.ask("n1", "snapshot")
     nodes.heal()
-    await eventually(lambda: nodes.up["n3"].machine is not former)
+    await eventually(lambda: nodes.up["n3"].machine is not former())
     assert await limits(nodes) == {200}
+    assert former() is None
     assert tasks() is None
 
 
