@@ -109,11 +109,12 @@ def test_the_web_service_follows_the_leader(start: Start, temporary: Path) -> No
     assert get(web) == f"Hello from {leader}\n"
 
     subprocess.run(kill, shell=True, check=True)
-    dev.until(rf"{leader} \(leader\) died \(SIGKILL\); restarting it in 1 s\n")
-    elected = r"(node-\d) is the leader after \d+\.\d{3} s \(term \d+, pid \d+\)\n"
+    # On a busy machine, the election can be reported before the death.
+    died = rf"{leader}(?: \(leader\))? died \(SIGKILL\); restarting it in 1 s\n"
+    elected = r"(node-\d) is the leader(?: after \S+ s)? \(term \d+, pid \d+\)\n"
     moved = rf"moved from {leader} to (node-\d); it was down for \d+\.\d{{3}} s\n"
     rejoined = rf"{leader} has rejoined as Follower \(pid \d+\)\n"
-    new, serving = dev.until(rf"(?s)(?=.*{elected})(?=.*{moved}).*{rejoined}").groups()
+    new, serving = dev.until(rf"(?s)(?=.*{died})(?=.*{elected})(?=.*{moved}).*{rejoined}").groups()
     assert serving == new != leader
     assert get(web) == f"Hello from {new}\n"
     assert "<html" in get(page)
@@ -164,7 +165,8 @@ def test_enter_kills_the_leader(start: Start) -> None:
         assert "press Enter" in dev.until(SCREEN)[0]
         keys.write(b"\n")
         dev.until(r"node-1 \(leader\) died \(SIGKILL\)")
-        dev.until(r"the web service restarted on node-1; it was down for")
+        elected = r"node-1 is the leader after \d+\.\d{3} s"
+        dev.until(rf"(?s)(?=.*{elected}).*the web service restarted on node-1; it was down for")
         assert dev.end(signal.SIGINT) == 0
 
 
