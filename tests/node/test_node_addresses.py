@@ -57,6 +57,22 @@ async def test_an_only_member_records_its_new_address(nodes: Cluster) -> None:
     await nodes.until(lambda: nodes.leader and recorded(nodes) == {"n1": "n1:9800"}, 10)
 
 
+async def test_add_peer_brings_back_a_node_that_moved_without_its_log(cluster: Cluster) -> None:
+    """It knows no member, so it cannot call the leader from its new address."""
+    await cluster.push("n1", "before the move")
+    cluster.crash("n3")
+    cluster.disks["n3"].spoil(1, cluster.disks["n3"].last_index)
+    await restart_at(cluster, "n3", "n3:9800", {})
+    await trio.sleep(10)
+    assert not cluster.up["n3"].raft.log.configuration.members
+
+    await cluster.ask("n1", "add_peer", id="n3", addr="n3:9800")
+    await cluster.until(lambda: cluster.is_calm() and len(cluster.digests()) == 1, 10)
+    assert recorded(cluster)["n3"] == "n3:9800"
+    cluster.crash("n1")
+    await cluster.push(await cluster.new_leader("n1"), "with the vote of n3")
+
+
 async def test_a_recorded_address_that_works_is_kept(cluster: Cluster) -> None:
     """n3 listens at both addresses, and n1 happens to reach it at the listed one first."""
     await restart_at(cluster, "n1", "n1:9700", {"n3": "n3:9800"})

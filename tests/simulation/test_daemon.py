@@ -55,13 +55,6 @@ def test_workers_keep_the_tasks_that_they_have_read() -> None:
 
 
 @pytest.mark.release
-def test_add_peer_brings_back_a_node_that_moved_after_losing_its_log() -> None:
-    report = simulate(208441856, 30.0)
-    assert not report.violation
-    assert report.counts["moves of a node that has lost its log"] == 1
-
-
-@pytest.mark.release
 def test_a_seed_is_deterministic_under_any_hash_seed() -> None:
     assert unequal_under_hash_seeds("daemon", [1, 8]) == []
 
