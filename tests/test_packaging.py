@@ -79,7 +79,7 @@ def files_in(package: Path) -> set[Path]:
     return {
         path.relative_to(package)
         for path in package.rglob("*")
-        if path.is_file() and path.suffix != ".pyc"
+        if path.is_file() and path.parent.name != "__pycache__"
     }
 
 
