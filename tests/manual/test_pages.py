@@ -92,7 +92,7 @@ def test_pages_and_sections_that_hints_and_comments_cite_exist(directory):
     cited = [
         (path, page, anchor)
         for path in (ROOT / directory).rglob("*")
-        if path.is_file() and path.suffix != ".pyc"
+        if path.is_file() and path.parent.name != "__pycache__"
         for page, anchor in re.findall(r"(docs/[\w/-]+\.md)#?([\w-]*)", path.read_text())
     ]
     assert cited
