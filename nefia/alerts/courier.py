@@ -25,12 +25,13 @@ from msgspec.structs import replace
 
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.delivery import MAX_RECEIPT_BYTES, Receipt
-from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, RECEIPTS_LEVEL, Message
+from nefia.alerts.message import ALERTS_QUEUE, Message
 from nefia.alerts.retries import reach_the_rest
 from nefia.alerts.servers import other_servers
 from nefia.api.remarks.alerts import AlertChannelFails, AlertRefused
 from nefia.base.clock import NodeClock
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFailed
+from nefia.base.feature_levels import ALERTS_LEVEL, RECEIPTS_LEVEL
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.node import Node

@@ -25,13 +25,14 @@ from attrs import define, field
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.delivery import Receipt
-from nefia.alerts.message import ALERTS_LEVEL, Message
+from nefia.alerts.message import Message
 from nefia.alerts.news import has_returned_before, is_return
 from nefia.alerts.servers import other_servers
 from nefia.alerts.situation import situation_of
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import ALERTS_LEVEL
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.monitors.stalled_disks import stalled_disks_warning

@@ -8,9 +8,6 @@ from msgspec import Struct
 
 from nefia.base.text import printable
 
-ALERTS_LEVEL = 7
-RECEIPTS_LEVEL = 8
-"""From this feature level on, a server sends tests for another, and says who has got a message."""
 ALERTS_QUEUE = "_alerts"
 """Holds the messages until they are sent. A task's host is its channel."""
 MAX_TITLE_CHARACTERS = 140

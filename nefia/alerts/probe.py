@@ -16,10 +16,11 @@ from nefia.admin.actions.action import performs
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.courier import ERRAND_SECONDS, Courier
 from nefia.alerts.delivery import Receipt
-from nefia.alerts.message import RECEIPTS_LEVEL, Message
+from nefia.alerts.message import Message
 from nefia.api.alerts import AlertsTest, AlertsTestUrl, ChannelTested, ServerTested, UrlTested
 from nefia.base.caller import caller_user
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, ServiceFailed
+from nefia.base.feature_levels import RECEIPTS_LEVEL
 from nefia.config.alert_channels import MAX_URL_CHARACTERS, Channel
 from nefia.net.call import Call
 from nefia.node.node import Node

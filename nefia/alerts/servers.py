@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nefia.alerts.message import ALERTS_LEVEL
+from nefia.base.feature_levels import ALERTS_LEVEL
 from nefia.node.node import Node
 
 

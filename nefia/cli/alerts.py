@@ -21,7 +21,7 @@ import click
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE
+from nefia.alerts.message import ALERTS_QUEUE
 from nefia.api.action import Request
 from nefia.api.alerts import AlertsTest, AlertsTestUrl, ServerTested
 from nefia.api.cluster import GetStatus
@@ -40,6 +40,7 @@ from nefia.base.errors import (
     TooLarge,
     UnknownAction,
 )
+from nefia.base.feature_levels import ALERTS_LEVEL
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import is_data, line, note, show, show_data, show_error, show_objects
 from nefia.cli.turns import turn_in

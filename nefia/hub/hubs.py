@@ -22,6 +22,7 @@ from nefia.api.services import Traffic
 from nefia.api.tunnels import Hub, Peer, needs_upgrade
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import InvalidArgument, NewerFormat, NotFound, Overloaded, ServiceFailed
+from nefia.base.feature_levels import ORIGINS_LEVEL, PROFILES_LEVEL
 from nefia.base.text import format_address, format_second
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.references import competing_routes
@@ -45,7 +46,6 @@ from nefia.state.records import IssuedFile, PeerState, Person
 THREAD_SECONDS = 10.0
 FILES_AT_ONCE = 500
 MAX_THREADS = 2
-ORIGINS_LEVEL = 6
 
 T = TypeVar("T")
 
@@ -214,7 +214,7 @@ class Hubs:
         return self.node.replica.cluster_ms(self.node.history.clock.now())
 
     def require_level(self) -> None:
-        if self.node.replica.feature_level < peer_settings.LEVEL:
+        if self.node.replica.feature_level < PROFILES_LEVEL:
             raise needs_upgrade()
 
     @property
@@ -278,7 +278,7 @@ def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
         public_key=directory.public_key,
         endpoint=_endpoint_of(tunnel, directory),
         networks=[*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
-        defaults=defaults if level >= peer_settings.LEVEL else None,
+        defaults=defaults if level >= PROFILES_LEVEL else None,
         mtu=directory.hub.mtu or tunnel.client_mtu,
         up=tunnel.is_up,
         gateway=tunnel.config.gateway or is_gateway(directory.hub),

@@ -32,11 +32,7 @@ from nefia.net.interfaces import MeshContext
 from nefia.raft.messages import Heartbeat, HeartbeatReply, Resigned
 from nefia.state.codec import Malformed
 
-DATAGRAM_LEVEL = 4
-"""A peer below this feature level knows neither keys nor `DATAGRAM_MESSAGES`."""
 DATAGRAM_MESSAGES = frozenset({Heartbeat, HeartbeatReply, Resigned})
-NOTE_LEVEL = 5
-"""A peer below this feature level takes notes only on a lane."""
 
 OVERDUE_SECONDS = 0.025
 OVERDUE_ROUND_TRIPS = 4

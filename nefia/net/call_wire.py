@@ -22,8 +22,6 @@ from msgspec import Meta, Struct
 from nefia.net.channel import Channel, Disconnected, Frame, FrameKind
 from nefia.state.codec import Codec, Malformed
 
-STANDING_LEVEL = 4
-"""A member below this feature level knows only `old_calls`."""
 STANDING, ALONE = 0, 1
 """The `lane` in the hello of the standing connection, and of one for a single call."""
 SMALL_BYTES = 1000

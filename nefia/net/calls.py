@@ -15,9 +15,9 @@ from typing import Any
 import trio
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TooLarge
+from nefia.base.feature_levels import STANDING_LEVEL
 from nefia.net import old_calls
 from nefia.net.call import A, Call, Q, Reply
-from nefia.net.call_wire import STANDING_LEVEL
 from nefia.net.callee import Callee, Handler
 from nefia.net.caller import Caller, Pending
 from nefia.net.interfaces import MeshContext

@@ -21,7 +21,8 @@ import trio
 
 from nefia.base.clock import tick
 from nefia.base.errors import NefiaError
-from nefia.net.bypass import DATAGRAM_LEVEL, Bypass
+from nefia.base.feature_levels import DATAGRAM_LEVEL
+from nefia.net.bypass import Bypass
 from nefia.net.channel import TERM_BYTES, Channel, Disconnected, FrameKind, run_until_disconnected
 from nefia.net.congestion import LongestQueue
 from nefia.net.datagram_keys import SendingKey

@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
+from nefia.base.feature_levels import WELCOME_AGAIN_LEVEL
 from nefia.base.streams import ASK_FOR_TLS, PeerCertificate
 from nefia.net.bypass import DATAGRAM_MESSAGES, Bypass
 from nefia.net.caller import Caller
@@ -40,8 +41,6 @@ RENEWAL_SECONDS = 0.2
 
 REFRESH_SECONDS = 15.0
 """How often a peer is asked for its welcome, so that configuration drift shows within 30 s."""
-WELCOME_AGAIN_LEVEL = 3
-"""A peer below this feature level is probed instead, which takes a new connection."""
 MAX_LOGGED_ERRORS = 8
 """The limit on different errors that are logged during one outage of a peer."""
 

@@ -19,10 +19,10 @@ from trio.abc import Listener, Stream
 from nefia.api.remarks.net import ClonedNode
 from nefia.base.clock import NodeClock
 from nefia.base.errors import PeerUnreachable
+from nefia.base.feature_levels import NOTE_LEVEL
 from nefia.base.streams import Network, PeerCertificate, certificate_of
 from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
-from nefia.net.bypass import NOTE_LEVEL
 from nefia.net.callee import Callee
 from nefia.net.calls import Calls
 from nefia.net.channel import FrameKind

@@ -43,6 +43,7 @@ from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import Remark, StatusWarning
 from nefia.base.clock import tick
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
+from nefia.base.feature_levels import LATE_LEVEL
 from nefia.base.text import format_second, parse_address, printable
 from nefia.net.trust import Trust
 from nefia.node.node import Node
@@ -66,8 +67,6 @@ STEADY_TICKS = 10
 ASK_SECONDS = 5.0
 LATE_TICKS = 2
 """The pause between two attempts to replace a certificate that is not valid now."""
-LATE_LEVEL = 4
-"""The feature level from which members know the renewal connection."""
 RECHECK_SECONDS = 30.0
 """How often the CA key is looked for, and a failed renewal is retried."""
 UNANSWERED_SECONDS = 2.0

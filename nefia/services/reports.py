@@ -15,12 +15,13 @@ from msgspec import to_builtins
 
 from nefia.api import history
 from nefia.api.watch import ServiceEvent
+from nefia.base.feature_levels import ATTEMPTS_LEVEL
 from nefia.config.schema.service_base import AUTO, RETRY, YIELD
 from nefia.node.node import Node
 from nefia.services.interface import ServiceState
 from nefia.services.supervised import Supervised
 from nefia.services.supervisor import Supervisor
-from nefia.state.cluster.placement import ATTEMPTS_LEVEL, AUTO_FAILURES
+from nefia.state.cluster.placement import AUTO_FAILURES
 
 MAX_PENDING_EVENTS = 64
 """The most service events that may wait for the history. Beyond that, the oldest are dropped."""

@@ -26,6 +26,7 @@ import msgspec
 from cattrs import Converter
 
 from nefia.base.errors import NewerFormat
+from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.raft import messages
 from nefia.raft.configuration import MAX_REVOCATIONS, Configuration
 from nefia.raft.entries import Entry
@@ -46,7 +47,7 @@ fit. Decoding this much blocks the node for up to 0.1 s."""
 MAX_REASON_CHARACTERS = 200
 """The length limit of the reason in `Malformed`, since some errors quote their whole input."""
 
-FEATURES = 8
+FEATURES = NEWEST_LEVEL
 """The feature level: this program understands the commands of levels 1 to this one.
 
 Every release that adds commands raises it. Versions N and N+1 run together, so a command that N

@@ -63,7 +63,6 @@ def free_text(label: str, text: str, limit_bytes: int = MAX_PATH_BYTES) -> None:
     text_bytes(label, text, limit_bytes)
 
 
-FIXED_CHARACTERS_LEVEL = 7
 _is_printable: ContextVar[Callable[[str], bool]] = ContextVar("is_printable", default=is_printable)
 
 

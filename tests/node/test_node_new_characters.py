@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import InvalidArgument
-from nefia.state.validation import FIXED_CHARACTERS_LEVEL
+from nefia.base.feature_levels import FIXED_CHARACTERS_LEVEL
 from tests.node.cluster import SETTINGS
 
 UNASSIGNED = "\U00050000"

@@ -7,7 +7,8 @@ from nefia.api import history as h
 from nefia.api.legacy.history import happening_of, read_cause
 from nefia.api.remarks import causes as c
 from nefia.base.errors import TooLarge
-from nefia.state.cluster.events import CODED_LEVEL, encode_detail, shown, what_happened
+from nefia.base.feature_levels import CODED_LEVEL
+from nefia.state.cluster.events import encode_detail, shown, what_happened
 from nefia.state.commands import RecordEvent
 from nefia.state.limits import MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
 from nefia.state.records import Event

@@ -13,10 +13,11 @@ from nefia.admin.actions.action import performs
 from nefia.api import assignments as api
 from nefia.api.history import DeviceAssigned, PersonChanged
 from nefia.base.errors import Conflict, NefiaError
+from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.actions.gate import Gate
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.peers.peer_settings import SOURCES_LEVEL, needs_newer_members
+from nefia.hub.peers.peer_settings import needs_newer_members
 from nefia.hub.people.assignment_plan import Planner, Step, suggest
 from nefia.hub.people.roster import Roster
 from nefia.state.commands import AssignDevice, ChangePerson

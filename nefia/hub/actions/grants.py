@@ -18,6 +18,7 @@ from nefia.api.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
+from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
@@ -212,7 +213,7 @@ class GrantActions:
         waiting = len([each for each in opened if not each.replaces and each.name != name])
 
         def prepare() -> tuple[tuple[str, ...], Grant]:
-            hub = hub_of(tunnel, directory, peer_settings.LEVEL)
+            hub = hub_of(tunnel, directory, PROFILES_LEVEL)
             require_reachable(hub)
             file = ClientFile.of(hub, request.client)
             file.check()

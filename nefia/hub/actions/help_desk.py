@@ -17,6 +17,7 @@ from nefia.api.portal import refusal
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.api.status import Status
+from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
@@ -24,8 +25,6 @@ from nefia.hub.actions.grants import new_secret
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.visit import check, check_settings
 from nefia.hub.hubs import connected_keys, hub_of
-from nefia.hub.peers import peer_settings
-from nefia.hub.peers.peer_settings import SOURCES_LEVEL
 from nefia.state.commands import RevokeGrants
 from nefia.state.records import PeerState
 from nefia.state.tunnels import validation
@@ -44,7 +43,7 @@ class HelpDesk:
         async with self._gate.visit(request, admin=True) as visit:
             tunnel = visit.tunnel
             directory = visit.directory
-            level = peer_settings.LEVEL
+            level = PROFILES_LEVEL
             hub, counts, connected = await self._hubs.in_thread(
                 lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
             )

@@ -21,9 +21,10 @@ from nefia.api.remarks import Cause, Coded
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable, AlertRefused
 from nefia.api.remarks.causes import IsDrained, Requested
 from nefia.api.remarks.faults import MemberUnreachable
+from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions.gate import Gate
-from nefia.state.cluster.conditions import CONDITIONS_LEVEL, open_conditions
+from nefia.state.cluster.conditions import open_conditions
 from nefia.state.cluster.events import shown, what_happened
 from nefia.state.cluster.placement import BY_PORTAL
 from nefia.state.records import Event

@@ -41,6 +41,7 @@ from nefia.api.tunnels import (
     TunnelSetDefaults,
 )
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
@@ -184,7 +185,7 @@ class PeerAdmin:
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             self._hubs.require_level()
-            hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
+            hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory, PROFILES_LEVEL))
             command = peer_settings.defaults_command(directory, hub, request)
             await self._hubs.record_files(tunnel, directory)
             await self._commit(command, request.request_id)

@@ -9,13 +9,13 @@ import structlog
 
 from nefia.api.history import PersonChanged
 from nefia.api.rechecks import ProviderAnswer, Risk
+from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
-from nefia.hub.peers.peer_settings import SOURCES_LEVEL
 from nefia.hub.people.comparison import covers
 from nefia.state.commands import RevokeGrants, VouchForPerson
 from nefia.state.records import Identity, PeerProfile

@@ -15,6 +15,7 @@ from nefia.api.portal import PortalReissue, refusal
 from nefia.api.tunnels import TunnelRotate
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, NefiaError
+from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import hash_of, new_secret
@@ -71,7 +72,7 @@ class Reissuing:
         service = self._grants.served("")
         self._require_possible(peer, service)
         tunnel, directory = await hubs.find(service)
-        hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
+        hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, PROFILES_LEVEL))
         require_reachable(hub)
         warnings = tuple(ClientFile.of(hub, peer.client).warnings())
         is_retry = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
@@ -107,7 +108,7 @@ class Reissuing:
 
     def _require_possible(self, peer: KnownPeer, service: str) -> None:
         """Refuse a link that the state would deny, before a lost device's key is revoked."""
-        if self._hubs.node.replica.feature_level < peer_settings.SOURCES_LEVEL:
+        if self._hubs.node.replica.feature_level < SOURCES_LEVEL:
             meanwhile = "use nefia tunnel rotate"
             raise peer_settings.needs_newer_members("store a link for a new file", meanwhile)
         tunnels = self._hubs.node.machine.tunnels

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.api import cluster as api
 from nefia.base.errors import Conflict, ServiceFailed
+from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.hubs import Hubs
-from nefia.hub.peers.peer_settings import SOURCES_LEVEL
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import EndRestore
 from nefia.state.records import PeerProfile

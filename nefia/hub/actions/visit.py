@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from nefia.api.portal import Changed, Device, Handout, Reason, refusal
 from nefia.api.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
 from nefia.base.errors import InvalidArgument
+from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
@@ -23,7 +24,7 @@ from nefia.hub.actions.grants import GrantActions, is_admin
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
 from nefia.hub.hubs import Hubs, hub_of, is_connected
-from nefia.hub.peers import locks, peer_settings
+from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.lost_keys import is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
@@ -136,7 +137,7 @@ class Visit:
 
         Raises InvalidConfiguration, so call it before a key is used up.
         """
-        level = peer_settings.LEVEL
+        level = PROFILES_LEVEL
         hub = await self.hubs.in_thread(lambda: hub_of(self.tunnel, self.directory, level))
         require_reachable(hub)
         return lambda peer, preshared: ClientFile.of(hub, peer.client).text(peer, "", preshared)

@@ -8,10 +8,8 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 
 from nefia.api.cluster import GetStatus
 from nefia.base.errors import NewerFormat, NoDaemon
+from nefia.base.feature_levels import NAT_LEVEL
 from nefia.cli.framework import Setup
-
-NAT_LEVEL = 6
-"""Members below it know neither `nat` nor `nat_source`, and could not load their configuration."""
 
 
 def feature_level(setup: Setup) -> int | None:

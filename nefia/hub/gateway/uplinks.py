@@ -16,6 +16,7 @@ from typing import TypeAlias
 import trio
 
 from nefia.base.clock import NodeClock
+from nefia.base.feature_levels import UPLINKS_LEVEL
 from nefia.config.schema.services import MAIN_TABLE, ServiceConfig
 from nefia.config.tunnel.client_routes import PRIVATE_NETWORKS, is_within
 from nefia.hub.gateway.nat import Exit
@@ -32,8 +33,6 @@ INTERVAL_SECONDS = 1.0
 IN_A_ROW = 4
 """The ports of one switch may go down, or come back, two seconds apart without moving anything."""
 MAX_NETWORKS = 256
-FEATURE_LEVEL = 5
-"""An older member does not check, and would seem better during a fault that it shares."""
 
 
 def given_networks(
@@ -143,7 +142,7 @@ class Uplinks:
         )
 
     async def _ask(self, of_leader: Collection[str]) -> str:
-        if self._replica.feature_level < FEATURE_LEVEL:
+        if self._replica.feature_level < UPLINKS_LEVEL:
             return ""
         tunnels = self._replica.applier.machine.tunnels
         profiles = tunnels.profiles

@@ -17,6 +17,7 @@ from zlib import crc32
 from attrs import frozen
 from msgspec.structs import replace
 
+from nefia.base.feature_levels import NAME_SERVERS_LEVEL
 from nefia.base.text import ip_of
 from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS
 from nefia.hub.peers.known_peer import FILE, KnownPeer
@@ -25,7 +26,6 @@ from nefia.state.records import IssuedFile, PeerState
 from nefia.state.tunnels.validation import is_host
 
 CHECKSUM_BYTES = 4
-NAME_SERVERS_LEVEL = 8
 
 
 @frozen

@@ -24,6 +24,7 @@ from nefia.api.tunnels import (
 )
 from nefia.api.values import Duration
 from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import DEFAULT_LIFETIME_HOURS, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile
@@ -36,10 +37,6 @@ from nefia.state.limits import MAX_LIFETIME_MS
 from nefia.state.records import ClientSettings, PeerProfile, PeerState, Person, TunnelDefaults
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.profiles import changed_defaults, changed_profile
-
-LEVEL = AddTunnelPeerV4.level
-SOURCES_LEVEL = 6
-"""From this feature level on, no command copies a group (`state.tunnels.group_sources`)."""
 
 
 def needs_level(request: TunnelAdd) -> bool:
@@ -145,7 +142,7 @@ def addition_command(
     """
     lifetime_ms = duration_ms("expires", request.expires)
     plain = replace(command_for(directory.service, request, level), lifetime_ms=lifetime_ms)
-    if level < LEVEL:
+    if level < PROFILES_LEVEL:
         return plain
     key = request.public_key
     is_new = key not in directory.records and key not in directory.file.by_key

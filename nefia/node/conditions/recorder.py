@@ -17,6 +17,7 @@ from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, C
 from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.clock import next_tick
+from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.node.conditions import own_events
 from nefia.node.conditions.member_faults import MemberFaults
 from nefia.node.conditions.present import PresentCondition, fitted
@@ -24,7 +25,7 @@ from nefia.node.conditions.reports import CHECK_SECONDS, JUDGED_BY_LEADER, Condi
 from nefia.node.conditions.survey import Survey
 from nefia.node.history import EventRecorder
 from nefia.node.placement.member_health import MemberHealth
-from nefia.state.cluster.conditions import CONDITIONS_LEVEL, OpenCondition, OpenConditions
+from nefia.state.cluster.conditions import OpenCondition, OpenConditions
 from nefia.state.limits import MAX_EVENTS
 
 CLEAR_SECONDS = 10.0

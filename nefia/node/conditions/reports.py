@@ -18,6 +18,7 @@ from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.base.text import nesting
 from nefia.net.call import Call, Form
 from nefia.net.calls import Calls
@@ -27,7 +28,6 @@ from nefia.node.conditions.sources import Conditions
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.replication.replica import Replica
-from nefia.state.cluster.conditions import CONDITIONS_LEVEL
 from nefia.state.codec import Malformed
 
 CHECK_SECONDS = 2.0

@@ -23,13 +23,13 @@ from nefia.api.backups import MAX_AGE_MS
 from nefia.api.remarks.backups import BackupOverdue
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NewerFormat, NotFound
+from nefia.base.feature_levels import BACKUPS_LEVEL
 from nefia.base.text import format_instant, format_second
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.service_lease import OWN_PREFIX, ServiceLease
 from nefia.state.commands import Remember
 from nefia.state.records import unless_refused
 
-BACKUPS_LEVEL = 8
 MADE = f"{OWN_PREFIX}backups"
 """Holds a `_Made` under each backup's SHA-256."""
 LIMIT = f"{OWN_PREFIX}backup limit"

@@ -14,12 +14,11 @@ from typing import NamedTuple
 from nefia.api import history
 from nefia.api.remarks.crashes import ServiceKeepsFailing
 from nefia.base.clock import NodeClock
+from nefia.base.feature_levels import NOTICE_LEVEL
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
-NOTICE_LEVEL = 8
-"""A leader below this feature level would miss the notice, and send a false all-clear."""
 CRASHES = 3
 WITHIN_MS = 3600_000
 MIN_CALM_MS = 600_000

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from nefia.api.history import ConditionEnded
 from nefia.api.remarks.tasks import JobFailed, JobNotRun
 from nefia.base.clock import NodeClock
+from nefia.base.feature_levels import NOTICE_LEVEL
 from nefia.node.monitors.dead_tasks import MAX_QUEUES, exit_code_of
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.conditions import change_of
@@ -23,8 +24,6 @@ from nefia.state.machine import Machine
 from nefia.state.queue.index import is_scheduled
 from nefia.state.queue.schedules import Backlog, Job
 
-NOTICE_LEVEL = 8
-"""A leader below this feature level would miss the notice, and send a false all-clear."""
 OVERDUE_MS = 600_000
 """A period's task may wait this long for its worker, as during a reboot."""
 MANY_PERIODS = 3

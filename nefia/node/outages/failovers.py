@@ -29,6 +29,7 @@ from nefia.api.history import (
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import CONGESTION_LEVEL
 from nefia.base.text import format_instant, is_printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
@@ -54,8 +55,6 @@ Otherwise the check has moved nothing, as when all nodes lack one network for da
 CONGESTED_LEASES = 0.4
 """A link is congested if packets wait for this fraction of the lease. The lease ends at 0.8, but
 the kernel's average lags behind a queue that grows."""
-CONGESTION_LEVEL = 7
-"""The members below this feature level do not know `LinkCongested`."""
 
 _log = structlog.get_logger("nefia.node")
 

@@ -17,12 +17,13 @@ from attrs import frozen
 from nefia.api.history import Elected, Resigned, Switchover
 from nefia.api.remarks import Cause, causes
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import CODED_LEVEL
 from nefia.base.text import is_printable, printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.history import EventRecorder
 from nefia.raft.effects import Notice, Role, RoleChanged
-from nefia.state.cluster.events import CODED_LEVEL, decode_detail, encode_detail
+from nefia.state.cluster.events import decode_detail, encode_detail
 from nefia.state.limits import MAX_REASON_CHARACTERS
 
 ASK_SECONDS = 0.5

@@ -20,13 +20,13 @@ from nefia.api.remarks.node import TakeoverDelayed
 from nefia.api.status import Status
 from nefia.base.clock import next_tick, sleep
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.node.cluster import followers
 from nefia.node.job_wait import JobWait
 from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import TRANSFER_SECONDS, LeadershipTransfer, allowance
-from nefia.node.placement.member_health import ROLES_LEVEL
 from nefia.node.placement.picture import Move, Stay, Voter
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords

@@ -23,6 +23,7 @@ from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.base.text import is_printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
@@ -57,8 +58,6 @@ MAX_NETWORKS = 8
 MAX_FAILING = 8
 ROLE = "role"
 """The name of a `can_run` with `can_run_is_role`, among the failed checks."""
-ROLES_LEVEL = 8
-"""The members below this feature level take a role for any other check."""
 NOT_APPLYING = causes.ChecksFail("it does not apply its log", (FailedCheck("apply"),))
 
 R = TypeVar("R", bound="BasicReport")

@@ -23,7 +23,7 @@ from attrs import asdict, evolve, fields_dict
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.net.bypass import NOTE_LEVEL
+from nefia.base.feature_levels import NOTE_LEVEL, SURVEY_LEVEL
 from nefia.net.call import UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.findings import PAUSE_SECONDS, Findings
@@ -32,7 +32,6 @@ from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.results import Symptoms
 from nefia.node.placement.round_trips import RoundTrips
 from nefia.node.placement.survey_messages import (
-    FEATURE_LEVEL,
     MAX_NAMED,
     NOTES,
     PADDING_BYTES,
@@ -280,7 +279,7 @@ class ReachSurvey:
         self._findings.own = reach
         self._health.refresh()
         for peer in sorted(self._health.members):
-            if (level := self._mesh.shared_level(peer)) >= FEATURE_LEVEL:
+            if (level := self._mesh.shared_level(peer)) >= SURVEY_LEVEL:
                 kind = Reach if level >= NOTE_LEVEL else Level4Reach
                 note = kind(**{name: getattr(reach, name) for name in fields_dict(kind)})
                 self._mesh.send_note(peer, NOTES.encode(note))

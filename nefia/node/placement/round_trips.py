@@ -12,8 +12,9 @@ import math
 from attrs import frozen
 
 from nefia.base.clock import NodeClock
+from nefia.base.feature_levels import PING_LEVEL
 from nefia.net.mesh import Mesh
-from nefia.node.placement.survey_messages import NOTES, PING_LEVEL, Ping, Pong
+from nefia.node.placement.survey_messages import NOTES, Ping, Pong
 
 
 @frozen

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from nefia.base.feature_levels import SURVEY_LEVEL
 from nefia.net.call import Call
 from nefia.state.codec import Codec
 
-FEATURE_LEVEL = 4
-PING_LEVEL = 6
-"""A member below this feature level knows neither `Ping` nor `Pong`."""
 PADDING_BYTES = 10_000
 """This fills a packet even on a link with jumbo frames."""
 MAX_NAMED = 7
@@ -19,7 +17,7 @@ MAX_MESSAGE_BYTES = 2048
 
 @frozen
 class Probe:
-    """A large request. A member below `FEATURE_LEVEL` refuses it, which shows that it arrived."""
+    """A large request. A member below `SURVEY_LEVEL` refuses it, which shows that it arrived."""
 
     padding: bytes
 
@@ -94,7 +92,7 @@ PROBE = Call(
     14,
     Probe,
     VoterState,
-    level=FEATURE_LEVEL,
+    level=SURVEY_LEVEL,
     max_bytes=PADDING_BYTES + MAX_MESSAGE_BYTES,
     max_answer_bytes=MAX_MESSAGE_BYTES,
     alone=True,

@@ -28,6 +28,7 @@ from nefia.base.errors import (
     NotLeader,
     Overloaded,
 )
+from nefia.base.feature_levels import FIXED_CHARACTERS_LEVEL
 from nefia.node.monitors.lease_monitor import LeaseMonitor
 from nefia.node.monitors.losses import LossMonitor
 from nefia.node.replication.applier import Applier
@@ -59,7 +60,7 @@ from nefia.state.cluster.clock import ClusterClock
 from nefia.state.commands import GROWN_COMMANDS, Command, PushBeaconEvent, PushTasks, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
-from nefia.state.validation import FIXED_CHARACTERS_LEVEL, as_older_members_check
+from nefia.state.validation import as_older_members_check
 from nefia.storage.interface import LogStore
 
 MAX_PENDING_READS = 16_384

@@ -34,6 +34,7 @@ from nefia.base.errors import (
     PeerUnreachable,
     ShuttingDown,
 )
+from nefia.base.feature_levels import FILE_SETS_LEVEL
 from nefia.config import Config
 from nefia.config.push.bundle import KIND
 from nefia.config.push.draft import Draft, draft
@@ -57,7 +58,6 @@ RETRY_SECONDS = 0.5
 RESUME_SECONDS = 600
 """For this long after its confirmation, an interrupted push continues by itself. Later it would
 surprise the operator."""
-FILE_SETS_LEVEL = 4
 UPGRADE_HINT = "upgrade all members first; nefia cluster members -o wide has their versions"
 TRANSIENT = (NoLeader, NoQuorum, NotLeader, OutcomeUnknown, Overloaded, ShuttingDown)
 UNREACHABLE = (PeerUnreachable, OutcomeUnknown)

@@ -18,8 +18,9 @@ from nefia.api.remarks.causes import FailedCheck
 from nefia.api.remarks.node import PendingWarning
 from nefia.api.remarks.roles import RoleContested, RoleNotFollowed, RoleVacant
 from nefia.base.clock import NodeClock, next_tick
+from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.config import ServiceConfig
-from nefia.node.placement.member_health import ROLES_LEVEL, MemberHealth
+from nefia.node.placement.member_health import MemberHealth
 
 CHECK_SECONDS = 1.0
 

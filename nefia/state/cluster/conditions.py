@@ -20,9 +20,6 @@ from nefia.base.text import format_instant
 from nefia.state.cluster.events import decode_detail
 from nefia.state.records import Event
 
-CONDITIONS_LEVEL = 7
-"""Below this feature level, only the events that earlier releases know are recorded."""
-
 
 @frozen
 class LocatedCondition:

@@ -23,11 +23,10 @@ from nefia.api.history import (
     Undescribed,
 )
 from nefia.api.legacy.history import read_detail, released_detail
+from nefia.base.feature_levels import CODED_LEVEL
 from nefia.base.text import format_instant
 from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
 from nefia.state.records import Event
-
-CODED_LEVEL = 4
 
 
 def encode_detail(what: Happening, level: int, max_characters: int | None = None) -> str:

@@ -26,8 +26,6 @@ STRIKES = f"{OWN_PREFIX}faults"
 """Maps each node to its `Strikes`. Releases have stored them under this name, so it stays."""
 ATTEMPTS = f"{OWN_PREFIX}attempts"
 """Maps each service with `on_failure: auto` that a node has given up on to its `Attempts`."""
-ATTEMPTS_LEVEL = 3
-"""The feature level from which every member heeds `ATTEMPTS`."""
 PASSED_OVER = f"{OWN_PREFIX}passed over"
 """The keys are the nodes from which an operator has transferred leadership, or that gave up on a
 service and may not be repaired yet. Their priority is ignored until the next failure."""

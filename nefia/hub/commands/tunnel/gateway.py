@@ -15,12 +15,13 @@ from nefia.base.errors import (
     NefiaError,
     NotFound,
 )
+from nefia.base.feature_levels import GATEWAY_LEVEL, NAT_LEVEL
 from nefia.cli.completion import service_names
 from nefia.cli.config import push
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
 from nefia.hub.commands import gateway_settings
-from nefia.hub.commands.gateway_settings import NAT_LEVEL, require_level
+from nefia.hub.commands.gateway_settings import require_level
 from nefia.hub.commands.tunnel.options import list_option
 
 if TYPE_CHECKING:
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
 
     from nefia.config import Config
     from nefia.config.schema.services import WireguardConfig
-
-GATEWAY_LEVEL = 4
-"""Members below it do not know the key `gateway`, and could not load their configuration."""
 
 
 @click.command(cls=NefiaCommand)
