@@ -325,6 +325,17 @@ class TestInit:
         assert result.exit_code == 0
         assert result.stderr == "this node is in cluster c0ffee; nothing was changed.\n"
 
+    @pytest.mark.parametrize(("expires_at", "exit_code"), [("", 1), ("2030-01-01T00:00:00Z", 0)])
+    def test_if_needed_asks_the_running_daemon_whether_it_has_tls(
+        self, tmp_path, monkeypatch, expires_at, exit_code
+    ) -> None:
+        (tmp_path / "nefia.yaml").touch()
+        monkeypatch.setenv("NEFIA_CONFIG", str(tmp_path / "nefia.yaml"))
+        status = STATUS | {"cluster_id": "c0ffee", "certificate_expires_at": expires_at}
+        result, _ = ask(tmp_path, "status", status, "cluster", "init", "--tls", "--if-needed")
+        assert result.exit_code == exit_code
+        assert ("runs without TLS" in result.stderr) == (not expires_at)
+
     def test_needs_a_configuration_without_a_daemon(self) -> None:
         result = run("cluster", "init", "--config", "/does/not/exist")
         assert result.exit_code == 2

@@ -4,6 +4,7 @@ behind.
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from nefia.base.errors import AlreadyInitialized, InvalidConfiguration, Permissi
 from nefia.cli.cluster.bootstrap import certify, initialize_with_tls
 from nefia.cli.framework import Setup
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, OPERATOR_KEY, OPERATOR_PIN
+from tests.cli.fake_daemon import run
 from tests.processes import free_ports
 
 
@@ -100,3 +102,50 @@ def test_mistakes_are_reported_for_the_file_itself(setup: Setup, tmp_path: Path)
     with pytest.raises(InvalidConfiguration, match=f"{path}:6: cluster.bind_adr"):
         initialize_with_tls(setup, force=False)
     assert contents(tmp_path) == before
+
+
+def init(setup: Setup, *options: str):
+    places = ("--config", setup.config, "--state-dir", setup.state_dir)
+    return run(*places, "cluster", "init", *options)
+
+
+def test_if_needed_does_not_pass_off_a_plain_cluster_as_one_with_tls(setup, tmp_path):
+    assert init(setup).exit_code == 0
+    before = contents(tmp_path)
+    refused = init(setup, "--tls", "--if-needed")
+    assert refused.exit_code == 1
+    assert "error: conflict:" in refused.output
+    assert "nefia cert issue" in refused.output
+    assert contents(tmp_path) == before
+
+
+def test_a_plain_cluster_is_told_how_to_get_tls(setup):
+    init(setup)
+    refused = init(setup, "--tls")
+    assert "error: already_initialized:" in refused.output
+    assert "nefia cert issue" in refused.output
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [((), ()), ((), ("--force",)), (("--tls",), ()), (("--tls",), ("--tls", "--force"))],
+)
+def test_if_needed_succeeds_if_all_that_is_asked_for_is_in_force(setup, first, second):
+    init(setup, *first)
+    again = init(setup, *second, "--if-needed", "-o", "json")
+    assert again.exit_code == 0
+    assert json.loads(again.stdout)["changed"] is False
+
+
+def test_if_needed_does_not_pass_a_node_whose_certificate_is_missing(setup, tmp_path):
+    init(setup, "--tls")
+    (tmp_path / CERT).unlink()
+    (tmp_path / KEY).unlink()
+    refused = init(setup, "--tls", "--if-needed")
+    assert refused.exit_code == 2
+    assert f"{tmp_path / CERT} is not a file" in refused.stderr
+
+
+@pytest.mark.parametrize(("options", "step"), [((), "add-peer --id"), (("--tls",), "invite ID")])
+def test_the_next_step_is_named(setup, options, step):
+    assert f"nefia cluster {step}" in init(setup, *options).stderr

@@ -34,10 +34,29 @@ from nefia.tls.keystore import (
 if TYPE_CHECKING:
     from nefia.config import Config
 
+HOW_TO_CONVERT = (
+    "to convert it, run nefia cert ca, and nefia cert issue --node ID for each member; give each "
+    "member its files and the tls_ keys in nefia.yaml; then stop all daemons, and start them again "
+    "(docs/operate/certificates.md#convert-a-running-cluster)"
+)
+
+
+class InitializedWithoutTls(AlreadyInitialized):
+    """`init --tls` has found a cluster, but not the one that was asked for."""
+
+    def __init__(self, cluster_id: str) -> None:
+        super().__init__(
+            f"this node already belongs to the cluster {cluster_id}, and runs without TLS",
+            hint=HOW_TO_CONVERT,
+            cluster_id=cluster_id,
+        )
+
 
 @click.command(cls=NefiaCommand)
 @click.option(
-    "--if-needed", is_flag=True, help="Succeed if this node already belongs to a cluster."
+    "--if-needed",
+    is_flag=True,
+    help="Succeed if this node already belongs to a cluster. With --tls, it must have TLS.",
 )
 @click.option(
     "--force",
@@ -61,6 +80,11 @@ def init(setup: Setup, if_needed: bool, force: bool, tls: bool) -> None:
             cluster_id = initialize_with_tls(setup, force=force)
         else:
             cluster_id = setup.initialize(setup.timeout, force=force)
+    except InitializedWithoutTls as error:
+        if not if_needed:
+            raise
+        cluster_id = error.details["cluster_id"]
+        raise Conflict(error.message, hint=error.hint, cluster_id=cluster_id) from None
     except AlreadyInitialized as error:
         if not if_needed:
             raise
@@ -68,6 +92,16 @@ def init(setup: Setup, if_needed: bool, force: bool, tls: bool) -> None:
         show({"cluster_id": error.details.get("cluster_id"), "changed": False})
     else:
         show({"cluster_id": cluster_id, "changed": True}, f"Cluster ID: {cluster_id}")
+        note(_next_step(has_tls=tls))
+
+
+def _next_step(*, has_tls: bool) -> str:
+    if has_tls:
+        return f"Next: {how_to_start()} here, and nefia cluster invite ID for each further node."
+    return (
+        f"Next, on each node where nefia does not run yet: {how_to_start()}. Then, here: nefia "
+        "cluster add-peer --id ID --addr HOST:PORT for each further node. Run init on no other."
+    )
 
 
 def initialize_with_tls(setup: Setup, *, force: bool) -> str:
@@ -105,24 +139,31 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
             draft.rename(path)
             made.pop_all()
 
-        cluster_id = initialize(config, force=force, settle=settle)
+        try:
+            cluster_id = initialize(config, force=force, settle=settle)
+        except AlreadyInitialized as error:
+            made.close()  # The daemon would start with only the files that were there before.
+            if setup.load_from(path).cluster.tls_enabled:
+                raise
+            raise InitializedWithoutTls(error.details["cluster_id"]) from None
     line(f"Wrote {CERT}, {KEY}, {CA} and {CA_KEY} to {path.parent}, and added them to {path}.")
     line(f"Wrote {OPERATOR_KEY} and {OPERATOR_PIN} there too.")
     note(
         f"Back up {CA_KEY} and {OPERATOR_KEY}, as `nefia backup FILE` does, and keep them secret. "
         "Only this node has the CA key, which invites nodes and renews certificates. The operator "
-        f"key decides what all nodes run.\nNext: {how_to_start()} "
-        "here, and nefia cluster invite ID for each further node."
+        "key decides what all nodes run."
     )
     return cluster_id
 
 
 def _require_no_daemon(setup: Setup) -> None:
     try:
-        cluster_id = setup.call(GetStatus()).cluster_id
+        status = setup.call(GetStatus())
     except NoDaemon:
         return
-    if cluster_id:
+    if cluster_id := status.cluster_id:
+        if not status.certificate_expires_at:
+            raise InitializedWithoutTls(cluster_id)
         what = f"this node already belongs to the cluster {cluster_id}"
         raise AlreadyInitialized(what, cluster_id=cluster_id)
     raise Conflict(
