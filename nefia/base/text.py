@@ -259,6 +259,12 @@ def ip_of(host: str) -> IPv4Address | IPv6Address | None:
         return None
 
 
+def is_loopback(host: str) -> bool:
+    """Return True if what is sent to this host never leaves the machine. It looks no name up."""
+    ip = ip_of(host)
+    return host == "localhost" if ip is None else ip.is_loopback
+
+
 def _is_ip(host: str, version: int) -> bool:
     ip = ip_of(host)
     return ip is not None and ip.version == version

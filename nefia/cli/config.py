@@ -73,13 +73,13 @@ def check(setup: Setup, file: str | None) -> None:
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
     from nefia.config.queue_worker import describe_stops, planned_stop_seconds
-    from nefia.config.validation import check_scripts
+    from nefia.config.validation import check_scripts, cluster
     from nefia.services import systemd_units
 
     if file is not None:
         setup.config = file
     config = setup.load()
-    notes = [*_lacking(config), *advice(config)]
+    notes = [*_lacking(config), *cluster.advice(config), *advice(config)]
     notes += systemd_units.leaving(config.state_dir, config.services)
     notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
     try:

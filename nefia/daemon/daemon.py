@@ -70,6 +70,7 @@ from nefia.config import ClusterConfig, Config
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.config.service_files import channels_file
+from nefia.config.validation.cluster import is_open_without_tls
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
@@ -575,9 +576,7 @@ class Daemon:
         listeners = await ports.listen(
             self._network, "cluster.bind_addr", cluster.bind_addr, self._set_unavailable
         )
-        host = parse_address(cluster.bind_addr)[0]
-        is_loopback = host in ("localhost", "::1") or host.startswith("127.")
-        if self._credentials is None and not is_loopback:
+        if is_open_without_tls(cluster):
             _log.warning(
                 "no_tls",
                 bind_addr=cluster.bind_addr,

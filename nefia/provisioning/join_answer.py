@@ -17,7 +17,15 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from nefia.base.errors import Overloaded
-from nefia.base.text import WILDCARDS, format_address, format_size, ip_of, listed, parse_address
+from nefia.base.text import (
+    WILDCARDS,
+    format_address,
+    format_size,
+    ip_of,
+    is_loopback,
+    listed,
+    parse_address,
+)
 from nefia.config import Config
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
@@ -248,7 +256,7 @@ def _http_for(new: Newcomer, config: Config) -> Http | None:
     host, port = parse_address(config.http.listen)
     if host in own and host not in WILDCARDS:
         host = new_host
-    elif not (host in (*WILDCARDS, "localhost", "::1") or host.startswith("127.")):
+    elif not (host in WILDCARDS or is_loopback(host)):
         return None
 
     def renamed(name: str) -> str:

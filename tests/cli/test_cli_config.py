@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 from nefia.cli.root import root
@@ -17,3 +18,37 @@ def test_interfaces_that_the_machine_lacks_are_named(tmp_path: Path) -> None:
     result = CliRunner().invoke(root, ["--config", str(path), "config", "check"])
     assert result.exit_code == 0
     assert "now: service b: there is no interface absent7." in result.stderr
+
+
+def check(tmp_path, text):
+    path = tmp_path / "nefia.yaml"
+    path.write_text(text)
+    result = CliRunner().invoke(root, ["--config", str(path), "config", "check"])
+    assert result.exit_code == 0
+    return result
+
+
+def cluster(bind_host, *, advertised="192.0.2.1", peer=""):
+    peers = f"[{{id: node-2, address: '{peer}:9701'}}]" if peer else "[]"
+    return (
+        f"cluster: {{enabled: true, node_id: node-1, bind_addr: '{bind_host}:9700', "
+        f"advertise_addr: '{advertised}:9700', peers: {peers}}}\n"
+    )
+
+
+HOSTS = {"0.0.0.0": True, "[::]": True, "192.0.2.1": True, "127.0.0.2": False, "[::1]": False}
+
+
+@pytest.mark.parametrize(("host", "is_open"), HOSTS.items())
+def test_a_raft_port_without_tls_is_named(tmp_path, host, is_open):
+    said = check(tmp_path, cluster(host)).stderr
+    assert (f"anybody who can reach {host}:9700 can take part" in said) == is_open
+
+
+@pytest.mark.parametrize(("host", "is_open"), HOSTS.items())
+def test_a_reactor_without_a_token_is_named(tmp_path, host, is_open):
+    reactor = f"services:\n- name: events\n  kind: reactor\n  listen: '{host}:9800'\n"
+    assert ("The Reactor events has no token" in check(tmp_path, reactor).stderr) == is_open
+    (tmp_path / "token").touch(mode=0o600)
+    (tmp_path / "token").write_text("0123456789abcdef0123\n")
+    assert "no token" not in check(tmp_path, f"{reactor}  token_file: token\n").stderr

@@ -8,7 +8,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from attrs import field, frozen
 
-from nefia.base.text import PEER_NAME, InvalidValue, format_address, ip_of
+from nefia.base.text import PEER_NAME, InvalidValue, format_address, ip_of, is_loopback
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     BOOLEAN,
@@ -56,12 +56,6 @@ _ISSUER = re.compile(r"https?://[^/?#@\s]+[^?#\s]*", re.ASCII)
 _SOCKET = re.compile(UNIX + r"/[!-~]{0,105}\w", re.ASCII)  # The kernel takes 107 bytes.
 # RFC 6749, section 3.3.
 _SCOPE = re.compile(r"[!#-\[\]-~]{1,128}")
-
-
-def is_loopback(host: str) -> bool:
-    """Return True if what is sent to this host never leaves the machine."""
-    ip = ip_of(host)
-    return host == "localhost" if ip is None else ip.is_loopback
 
 
 def _split(url: str, form: re.Pattern[str]) -> SplitResult | None:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from nefia.base.text import InvalidValue, format_address, is_printable, parse_address
+from nefia.base.text import InvalidValue, format_address, is_loopback, is_printable, parse_address
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     PATH,
@@ -476,6 +476,11 @@ class ReactorConfig(ServiceBase):
             Items(RuleConfig, MAX_RULES), "", "The rules, which map events to actions."
         ),
     )
+
+    @property
+    def is_beyond_loopback(self) -> bool:
+        """True if other machines can reach its listener."""
+        return bool(self.listen) and not is_loopback(parse_address(self.listen)[0])
 
     def url_of(self, node_id: str, address: str) -> str:
         """Return the URL at which beacons reach the Reactor of the member at `address`."""

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from nefia.base.errors import TLSFailed
-from nefia.base.text import format_duration
+from nefia.base.text import format_duration, is_loopback, parse_address
 from nefia.config.kinds import kind_of
 from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
-from nefia.config.validation.findings import Finding, duplicates
+from nefia.config.validation.findings import Finding, Messages, duplicates
 
 MIN_STOP_BUDGET = 0.2
 """The least time, in seconds, between the end of a lease and the earliest possible successor. The
@@ -100,6 +100,23 @@ def check_peers(config: Config) -> Iterator[Finding]:
                 f'"{peer.id}" is this node\'s own id, but {peer.address} is not its '
                 "advertise_addr; write the other node's id, or leave this peer out",
             )
+
+
+def is_open_without_tls(cluster: ClusterConfig) -> bool:
+    """Return whether other machines can reach the Raft port, and need no certificate there."""
+    if not cluster.enabled or cluster.tls_enabled:
+        return False
+    return not is_loopback(parse_address(cluster.bind_addr)[0])
+
+
+def advice(config: Config) -> Messages:
+    """Yield notes on settings that are valid but rarely intended."""
+    if is_open_without_tls(config.cluster):
+        yield (
+            f"The cluster has no TLS, so anybody who can reach {config.cluster.bind_addr} can take "
+            "part in it. Create a new cluster with nefia cluster init --tls, or convert a running "
+            "one (docs/operate/certificates.md)."
+        )
 
 
 def check_tls(config: Config) -> Iterator[Finding]:

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.base.text import ip_of, parse_address
+from nefia.base.text import ip_of, is_loopback, parse_address
 from nefia.config.schema.keys import shown
-from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, PortalConfig, is_loopback
+from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, PortalConfig
 from nefia.config.schema.service_base import YIELD, ServiceBase
 from nefia.config.schema.top_level import Config
 from nefia.config.tunnel.references import tunnel_names

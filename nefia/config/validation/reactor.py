@@ -47,6 +47,11 @@ def advice(config: Config) -> Messages:
                 f"The Reactor {reactor.name} cannot report cluster events while {before} fails to "
                 "start. Put it first in services:, unless it depends on an earlier service."
             )
+        if reactor.is_beyond_loopback and not reactor.token_file:
+            yield (
+                f"The Reactor {reactor.name} has no token, so anybody who can reach "
+                f"{reactor.listen} can send it events. Give it a token_file."
+            )
         doubts: list[str] = []
         if reactor.token_file and config.cluster.may_lead:
             read_tokens(reactor.token_file, doubts.append)

@@ -18,7 +18,6 @@ from nefia.base.clock import NodeClock
 from nefia.base.errors import InvalidArgument, NefiaError, Overloaded, ServiceFailed, TooLarge
 from nefia.base.program_output import Mask
 from nefia.base.streams import Network
-from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, ReactorConfig
@@ -177,8 +176,7 @@ class Reactor:
 
 def _warn(config: ReactorConfig) -> None:
     """Warn if other machines can reach the listener without a token or without TLS."""
-    host = parse_address(config.listen)[0]
-    if host in ("localhost", "::1") or host.startswith("127."):
+    if not config.is_beyond_loopback:
         return
     if config.token_file is None:
         _log.warning(
