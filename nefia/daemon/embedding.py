@@ -1,7 +1,7 @@
 """Runs a node inside another program, with that program's state machine and service.
 
-The node has everything that a daemon has, including the admin socket. Signals, systemd and log
-output are left to the program. See docs/guides/embedding.md; `nefia` exports the public names.
+The node has everything that a daemon has, including the admin socket. Signals and systemd are
+left to the program. See docs/guides/embedding.md; `nefia` exports the public names.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from nefia.base.text import format_duration
 from nefia.config import Config
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.daemon.daemon import Daemon
+from nefia.daemon.logs import configure_for_program
 from nefia.daemon.runtime import require_assertions
 from nefia.services.interface import Tenure
 from nefia.state.application import StateMachine
@@ -164,11 +165,15 @@ async def open_node(
     Leaving the block is a planned stop, even after an exception or a cancellation. It takes up to
     10 s, and 10 s more for each service.
 
+    The node logs through structlog or `logging` if the program has configured one of them by now,
+    and otherwise as the daemon does.
+
     Raises InvalidArgument and InvalidConfiguration. An error that ends the node cancels the block
     and is raised too: DiskFailed at the start, DataDamaged, DataInUse, OtherMachine, MachineFailed
     and others.
     """
     _check_process()
+    configure_for_program(os.environ)
     if serve is not None:
         _check_stop_budget(config)
     node: EmbeddedNode[M] = EmbeddedNode(_name_of(machine()))

@@ -1,7 +1,8 @@
-"""Sets up the daemon's log: key=value lines, shorter ones for the journal, or JSON."""
+"""Sets up a node's log: key=value lines, shorter ones for the journal, or JSON."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, MutableMapping
 from typing import Any, TextIO, cast
 
@@ -19,6 +20,9 @@ from nefia.base.log_format import (
 from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
 from nefia.daemon.log_writer import LogWriter
+
+LOGGER = "nefia"
+"""The root of nefia's loggers in `logging`."""
 
 
 def add_message(
@@ -75,3 +79,35 @@ def configure(environ: Mapping[str, str]) -> None:
         logger_factory=structlog.WriteLoggerFactory(file=cast(TextIO, writer)),
         cache_logger_on_first_use=True,
     )
+
+
+def configure_for_program(environ: Mapping[str, str]) -> None:
+    """Set up the log of an embedded node, unless its program has configured structlog.
+
+    structlog's defaults draw a traceback with rich. That shows the local variables, and blocks the
+    event loop for about as long as a lease lasts.
+    """
+    if structlog.is_configured():
+        return
+    if logging.getLogger(LOGGER).hasHandlers():
+        structlog.configure(
+            processors=[add_message, printable_values, _as_logging_call], logger_factory=_logger
+        )
+    else:
+        configure(environ)
+        # A cached logger would ignore a configuration that the program makes later.
+        structlog.configure(cache_logger_on_first_use=False)
+
+
+def _logger(name: str = LOGGER, *_: object) -> logging.Logger:
+    return logging.getLogger(name)
+
+
+def _as_logging_call(
+    logger: object, method: str, event: MutableMapping[str, Any]
+) -> tuple[tuple[str], dict[str, Any]]:
+    """Return the arguments for a method of `logging`, whose handlers add the time and the level."""
+    exc_info = event.pop("exc_info", None)
+    name = event.pop("event", "")
+    details = structlog.processors.LogfmtRenderer(bool_as_flag=False)(logger, method, event)
+    return (f"{name} {details}".rstrip(),), {"exc_info": exc_info}

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
 
 import pytest
+import structlog
 import trio
 
 import nefia
@@ -42,6 +43,12 @@ def workdir() -> Iterator[Path]:
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))
     yield directory
     shutil.rmtree(directory)
+
+
+@pytest.fixture(autouse=True)
+def _default_logs_afterwards() -> Iterator[None]:
+    yield
+    structlog.reset_defaults()
 
 
 def config_of(workdir: Path, name: str = "single", port: int | None = None) -> nefia.Config:
@@ -317,6 +324,57 @@ def test_it_needs_its_assertions() -> None:
     argv = [sys.executable, "-O", "-c", program]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert "InvalidConfiguration: nefia does not run with python -O" in done.stderr
+
+
+# The log.
+
+FAILING_PROGRAM = """
+import logging, sys, structlog, trio, nefia
+from tests.state.words import Words
+nefia.open_node
+assert not structlog.is_configured() and not logging.getLogger("nefia").hasHandlers()
+{set_up}
+failed = trio.Event()
+async def serve(node, tenure):
+    password = "hunter" + "2"
+    failed.set()
+    raise RuntimeError("no database")
+async def main():
+    async with nefia.open_node(nefia.load_config(sys.argv[1]), machine=Words, serve=serve):
+        await failed.wait()
+trio.run(main, clock=nefia.BootClock())
+"""
+
+
+def output_of_a_failure(workdir: Path, set_up: str) -> subprocess.CompletedProcess[str]:
+    argv = [sys.executable, "-c", FAILING_PROGRAM.format(set_up=set_up), config_of(workdir).path]
+    done = subprocess.run(argv, capture_output=True, text=True, cwd=ROOT, timeout=60)
+    assert done.returncode == 0, done.stderr
+    assert "hunter2" not in done.stdout + done.stderr
+    return done
+
+
+@pytest.mark.smoke
+def test_without_any_set_up_a_failure_is_one_line_without_variables(workdir: Path) -> None:
+    done = output_of_a_failure(workdir, "")
+    assert done.stdout == ""
+    assert all(line.startswith("timestamp=") for line in done.stderr.splitlines())
+    assert 'event=program_failed service=program error="RuntimeError at ' in done.stderr
+
+
+def test_a_program_keeps_its_configuration_of_logging(workdir: Path) -> None:
+    done = output_of_a_failure(workdir, "logging.basicConfig(stream=sys.stdout)")
+    assert done.stderr == ""
+    assert "ERROR:nefia.services:program_failed service=program message=" in done.stdout
+    assert "RuntimeError: no database" in done.stdout
+    assert "INFO" not in done.stdout
+
+
+def test_a_program_keeps_its_configuration_of_structlog(workdir: Path) -> None:
+    set_up = "structlog.configure(processors=[lambda _, level, event: 'mine ' + event['event']])"
+    done = output_of_a_failure(workdir, set_up)
+    assert done.stderr == ""
+    assert "mine program_failed\n" in done.stdout
 
 
 # The package.
