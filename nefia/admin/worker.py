@@ -17,6 +17,7 @@ from typing import Any, Literal, TypeVar
 
 from nefia.admin.client import Abandoned, abandoned_when
 from nefia.admin.task_text import error_text, result_text, shortened_error
+from nefia.admin.termination import sigterm_deferred
 from nefia.admin.typed_client import TRANSIENT, Client, Task
 from nefia.base.errors import (
     AddressUnavailable,
@@ -155,15 +156,22 @@ class Worker:
     def run(self) -> None:
         """Work until `stop` is called, through failovers and outages of any length.
 
+        In the main thread, SIGTERM lets the current task finish and then ends the process, unless
+        the program has its own handler.
+
         Raises permanent errors, such as InvalidArgument and Permission.
         """
-        while not self._stopping:
-            # These are raised only while the worker is stopping.
-            with suppress(Abandoned, *_RETRYABLE):
-                with abandoned_when(lambda: self._stopping):
-                    task = self._retry(self._claim, lambda: not self._stopping)
-                if task:
-                    self._perform(task)
+        with sigterm_deferred(self.stop):
+            while not self._stopping:
+                self._take_task()
+
+    def _take_task(self) -> None:
+        # These are raised only while the worker is stopping.
+        with suppress(Abandoned, *_RETRYABLE):
+            with abandoned_when(lambda: self._stopping):
+                task = self._retry(self._claim, lambda: not self._stopping)
+            if task:
+                self._perform(task)
 
     def _perform(self, task: Task) -> None:
         lease = Lease()

@@ -207,3 +207,48 @@ class TestNothingIsLostSilently:
         text = task_text.result_text(result)
         assert len(json.dumps(text)) <= limits.MAX_RESULT_BYTES
         assert "left out" in text or "cannot be shown" in text
+
+
+class TestSigterm:
+    PROGRAM = """
+import os, signal, sys, nefia
+def do(task, lease):
+    {work}
+    return "done"
+{before}
+worker = nefia.Worker(nefia.Client(sys.argv[1]), "mail", do)
+{run}
+"""
+    TERMINATE = "signal.raise_signal(signal.SIGTERM)"
+
+    def ended(self, tmp_path, *, work=TERMINATE, before="", run="worker.run()"):
+        """Run a worker to its end. Return its process, and the number of tasks that it has done."""
+        text = self.PROGRAM.format(work=work, before=before, run=run)
+        argv = [sys.executable, "-c", text, tmp_path / "admin.sock"]
+        with FakeDaemon(tmp_path, **USUAL) as daemon:
+            process = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+        return process, len(sent(daemon, "queue_ack"))
+
+    def test_the_task_is_finished_and_the_signal_then_ends_even_a_loop(self, tmp_path):
+        work = f"{self.TERMINATE}; {self.TERMINATE}; print('worked')"
+        process, done = self.ended(tmp_path, work=work, run="while True: worker.run()")
+        assert done == 1
+        assert process.returncode == -signal.SIGTERM
+        assert process.stdout == "worked\n"
+
+    def test_a_programs_own_handler_stays(self, tmp_path):
+        before = "signal.signal(signal.SIGTERM, lambda *_: (print('mine'), worker.stop()))"
+        process, done = self.ended(tmp_path, before=before)
+        assert done == 1
+        assert (process.returncode, process.stdout) == (0, "mine\n")
+
+    def test_it_still_ends_a_forked_child_at_once(self, tmp_path):
+        work = "child = Process(target=signal.pause); child.start(); child.terminate(); "
+        work += "child.join(20); print(child.exitcode); child.kill(); worker.stop()"
+        before = "import multiprocessing; Process = multiprocessing.get_context('fork').Process"
+        process, _ = self.ended(tmp_path, work=work, before=before)
+        assert (process.returncode, process.stdout) == (0, f"{-signal.SIGTERM}\n")
+
+    def test_it_has_its_default_action_again_after_the_run(self, client, tmp_path):
+        work_once(client, tmp_path, lambda *_: None)
+        assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL

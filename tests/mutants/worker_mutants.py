@@ -33,6 +33,13 @@ WORKER_MUTANTS = (
         "::test_fails_the_attempt_while_the_work_still_hangs",
     ),
     _mutant(
+        "SIGTERM ends it in the middle of a task",
+        WORKER,
+        "with sigterm_deferred(self.stop):",
+        "if True:",
+        "tests/admin/test_worker.py::TestSigterm",
+    ),
+    _mutant(
         "a command goes on without its lease",
         COMMAND,
         "if not lease.held:",
