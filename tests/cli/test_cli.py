@@ -50,6 +50,15 @@ class TestStatus:
         assert result.stdout == (
             "Node ID:    node-1\nState:      Candidate\nIs Leader:  false\nLeader ID:  -\n"
         )
+        assert result.exit_code == 0
+        assert result.stderr == "fault: no leader is known\n  code: no_leader\n"
+
+    def test_a_follower_names_a_dead_member(self, tmp_path: Path) -> None:
+        status = statuses.status([statuses.peer("node-2"), statuses.gone("node-3")])
+        result, _ = ask(tmp_path, "status", statuses.sent(status), "cluster", "status")
+        assert result.exit_code == 0
+        assert len(result.stdout.splitlines()) == 4
+        assert result.stderr.startswith("fault: node-3 (10.99.0.3:9700) has been unreachable")
 
     def test_passes_the_daemons_hint_on_beside_it(self, tmp_path: Path) -> None:
         waiting = STATUS | {"hint": "run nefia cluster init"}

@@ -131,7 +131,8 @@ def test_check_of_a_degraded_cluster(tmp_path: Path, form: str) -> None:
 
 def test_without_check_it_is_no_failure(tmp_path: Path) -> None:
     result, _ = ask(tmp_path, "status", SICK, "cluster", "status")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr.endswith("  code: member_unreachable\n")
 
 
 class TestWatch:

@@ -10,6 +10,7 @@ import click
 
 from nefia.admin.why import faults
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
+from nefia.api.faults import faults_of
 from nefia.api.legacy.status import remarks_of
 from nefia.api.status import Status
 from nefia.api.values import MAX_EVENTS
@@ -58,7 +59,8 @@ Row = dict[str, object]
 def status(setup: Setup, check: bool) -> int:
     """Show this node's role and the current leader.
 
-    -o wide adds the term, the lease, the services, the disk and more.
+    Faults, warnings and notices go to stderr. -o wide adds the term, the lease, the services, the
+    disk and more.
     """
     try:
         answer = setup.answer(GetStatus())
@@ -87,6 +89,9 @@ def status(setup: Setup, check: bool) -> int:
         show_fields({label_of(key): value for key, value in fields}, STATUS_LABEL_WIDTH)
         for each in sorted(remarks, key=lambda each: each.level == "warning"):
             _remark(each.level, with_code(each.message, each.code))
+        if not check:
+            for fault in faults_of(node, fetch_leader_services(setup, node)):
+                _remark("fault", with_code(str(fault), fault.code()))
         _remark("hint", node.hint)
     return EXIT_DEGRADED if found else 0
 
