@@ -32,6 +32,7 @@ DIGESTS = {
     "bda0c91": "274202e0109e7ec20d69d0af92e85dbd792cd439e8c8387169e8819f95aae8b7",
     "7d08af8": "e8d70feccd9c602bf11879255a4c55679d61fac43f33dcdfbc7e6820e39d444c",
     "fbd323d": "cd45b7fe63baa4224629275b3f4b25b769571c6bef1962326c1362ada57126a9",
+    "03be83a": "5d4a554c79e24fa5368a0cc6e6051cc1e69a43603a4ffc1e962de7fee4bebdc9",
 }
 """The releases, the oldest first, each with the SHA-256 of its files."""
 

@@ -2,7 +2,7 @@
 
 from tests import ROOT
 
-RELEASES = ("e82f0cb", "c22b662", "6a9db37", "83fbd0e", "bda0c91", "7d08af8", "fbd323d")
+RELEASES = ("e82f0cb", "c22b662", "6a9db37", "83fbd0e", "bda0c91", "7d08af8", "fbd323d", "03be83a")
 """The released commits, oldest first."""
 
 FIXTURES = ROOT / "fixtures" / "releases"

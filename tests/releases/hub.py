@@ -22,6 +22,7 @@ LISTINGS = (
     "config history",
     "person list",
     "alerts list",
+    "tunnel dns show",
 )
 CHANGES = (
     "tunnel defaults --route 192.168.1.0/24 --dns 192.168.1.53",
@@ -44,8 +45,27 @@ CHANGES = (
     "person assign Dave desktop",
     "person suspend Dave",
     "tunnel log keep 30d",
+    "tunnel access apply /etc/nefia/access.yaml",
+    "tunnel dns on --upstream 192.0.2.53 --allow staff,contractors --force",
+    "tunnel dns name files 10.1.5.9",
+    "cluster backups --max-age 26h",
     "cluster invite node-2",
 )
+POLICY = """
+default: none
+names:
+  office: [10.1.0.0/24, "fd01::/64"]
+  payroll: 10.1.0.21
+includes:
+  finance: staff
+rules:
+  - {group: staff, to: office, except: payroll}
+  - {group: finance, to: payroll, ports: 443/tcp}
+  - {group: contractors, to: [10.1.0.20, 10.1.5.0/24], ports: [22/tcp, 8000-8100/tcp]}
+expectations:
+  - {group: staff, does_not_reach: payroll}
+  - {group: finance, reaches: payroll, ports: 443/tcp}
+"""
 RECEIVER = """
 from wsgiref.simple_server import make_server
 def accept(request, respond):
@@ -73,6 +93,7 @@ def record_hub(release, directory, target):
         for version in ("first", "second"):
             hub.install(PAGE, version, 0o640)
             hub.type("nefia config push --yes")
+        hub.install("/etc/nefia/access.yaml", POLICY, 0o600)
         for change in CHANGES:
             hub.type(f"nefia {change}")
         identity = pyrage.x25519.Identity.generate()

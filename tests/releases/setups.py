@@ -89,6 +89,7 @@ SETUPS["83fbd0e"] = SETUPS["6a9db37"]
 SETUPS["bda0c91"] = SETUPS["6a9db37"]
 SETUPS["7d08af8"] = SETUPS["6a9db37"]
 SETUPS["fbd323d"] = SETUPS["6a9db37"]
+SETUPS["03be83a"] = SETUPS["6a9db37"]
 
 
 class SetUpHub:

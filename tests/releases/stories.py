@@ -23,6 +23,7 @@ HAS_LEVEL_4 = hasattr(commands, "AddGrant")
 HAS_LEVEL_5 = hasattr(commands, "ChangePerson")
 HAS_LEVEL_6 = hasattr(commands, "SetLogRetention")
 HAS_LEVEL_7 = hasattr(commands, "PushPeriod")
+HAS_LEVEL_8 = hasattr(commands, "SetAccess")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
@@ -152,6 +153,9 @@ def random_command(story, random):
     if HAS_LEVEL_7:
         choices += job_commands(task_id, token, random)
         choices += connection_log_commands(story, random)
+    if HAS_LEVEL_8:
+        choices += policy_commands(story, random)
+        choices += dns_and_lifetime_commands(story, random)
     return pick(choices)
 
 
@@ -326,6 +330,51 @@ def connection_log_commands(story, random):
         commands.SetLogRetentionV7(pick((0, 24 * HOUR_MS, 720 * HOUR_MS))),
         *[commands.RecordSightingsV7((sighting,))] * 3,
         commands.EraseConnections(records.Identity("https://id.example.com", pick("ab"))),
+    ]
+
+
+def policy_commands(story, random):
+    """Return the commands of level 8 for whole policies, of which one comes too late."""
+    pick = random.choice
+    stored = [*held(story, "tunnel_access"), *held(story, "unused_names")]
+    present = stored[0].policy if stored else records.AccessPolicy()
+    names = (
+        records.NamedNetworks("office", ("10.1.0.0/24", "fd01::/64")),
+        records.NamedNetworks("payroll", (pick(("10.1.0.20/32", "10.1.0.21/32")),)),
+    )
+    restricted = records.AccessPolicy(
+        default=pick(("none", "any", "group:staff")),
+        rules=(
+            records.AccessRule("finance", "payroll", "443/tcp"),
+            records.AccessRule("staff", "office", "", pick(((), ("payroll",)))),
+        ),
+        names=names,
+        inclusions=pick(((), (records.Inclusion("finance", "staff"),))),
+        expectations=pick(((), (records.Expectation("finance", "payroll", True, "443/tcp"),))),
+    )
+    return [
+        *[commands.SetAccess("hub", restricted, present.digest)] * 3,
+        commands.SetAccess("hub", records.AccessPolicy(names=names), present.digest),
+        commands.SetAccess("hub", restricted, "outdated"),
+    ]
+
+
+def dns_and_lifetime_commands(story, random):
+    """Return the commands of level 8 for the hub's DNS and the devices' lifetime."""
+    pick = random.choice
+    forwards = (records.NamedAddresses("ad.example.com", ("10.1.0.54",)),)
+    servers = (records.NamedAddresses(pick(("files", "wiki.example.com")), ("10.1.0.9",)),)
+    dns = records.TunnelDns("hub", "10.8.0.1", "vpn.internal", ("10.1.0.53",), forwards, servers)
+    keys = [each.public_key for each in held(story, "tunnel_peer")]
+    key = pick(keys or [b64encode(random.randbytes(32)).decode()])
+    issued = records.IssuedFile("hub", key, random.randbytes(28), name_servers=("10.8.0.1",))
+    devices = tuple(each.public_key for each in held(story, "peer_profile") if each.identity)
+    lifetime_ms = pick((9000, 99 * HOUR_MS))
+    return [
+        *[commands.SetTunnelDns("hub", pick((dns, dns, None)))] * 2,
+        commands.RecordFiles((issued,)),
+        commands.ShortenLifetimes("hub", devices, lifetime_ms),
+        commands.RecordLifetime(records.DeviceLifetime("hub", lifetime_ms)),
     ]
 
 

@@ -18,9 +18,11 @@ pytestmark = [
     pytest.mark.netns,
     pytest.mark.parametrize("release", mostly_for_release(reversed(RELEASES[3:]), landing=1)),
     needs_wireguard,
-    needs("curl"),
+    needs("curl", "dnsmasq"),
     pytest.mark.smoke,
 ]
+
+IN_A_BACKUP = ("tunnel list", "tunnel defaults", "tunnel access show", "tunnel dns show")
 
 
 @pytest.fixture
@@ -45,6 +47,8 @@ def without_new_fields(today, then):
 def check(hub, said, listings):
     for command in listings:
         then = without_instants(said["listings"][command])
+        if command == "tunnel dns show":
+            del then["warnings"]  # They say whether the upstream answers, which is not stored.
         assert without_new_fields(without_instants(hub.json(*command.split())), then) == then
     assert kernel_keys(hub) == said["kernel_keys"]
     assert "10.1.5.0/24" in hub.type("nft list ruleset")
@@ -76,5 +80,5 @@ def test_the_backup_restores_all_but_the_links(site, release, said):
     hub.type("nefia restore hub.age --identity key --yes")
     hub.start()
     site.serving()
-    check(hub, said, ("tunnel list", "tunnel defaults", "tunnel access show"))
+    check(hub, said, [command for command in said["listings"] if command in IN_A_BACKUP])
     assert "<form" not in page_of(hub, said["invitation"])

@@ -56,6 +56,7 @@ MIXABLE = {
     "bda0c91": Release("0.4.0", 5, 9),
     "7d08af8": Release("0.5.0", 6, 9),
     "fbd323d": Release("0.6.0", 7, 10),
+    "03be83a": Release("0.7.0", 8, 10),
 }
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
