@@ -39,12 +39,12 @@ def types(session: nox.Session) -> None:
 
 @nox.session
 def release(session: nox.Session) -> None:
-    """All that .ci/run leaves out, in stages that resume. As root; `-- --help` has the options."""
+    """The gate of a release, or the named stages. As root; `-- --help` has the options."""
     check = ("-m", "tests.release_check.run", *session.posargs)
     # Installing takes minutes, and would replace nefia under a check that is running.
     session.run(sys.executable, *check, "--preflight", external=True, log=False)
     options = {argument.partition("=")[0] for argument in session.posargs}
-    if options & {"-h", "--help", "--list", "--table", "--export", "--import"}:
+    if options & {"-h", "--help", "--list", "--table", "--json"}:
         return
     install(session, "release")
     session.run_install("scripts/setup-system", external=True)

@@ -1,4 +1,4 @@
-# The landing check for every change, and the release check when it is started by hand.
+# The landing check for every change, and the long checks each week, with that day's seeds.
 # docs/design/testing.md describes both.
 name: checks
 
@@ -6,7 +6,13 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 1 * * 6"
   workflow_dispatch:
+    inputs:
+      stages:
+        description: A stage, a group, gate or long
+        default: long
 
 permissions:
   contents: read
@@ -25,20 +31,24 @@ jobs:
         run: sudo .ci/run
 
   stages:
-    if: github.event_name == 'workflow_dispatch'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     outputs:
       names: ${{ steps.list.outputs.names }}
+      seeds: ${{ steps.list.outputs.seeds }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: List the stages of the release check
+      - name: List the stages, and choose their seeds
         id: list
+        env:
+          STAGES: ${{ inputs.stages || 'long' }}
         run: |
           scripts/setup
-          names=$(.venv/bin/python -m tests.release_check.stages)
+          names=$(.venv/bin/python -m tests.release_check.run --json "$STAGES")
           echo "names=$names" >>"$GITHUB_OUTPUT"
+          if [ "$STAGES" != gate ]; then echo "seeds=--seeds=$(date -I)" >>"$GITHUB_OUTPUT"; fi
 
   stage:
     needs: stages
@@ -65,14 +75,15 @@ jobs:
       - name: Run the stage as root
         env:
           STAGE: ${{ matrix.stage }}
+          SEEDS: ${{ needs.stages.outputs.seeds }}
         run: |
           scripts/setup
           sudo apt-get update -qq
-          sudo env "PATH=$PATH" .venv/bin/nox -s release -- --jobs 1 "$STAGE"
+          sudo env "PATH=$PATH" .venv/bin/nox -s release -- --jobs 1 ${SEEDS:+"$SEEDS"} "$STAGE"
       - name: Keep the logs
         if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.stage }}
+          name: logs-${{ strategy.job-index }}
           path: .nox/release-check/
           include-hidden-files: true

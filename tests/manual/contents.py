@@ -1,7 +1,4 @@
-"""Lists all pages of the manual.
-
-A stage of the release check that imports this module is outdated by an edit of any page.
-"""
+"""Lists all pages of the manual."""
 
 from tests import ROOT
 

@@ -32,6 +32,8 @@ WITH_OTHER_NAMES = {
     "docs/reference/admin-api.md",  # generated from the source
     "docs/start/from-keepalived.md",
     "docs/design/testing.md",
+    "docs/design/stages.md",
+    "docs/design/simulation.md",
     "docs/reference/metrics.md",  # tests/daemon/http/ compares its metrics with the real ones
 }
 FOREIGN_NAMES = {

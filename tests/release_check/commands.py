@@ -16,7 +16,7 @@ from typing import TextIO
 
 from tests.release_check import not_tested
 from tests.release_check.needs import environment
-from tests.release_check.record import FAILED, NOT_RUN, PASSED
+from tests.release_check.results import FAILED, NOT_RUN, PASSED
 
 CLEAN_UP_SECONDS = 60
 """An interrupted command has this long to end its daemons and containers."""
@@ -28,6 +28,11 @@ class Interrupted(Exception):
     """The check was interrupted, and has ended the command."""
 
 
+def spelled_out(command: list[str], python: str) -> list[str]:
+    """A command begins with the path of a script, or with a module that `python` has to run."""
+    return command if "/" in command[0] else [python, "-m", *command]
+
+
 def run_all(
     commands: Sequence[list[str]], checkout: Path, log: Path, minutes: float, interrupted: Event
 ) -> tuple[str, str]:
@@ -35,23 +40,26 @@ def run_all(
     deadline = time.monotonic() + minutes * 60
     failures, lacks = [], []
     with log.open("w") as output, log.open(errors="replace") as written:
-        for module, *arguments in commands:
-            print(f"$ python -m {module} {shlex.join(arguments)}", file=output, flush=True)
+        for command in commands:
+            program = command[0]
+            print(f"$ {shlex.join(spelled_out(command, 'python'))}", file=output, flush=True)
             written.read()
             try:
-                status = _run([module, *arguments], checkout, output, deadline, interrupted)
+                status = _run(command, checkout, output, deadline, interrupted)
             except TimeoutError:
-                failures.append(f"{module} was stopped at the limit of {minutes:g} minutes")
+                failures.append(f"{program} was stopped at the limit of {minutes:g} minutes")
                 break
             except Interrupted:
                 lacks.append("interrupted")
                 break
             lines = written.read().strip().splitlines() or ["no output"]
             notices = [line for line in lines if line.startswith(not_tested.PREFIX)]
-            if status == not_tested.STATUS and notices:
+            # .ci/run succeeds although it has skipped tests, and says so in its last line.
+            has_skipped = status == 0 and lines[-1] in notices
+            if has_skipped or (status == not_tested.STATUS and notices):
                 lacks.append(notices[-1].removeprefix(not_tested.PREFIX))
             elif status:
-                failures.append(f"{module} exited with {status}: {lines[-1][:MAX_REASON]}")
+                failures.append(f"{program} exited with {status}: {lines[-1][:MAX_REASON]}")
     return FAILED if failures else NOT_RUN if lacks else PASSED, "; ".join(failures + lacks)
 
 
@@ -60,7 +68,7 @@ def _run(
 ) -> int:
     """Return the exit status, or raise TimeoutError or Interrupted. Its process group is ended."""
     with subprocess.Popen(
-        [sys.executable, "-m", *command],
+        spelled_out(command, sys.executable),
         cwd=checkout,
         env=environment(),
         stdin=subprocess.DEVNULL,

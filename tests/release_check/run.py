@@ -1,118 +1,102 @@
-"""Run the stages that have not yet passed on this source tree, and print the table of all.
+"""Run the gate of a release, or the named stages, and print their results.
 
-The exit status is 0 only if each chosen stage has passed on this tree, in the form asked for or a
-longer one. The results, the table and the logs are kept in .nox/release-check/.
+The exit status is 0 only if each of them has passed. The results and the logs are kept in
+.nox/release-check/, in a directory for each version of nefia.
 """
 
 from __future__ import annotations
 
 import argparse
 import fcntl
+import json
 import shlex
 import signal
 import sys
 import threading
 import time
+import zlib
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
 
+import nefia
 from tests import ROOT
-from tests.release_check.archive import export_results, import_results
-from tests.release_check.commands import run_all
+from tests.release_check import results
+from tests.release_check.commands import run_all, spelled_out
 from tests.release_check.needs import first_unmet
-from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record
-from tests.release_check.source_tree import SourceTree
+from tests.release_check.results import NOT_RUN, PASSED, Result
+from tests.release_check.selection import named
 from tests.release_check.stage import FULL, LIMIT_MINUTES, NORMAL, SHORT, Stage
 from tests.release_check.stages import STAGES
 
-DIRECTORY = Path(".nox/release-check")
+DIRECTORY = Path(".nox/release-check", nefia.__version__)
+RESULTS = DIRECTORY / "results.txt"
+DEFAULT_JOBS = 3
+"""Most stages mainly wait. On two cores, more can starve their daemons until a lease runs out."""
 
 
-def first_seed(tree: SourceTree) -> int:
-    """Each product gets fresh seeds. No second attempt or edit of a test escapes a failed one."""
-    return int(tree.product[:7], 16)
-
-
-def state_for(stage: Stage, tree: SourceTree) -> object:
-    """Return a value that differs after any edit that bears on the stage."""
-    return tree.id_for(stage), tree.modification_times(stage)
+def first_seed(text: str) -> int:
+    """Similar texts, such as two dates, get seeds that are far apart."""
+    return zlib.crc32(text.encode()) >> 4
 
 
 def report(stage: Stage, message: str) -> None:
-    print(f"{time.strftime('%H:%M')} {stage.name}: {message}", flush=True)
+    print(f"{time.strftime('%H:%M')} {stage}: {message}", flush=True)
 
 
 class Runner:
     """Runs stages in threads, and records their results, even if they are interrupted."""
 
-    def __init__(self, record: Record, checkout: Path) -> None:
-        self._record = record
+    def __init__(self, checkout: Path, seed: int) -> None:
         self._checkout = checkout
-        self._product = record.tree.product
-        self.product_has_changed = False
-        """Then no more stages start, since the packages that nox installed may be stale."""
+        self._seed = seed
         self._interrupted = threading.Event()
-        self._recording = threading.Lock()
         self._installing = threading.Lock()  # apt refuses to run twice.
 
-    def run(self, stages: Sequence[Stage], form: str, jobs: int) -> None:
+    def run(self, stages: Sequence[Stage], jobs: int) -> None:
         """Start the stages in order, up to `jobs` at a time unless one must be alone."""
         with suppress(KeyboardInterrupt):
             for alone, group in groupby(stages, key=lambda stage: stage.alone):
-                self._side_by_side(list(group), form, 1 if alone else jobs)
-        self._record.tree = SourceTree(self._checkout)
+                self._side_by_side(list(group), 1 if alone else jobs)
 
-    def _side_by_side(self, stages: Sequence[Stage], form: str, jobs: int) -> None:
+    def _side_by_side(self, stages: Sequence[Stage], jobs: int) -> None:
         with ThreadPoolExecutor(jobs) as pool:
             try:
-                runs = [pool.submit(self._run, each, each.form(form), jobs) for each in stages]
+                runs = [pool.submit(self._run, stage, jobs) for stage in stages]
                 for run in as_completed(runs):
                     run.result()
             except BaseException:
                 self._interrupted.set()
                 raise
 
-    def _run(self, stage: Stage, form: str, jobs: int) -> None:
-        if self._interrupted.is_set() or self.product_has_changed:
+    def _run(self, stage: Stage, jobs: int) -> None:
+        if self._interrupted.is_set():
             return
-        with self._recording:
-            tree = self._record.tree = SourceTree(self._checkout)
-            if tree.product != self._product:
-                self.product_has_changed = True
-                return
-            before = state_for(stage, tree)
-            number = self._record.begin(stage, form)
-            log = DIRECTORY / self._record.results[number].log
+        commit = results.commit_of(self._checkout)
+        began = time.monotonic()
+        outcome, reason = self._attempt(stage, jobs)
+        minutes = f"{(time.monotonic() - began) / 60:.1f}"
+        results.append(self._checkout / RESULTS, Result(commit, str(stage), outcome, minutes))
+        report(stage, f"{outcome}. {reason}".strip())
+
+    def _attempt(self, stage: Stage, jobs: int) -> tuple[str, str]:
+        """Return the outcome, and its reason."""
+        with self._installing:
+            need = first_unmet(stage.needs)
+        if need:
+            return NOT_RUN, f"needs {need.name}"
+        log = DIRECTORY / f"{stage.name}-{time.strftime('%Y%m%dT%H%M%S')}.log"
         report(stage, f"see {log}")
-        began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
-        try:
-            with self._installing:
-                need = first_unmet(stage.needs)
-            if need:
-                reason = f"needs {need.name}"
-                return
-            commands = stage.commands(form, first_seed(tree))
-            minutes = LIMIT_MINUTES[form] * jobs
-            ended = run_all(
-                commands, self._checkout, self._checkout / log, minutes, self._interrupted
-            )
-            if ended[0] == PASSED and state_for(stage, SourceTree(self._checkout)) != before:
-                ended = NOT_RUN, "the source tree changed while it ran"
-            outcome, reason = ended
-        finally:
-            if outcome == FAILED:
-                reason = f"{reason} ({log.name})"
-            with self._recording:
-                self._record.end(number, outcome, reason, time.monotonic() - began)
-            report(stage, f"{outcome}. {reason}".strip())
+        commands = stage.commands(self._seed)
+        minutes = LIMIT_MINUTES[stage.form] * jobs
+        return run_all(commands, self._checkout, self._checkout / log, minutes, self._interrupted)
 
 
 @contextmanager
 def locked(checkout: Path) -> Iterator[None]:
-    with (checkout / DIRECTORY / "lock").open("w") as lock:
+    with (checkout / DIRECTORY.parent / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -120,36 +104,32 @@ def locked(checkout: Path) -> Iterator[None]:
         yield
 
 
-def named(name: str, stages: Sequence[Stage]) -> list[Stage]:
-    """Return the stage of this name, or the group: `mutants` means `mutants-1` and so on."""
-    return [stage for stage in stages if name in (stage.name, stage.name.partition("-")[0])]
-
-
 def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="nox -s release --", description=__doc__, allow_abbrev=False
     )
-    parser.add_argument("names", nargs="*", metavar="STAGE", help="or a group (default: all)")
-    forms, form = parser.add_mutually_exclusive_group(), {"dest": "form", "action": "store_const"}
+    parser.add_argument(
+        "names",
+        nargs="*",
+        metavar="STAGE",
+        help="or a group, or gate (the default), or long for all that the gate leaves out",
+    )
+    forms = parser.add_mutually_exclusive_group()
+    form = {"dest": "form", "action": "store_const"}
     forms.add_argument("--short", const=SHORT, help="only a sample of each stage", **form)
     forms.add_argument("--full", const=FULL, help="soaks of an hour, and more rounds", **form)
     modes = parser.add_mutually_exclusive_group()
-    modes.add_argument("--again", action="store_true", help="also the stages that have passed")
-    modes.add_argument("--table", action="store_true", help="only print the table")
+    modes.add_argument("--table", action="store_true", help="only print the results so far")
     modes.add_argument("--list", action="store_true", help="only print the commands and needs")
-    modes.add_argument(
-        "--export", type=Path, metavar="FILE", help="only write the results and logs to a ZIP file"
-    )
-    modes.add_argument(
-        "--import",
-        dest="imports",
-        action="append",
-        type=Path,
-        metavar="FILE",
-        help="only add what --export wrote to the results; may be repeated",
+    modes.add_argument("--json", action="store_true", help="only print the stages' names, as JSON")
+    parser.add_argument(
+        "--jobs", type=int, default=DEFAULT_JOBS, metavar="N", help="stages at a time (%(default)s)"
     )
     parser.add_argument(
-        "--jobs", type=int, default=2, metavar="N", help="stages at a time (default: 2)"
+        "--seeds",
+        default=nefia.__version__,
+        metavar="TEXT",
+        help="derive the seeds from this, such as a date, instead of nefia's version",
     )
     # nox passes this before it installs anything. It does all but run the stages.
     parser.add_argument("--preflight", action="store_true", help=argparse.SUPPRESS)
@@ -157,67 +137,67 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     options = parser.parse_intermixed_args(arguments)
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
-    if (options.export or options.imports) and (options.names or options.form != NORMAL):
-        parser.error("--export and --import take one file with all results, and no stage or form")
-    for name in options.names:
-        if not named(name, stages):
+    chosen = {}
+    for name in options.names or ["gate"]:
+        found = named(name, stages, options.form)
+        if not found:
             parser.error(f"no such stage: {name}; there are {', '.join(s.name for s in stages)}")
-    chosen = {stage.name: stage for name in options.names for stage in named(name, stages)}
-    options.stages = [*chosen.values()] or stages
+        chosen |= {str(stage): stage for stage in found}
+    options.stages = list(chosen.values())
     return options
 
 
-def describe(stage: Stage, form: str, seed: int) -> None:
+def describe(stage: Stage, seed: int) -> None:
     needs = ", ".join(dict.fromkeys(need.name for need in stage.needs))
-    print(f"{stage.name}, which needs {needs}" if needs else stage.name)
-    for command in stage.commands(form, seed):
-        print(f"    python -m {shlex.join(command)}")
+    print(f"{stage}, which needs {needs}" if needs else stage)
+    for command in stage.commands(seed):
+        print(f"    {shlex.join(spelled_out(command, 'python'))}")
+
+
+def sum_up(stages: Sequence[Stage], runs: Sequence[Result]) -> int:
+    """Print the stages' runs, and return the exit status.
+
+    A stage's last run counts. Its earlier runs are shown too, so that a repetition hides nothing.
+    """
+    rows = []
+    unpassed = []
+    for name in map(str, stages):
+        own = [run for run in runs if run.stage == name] or [Result("-", name, NOT_RUN, "-")]
+        rows += own
+        if own[-1].outcome != PASSED:
+            unpassed.append(name)
+    print(f"\n{results.table(rows)}\n")
+    print(f"{len(stages) - len(unpassed)} of {len(stages)} stages have passed.")
+    if unpassed:
+        print(f"To run the others: nox -s release -- {' '.join(unpassed)}")
+    return 1 if unpassed else 0
 
 
 def main(
     arguments: Sequence[str] | None = None, stages: Sequence[Stage] = STAGES, checkout: Path = ROOT
 ) -> int:
     options = parse(arguments, stages)
-    chosen, form = options.stages, options.form
-    (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
-    record = Record(checkout / DIRECTORY / "results.json", SourceTree(checkout))
-    if options.export:
-        if options.export.resolve().is_relative_to(checkout.resolve()):
-            sys.exit(
-                f"Nothing was exported: {options.export} is in the checkout, where a new file can "
-                "outdate all results. Choose a place outside it."
-            )
-        export_results(record, checkout / DIRECTORY, options.export)
-        return 0
-    if options.imports:
-        with locked(checkout):
-            for path in options.imports:
-                import_results(record, checkout / DIRECTORY, path, {each.name for each in stages})
+    seed = first_seed(options.seeds)
+    if options.json:
+        print(json.dumps([str(stage) for stage in options.stages]))
         return 0
     if options.list:
-        for stage in chosen:
-            describe(stage, form, first_seed(record.tree))
+        for stage in options.stages:
+            describe(stage, seed)
         return 0
-    runner = Runner(record, checkout)
-    if not options.table:
-        due = [stage for stage in chosen if options.again or not record.has_passed(stage, form)]
-        with locked(checkout):
-            if options.preflight:
-                return 0
-            if skipped := ", ".join(stage.name for stage in chosen if stage not in due):
-                print(f"Skipping what has passed on this tree, unless you add --again: {skipped}")
-            runner.run(due, form, options.jobs)
-    passed = [stage for stage in stages if record.has_passed(stage, form)]
-    summary = (
-        f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "
-        f"in the {form} form on product {record.tree.product}.\n{record.durations(stages)}\n"
-    )
-    (checkout / DIRECTORY / "table.md").write_text(summary)
-    print(f"\n{summary}", end="")
-    if runner.product_has_changed:
-        print("The check stopped early, because the product has changed. Start it again.")
-        return 1
-    return 0 if all(stage in passed for stage in chosen) else 1
+    earlier = results.read(checkout / RESULTS)
+    if options.table:
+        return sum_up(options.stages, earlier)
+
+    (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
+    began = time.monotonic()
+    with locked(checkout):
+        if options.preflight:
+            return 0
+        Runner(checkout, seed).run(options.stages, options.jobs)
+    status = sum_up(options.stages, results.read(checkout / RESULTS)[len(earlier) :])
+    print(f"This run took {(time.monotonic() - began) / 60:.1f} minutes.")
+    return status
 
 
 def interrupt_on_signals() -> None:

@@ -1,8 +1,6 @@
-"""The stages of the release check. docs/design/testing.md says what each one shows."""
+"""All stages, which docs/design/stages.md explains. `selection.GATE` names those of a release."""
 
 from __future__ import annotations
-
-import json
 
 from tests.kernel.session import SESSION
 from tests.release_check.needs import (
@@ -28,6 +26,7 @@ PLUGIN = "-p tests.release_check.plugin"
 PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
 SIMULATED = "release and not realtime"
 SIDE_BY_SIDE = "release and realtime and not alone and not trial"
+THOROUGH = "--hypothesis-profile thorough --hypothesis-seed $SEED"
 OTHER_PYTHON = "tests.release_check.other_python"
 SIMULATE = "tests.simulation.run --first $SEED --kind"
 
@@ -52,10 +51,9 @@ PATRONI_TOOLS = (
 )
 
 TESTS = (
+    Stage("landing", [".ci/run"], NETWORK, alone=True),
     Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK, alone=True),
-    *shards(
-        "tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{24|$N}}", SUITE
-    ),
+    *shards("tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{8|$N}}", SUITE),
     *shards(
         "tests",
         3,
@@ -65,7 +63,7 @@ TESTS = (
     Stage("tests-patroni", [f"pytest {PLUGIN} --quiet {PATRONI}"], NETWORK + PATRONI_TOOLS),
     Stage(
         "properties",
-        [f"pytest {PARALLEL} -m hypothesis --hypothesis-profile thorough {{--shard 1/20|}}"],
+        [f"pytest {PARALLEL} -m hypothesis {THOROUGH} {{--shard 1/20|}}"],
     ),
     *(
         Stage(
@@ -95,7 +93,6 @@ TESTS = (
     *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
     Stage("manual", ["tools.website"]),
 )
-"""These use every page, and all but `manual` use all test code."""
 
 
 def trial(
@@ -145,11 +142,12 @@ SSH = (debian("openssh-server", "sshd"), debian("openssh-client", "ssh"))
 BROWSER = (*NETWORK, debian("chromium"))
 DAEMONS = (
     trial(
-        "upgrades",
-        "test_upgrade.py test_upgrade_people.py test_upgrade_busy.py",
+        "upgrades-releases",
+        "test_upgrade.py test_upgrade_people.py",
         NETWORK + HISTORY + LEMONLDAP,
         sample=f"({RELEASES[-1]} and not replay) or people",
     ),
+    trial("upgrades-busy", "test_upgrade_busy.py", NETWORK + HISTORY),
     trial("failovers", "test_failovers.py", NETWORK),
     trial("addresses", "test_virtual_ips.py", NETWORK),
     trial("interruption", "test_running_job.py", NETWORK),
@@ -203,7 +201,10 @@ DEBIAN = (
     ),
     *(
         trial(f"docker-{name}", f"test_docker.py -k {name.replace('-', '_')}", DOCKER)
-        for name in ("life", "upgrade", "wg-easy", "harm", "nightly")
+        for name in ("life", "wg-easy", "harm", "nightly")
+    ),
+    trial(
+        "docker-upgrade", "test_docker.py -k upgrade", DOCKER, sample=f"upgrade and {RELEASES[-1]}"
     ),
     trial("migration", "test_from_wg_easy.py", COMPANY),
     trial("installer-python", "test_installer.py -k newest_python", COMPANY),
@@ -238,7 +239,7 @@ DEBIAN = (
     ),
     trial("machines-patching", scenarios("patching"), CONTAINERS + SSH),
     trial("firewalls", "test_firewalls.py", CONTAINERS, sample="ufw and not legacy"),
-    trial("guest", "test_good_guest.py", CONTAINERS + HISTORY, sample="fresh or 7d08af8"),
+    trial("guest", "test_good_guest.py", CONTAINERS + HISTORY, sample=RELEASES[-1]),
     trial("dns", "test_dns.py", DOCKER, sample="installed"),
     trial("fleet", "test_fleet.py", CONTAINERS),
     trial("socket", "test_worker_socket.py", CONTAINERS),
@@ -313,9 +314,12 @@ KERNEL = (
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 
-STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, *KERNEL, *ALONE, *TESTS)
-"""Fresh seeds come first, since a bug that they find outdates everything. The correction of any
-trial outdates `TESTS`."""
+BOOT_TESTS = (
+    "tests/kernel/test_module.py",
+    "tests/guard/test_kernel_lease.py",
+    f"{CONNECTIONS}::test_translated_connections_survive_a_switchover_after_nat_is_turned_off",
+)
+BOOT = Stage("boot", [f"tests.kernel {PLUGIN} {' '.join(BOOT_TESTS)}"], GUEST)
+"""The gate's sample of `KERNEL`, in one boot of the guest."""
 
-if __name__ == "__main__":  # The workflow makes a job of each name.
-    print(json.dumps([stage.name for stage in STAGES]))
+STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, BOOT, *KERNEL, *ALONE, *TESTS)

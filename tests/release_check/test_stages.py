@@ -14,20 +14,20 @@ from tests import ROOT
 from tests.end_to_end import failover_mutants
 from tests.kernel.session import SESSION
 from tests.lab.patched import planted
-from tests.release_check.run import named
-from tests.release_check.source_tree import SourceTree
-from tests.release_check.stage import FORMS, FULL, NORMAL, SHORT
-from tests.release_check.stages import CONNECTIONS, KERNEL, ONLY_ON_THE_HOST, STAGES
+from tests.release_check.selection import GATE, named
+from tests.release_check.stage import FORMS, FULL, SHORT
+from tests.release_check.stages import KERNEL, ONLY_ON_THE_HOST, STAGES
+from tests.releases import RELEASES
 from tests.simulation.run import SIMULATORS
 
 pytestmark = pytest.mark.slow
 
-COMMANDS = [command for stage in STAGES for command in stage.commands(NORMAL)]
+COMMANDS = [command for stage in STAGES for command in stage.commands()]
 
 
-def column(heading, number):
-    """Return the names in one column of a table in docs/design/testing.md."""
-    table = (ROOT / "docs/design/testing.md").read_text().partition(heading)[2].partition("\n\n")[0]
+def column(page, heading, number):
+    """Return the names in one column of a table in docs/design/."""
+    table = (ROOT / "docs/design" / page).read_text().partition(heading)[2].partition("\n\n")[0]
     cells = [line.split("|")[number] for line in table.splitlines()[2:]]
     return set(re.findall(r"`([^`]+)`", " ".join(cells)))
 
@@ -52,9 +52,9 @@ def selected(tests, command):
 def test_each_stage_has_commands_that_exist(form):
     for stage in STAGES:
         assert named(stage.name, STAGES) == [stage]
-        assert stage.commands(form), stage.name
-        for module, *arguments in stage.commands(form):
-            assert find_spec(module), module
+        assert stage.in_form(form).commands(), stage.name
+        for program, *arguments in stage.in_form(form).commands():
+            assert (ROOT / program).is_file() or find_spec(program), program
             assert not re.search(r"[{|}$]", " ".join(arguments)), arguments
             paths = [each.partition("::")[0] for each in arguments if each.startswith("tests/")]
             assert [path for path in paths if not (ROOT / path).exists()] == []
@@ -66,29 +66,30 @@ def test_each_trial_has_a_stage():
     assert [file for file in files if not file.startswith(tuple(named))] == []
 
 
-@pytest.mark.release
-def test_a_stage_depends_on_the_pages_and_the_test_code_that_it_uses():
-    usage = SourceTree(ROOT).usage
-    used = {stage.name: usage.of(stage) for stage in STAGES}
-    assert "docs/start/first-hub.md" in used["setup"]
-    assert "docs/operate/restore.md" in used["machines-members"]
-    assert "docs/start/step-by-step.md" in used["package-bookworm"]
-    assert "tests/trials/paths/programs.py" in used["paths-broken"]
-    assert "tests/simulation/core_simulator.py" in used["seeds-core"]
-    assert {"tests/guard/test_kill_timer.py", "tests/conftest.py"} <= used["i386"]
-    assert "tests/guard/plan_runner.py" in used["kernel-guard"]
-    assert "tests/end_to_end/conftest.py" in used["kernel-copies"]
-    assert CONNECTIONS in used["kernel-copies"] - used["kernel-guard"]
-    assert "docs/design/testing.md" in used["manual"] & used["tests-1"]
-    for name in ("setup", "package-bookworm", "oracle", "docker-life", "fleet", "kernel-guard"):
-        assert not used[name] & {"docs/design/testing.md", "tests/trials/test_soak.py"}, name
+def test_the_gate_and_the_long_checks_have_each_whole_stage_once():
+    gate = named("gate", STAGES)
+    assert [str(stage) for stage in gate] == list(GATE)
+    whole = [stage for stage in (*gate, *named("long", STAGES)) if stage.form != SHORT]
+    assert sorted(whole, key=str) == sorted(STAGES, key=str)
 
 
-def test_the_workflow_gets_the_name_of_each_stage():
-    module = "tests.release_check.stages"
-    assert f"python -m {module}" in (ROOT / ".github/workflows/checks.yaml").read_text()
-    listed = subprocess.check_output([sys.executable, "-m", module], cwd=ROOT)
-    assert json.loads(listed) == [stage.name for stage in STAGES]
+def test_the_gate_keeps_the_stages_that_have_found_most_bugs():
+    on_daemons = {"tests-1", "tests-2", "tests-3", "tests-alone"}
+    assert {"landing", "oracle", "seeds-jobs", "upgrades-busy", *on_daemons} <= set(GATE)
+
+
+@pytest.mark.parametrize("name", ["docker-upgrade:short", "guest:short"])
+def test_the_gate_upgrades_from_the_last_release(name):
+    [stage] = named(name, STAGES)
+    [command] = stage.commands()
+    assert RELEASES[-1] in command[-1]
+
+
+def test_the_workflow_gets_the_name_of_each_long_check():
+    command = ["-m", "tests.release_check.run", "--json"]
+    assert " ".join(command) in (ROOT / ".github/workflows/checks.yaml").read_text()
+    listed = subprocess.check_output([sys.executable, *command, "long"], cwd=ROOT)
+    assert json.loads(listed) == [stage.name for stage in STAGES if stage.name not in GATE]
 
 
 @pytest.mark.release
@@ -96,10 +97,10 @@ def test_each_trial_runs_once_and_each_sample_is_of_its_stage():
     trials = collected(["tests/trials"])
     staged = []
     for stage in STAGES:
-        [whole, *_] = stage.commands(FULL)
+        [whole, *_] = stage.in_form(FULL).commands()
         if "--form" in whole and "trixie" not in whole:
             tests = selected(trials, whole)
-            assert set() < selected(trials, *stage.commands(SHORT)) <= tests, stage.name
+            assert set() < selected(trials, *stage.in_form(SHORT).commands()) <= tests, stage.name
             staged += tests
     assert sorted(staged) == sorted(trials)
 
@@ -109,7 +110,8 @@ def test_each_test_of_the_guest_runs_once_and_each_sample_is_of_its_stage():
     staged = [*collected([*SESSION, "-k", ONLY_ON_THE_HOST])]
     assert len(staged) == 2
     for stage in KERNEL:
-        [[_, *whole]], [[_, *sample]] = stage.commands(NORMAL), stage.commands(SHORT)
+        [[_, *whole]] = stage.commands()
+        [[_, *sample]] = stage.in_form(SHORT).commands()
         tests = collected(whole)
         assert collected(sample) < tests, stage.name
         staged += tests
@@ -128,7 +130,8 @@ def test_each_simulator_gets_fresh_seeds():
 
 def test_the_manual_has_each_stage_and_says_which_a_package_calls_for():
     groups = {stage.name.partition("-")[0] for stage in STAGES}
-    assert column("| stage | what it shows |", 1) == groups
-    assert [name for name in column("| a change to |", 2) if not named(name, STAGES)] == []
+    assert column("stages.md", "| stage | what it shows |", 1) == groups
+    nearest = column("testing.md", "| a change to |", 2)
+    assert [name for name in nearest if not named(name, STAGES)] == []
     packages = {f"{path.parent.name}/" for path in ROOT.glob("nefia/*/__init__.py")}
-    assert packages - column("| a change to |", 1) == set()
+    assert packages - column("testing.md", "| a change to |", 1) == set()

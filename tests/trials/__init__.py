@@ -1,1 +1,1 @@
-"""Long tests on real daemons. Each belongs to a stage of the release check."""
+"""Long tests on real daemons. Each belongs to a stage of `nox -s release`."""

@@ -25,6 +25,7 @@ from tests.lab.machines.docker import DockerMachine
 from tests.lab.procedures import VIRTUAL_IP, status_of
 from tests.lab.sniffer import Sniffer
 from tests.manual.pages import blocks, program, prose
+from tests.releases import RELEASES
 from tests.services.reactor.certificates import certified
 from tests.trials import containers as page
 from tests.trials import nightly_backup
@@ -262,7 +263,7 @@ def test_a_nightly_backup_is_missed_if_it_fails_and_restores_the_hub(
     assert (first.volume / "config/cluster-ca-key.pem").read_bytes() == ca_key
 
 
-@pytest.mark.parametrize("release", [HARMFUL_RELEASE, "fbd323d"], scope="module")
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(HARMFUL_RELEASE) :], scope="module")
 def test_an_upgrade_loses_no_connection(company: Company, old_image, image, timeouts):
     def upgrade(company: Company, leader: DockerMachine) -> None:
         load(image, *company.site.machines)

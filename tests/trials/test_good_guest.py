@@ -6,12 +6,15 @@ from tests import ROOT
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import MANUAL
 from tests.lab.site import Site
+from tests.releases import RELEASES
 from tests.releases.installed import export
 from tests.trials.good_guest import GuestHub, image_with_docker
 from tests.trials.host_record import Phase
 
+SINCE_0_5_0 = RELEASES[RELEASES.index("7d08af8") :]
 
-@pytest.mark.parametrize("release", [pytest.param(None, id="fresh"), "7d08af8", "fbd323d"])
+
+@pytest.mark.parametrize("release", [pytest.param(None, id="fresh"), *SINCE_0_5_0])
 def test_a_hubs_whole_life_leaves_its_hosts_as_they_were(debian, disks, release):
     """A `release` sets the hub up, and is then upgraded."""
     first = export(release, disks / release) if release else ROOT

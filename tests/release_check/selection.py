@@ -1,0 +1,65 @@
+"""Which stages a name stands for, and which of them are the gate of a release."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tests.release_check.stage import FORMS, NORMAL, Stage
+
+GATE = (
+    # These two need the whole machine.
+    "landing",
+    "tests-alone",
+    # The simulators and the tests on daemons have found most bugs. The longest start first.
+    "tests-1",
+    "oracle",
+    "tests-2",
+    "seeds-jobs",
+    "tests-3",
+    "interruption",
+    "connections",
+    "rest",
+    "queue",
+    # Upgrades, and what is shipped.
+    "upgrades-busy",
+    "package-bookworm",
+    "boot",
+    "setup",
+    "docker-upgrade:short",
+    "machines-patching",
+    "guest:short",
+    "units:short",
+    # Samples of the long checks.
+    "failovers:short",
+    "disks:short",
+    "properties",
+    "tests-simulated-1:short",
+    "tests-simulated-2:short",
+    "python-3.14:short",
+    "seeds-core:short",
+    "seeds-daemon:short",
+    "seeds-provisioning:short",
+    "seeds-hostile:short",
+    "fuzz:short",
+    "manual",
+)
+"""A release must pass these once. Together they have to fit into 90 minutes on two cores."""
+
+
+def named(name: str, stages: Sequence[Stage], form: str = NORMAL) -> list[Stage]:
+    """Return the stages that `name` stands for, which are none if it is unknown.
+
+    `mutants` means `mutants-1` and so on, and `failovers:short` the short form whatever `form` is.
+    `gate` means the gate, and `long` every stage that the gate leaves out or shortens.
+    """
+    if ":" in name:
+        name, _, form = name.partition(":")
+        if form not in FORMS:
+            return []
+    if name == "gate":
+        return [stage for each in GATE for stage in named(each, stages, form)]
+    if name == "long":
+        chosen = [stage for stage in stages if stage.name not in GATE]
+    else:
+        chosen = [stage for stage in stages if f"{stage.name}-".startswith(f"{name}-")]
+    return [stage.in_form(form) for stage in chosen]
