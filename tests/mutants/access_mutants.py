@@ -158,7 +158,7 @@ ACCESS_MUTANTS = (
     _restore(
         "races with a change",
         "nefia/admin/actions/context.py",
-        "isinstance(command, _MAY_TAKE_RIGHTS)",
+        "command.may_take_rights",
         "False",
         "no_change_comes_between_the_check_and_the_last_step",
     ),

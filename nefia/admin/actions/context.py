@@ -18,41 +18,13 @@ from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn
 from nefia.node.node import Node
-from nefia.state.commands import (
-    AddTunnelPeer,
-    AllowAccess,
-    AssignDevice,
-    ChangePeerByGrant,
-    ChangePerson,
-    Command,
-    MovePerson,
-    RenewDevices,
-    RevokeAccess,
-    SetAccess,
-    StartLifetimes,
-    VouchForPerson,
-)
+from nefia.state.commands import Command
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, unless_refused
 
 READS_PER_ROUND = 4
 """The most reads that are answered in one round of the event loop, for all clients together. A page
 of a list takes some milliseconds, and heartbeats must get through in between."""
-_MAY_TAKE_RIGHTS = (
-    AddTunnelPeer,
-    AllowAccess,
-    RevokeAccess,
-    SetAccess,
-    ChangePeerByGrant,
-    RenewDevices,
-    ChangePerson,
-    VouchForPerson,
-    AssignDevice,
-    StartLifetimes,
-    MovePerson,
-)
-"""The commands that can take access away from a person or a device. A restore checks which access
-it would give back, so these commands must not come between that check and its last step."""
 
 _log = structlog.get_logger()
 
@@ -69,7 +41,7 @@ class Context:
 
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
-        async with self.changing_rights if isinstance(command, _MAY_TAKE_RIGHTS) else nullcontext():
+        async with self.changing_rights if command.may_take_rights else nullcontext():
             return unless_refused(await self.node.replica.change(command, request_id, caller_key()))
 
     async def machine(self, request: Read[Any]) -> Machine:

@@ -13,6 +13,7 @@ class SetTunnelDns(Command, frozen=True, tag=84):
 
     action = "tunnel_dns"
     level = 8
+    may_take_rights = False
 
     service: str
     dns: TunnelDns | None

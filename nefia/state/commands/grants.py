@@ -26,6 +26,7 @@ class AddGrant(Command, frozen=True, tag=90):
 
     action = "add_grant"
     level = 4
+    may_take_rights = False
 
     grant: Grant
     valid_ms: int
@@ -43,6 +44,7 @@ class RevokeGrants(Command, frozen=True, tag=91):
 
     action = "revoke_grants"
     level = 4
+    may_take_rights = False
 
     who: str
     """For links and sign-ins, an id, a person or a name. "" means all of them."""
@@ -66,6 +68,7 @@ class AddPeerByGrant(Command, frozen=True, tag=92):
 
     action = "add_peer_by_grant"
     level = 4
+    may_take_rights = False
 
     by: str
     addition: AddTunnelPeerV4
@@ -88,6 +91,7 @@ class ChangePeerByGrant(Command, frozen=True, tag=93):
 
     action = "change_peer_by_grant"
     level = 4
+    may_take_rights = True
 
     by: str
     change: PeerChange
@@ -110,6 +114,7 @@ class RenewDevices(Command, frozen=True, tag=94):
 
     action = "renew_devices"
     level = 4
+    may_take_rights = True
 
     by: str
     public_keys: tuple[str, ...]

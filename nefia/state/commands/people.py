@@ -22,6 +22,7 @@ class ChangePerson(Command, frozen=True, tag=100):
 
     action = "change_person"
     level = 5
+    may_take_rights = True
     may_differ = frozenset({"name"})
 
     identity: Identity
@@ -55,6 +56,7 @@ class VouchForPerson(Command, frozen=True, tag=101):
 
     action = "vouch_for_person"
     level = 5
+    may_take_rights = True
 
     identity: Identity
     name: str
@@ -77,6 +79,7 @@ class AssignDevice(Command, frozen=True, tag=102):
 
     action = "assign_device"
     level = 5
+    may_take_rights = True
     may_differ = frozenset({"copies_nothing"})
 
     service: str

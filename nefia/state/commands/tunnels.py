@@ -43,6 +43,7 @@ class AddTunnelPeer(Command, frozen=True, tag=30):
 
     action = "tunnel_add"
     level = 2
+    may_take_rights = True
     may_differ = frozenset({"networks", "reserved"})
 
     service: str
@@ -74,6 +75,7 @@ class RemoveTunnelPeer(Command, frozen=True, tag=31):
 
     action = "tunnel_remove"
     level = 2
+    may_take_rights = False
     may_differ = frozenset({"name", "allowed_ips"})
 
     service: str
@@ -90,6 +92,7 @@ class RestoreTunnelPeers(Command, frozen=True, tag=32):
 
     action = "restore_tunnel_peers"
     level = 2
+    may_take_rights = False
     may_differ = frozenset({"peers"})
 
     restore_id: str
@@ -136,6 +139,7 @@ class SetKeyDisabled(Command, frozen=True, tag=36):
 
     action = "tunnel_disable"
     level = 3
+    may_take_rights = False
 
     public_key: str
     is_disabled: bool
@@ -149,6 +153,7 @@ class RecordSightings(Command, frozen=True, tag=37):
 
     action = "record_sightings"
     level = 3
+    may_take_rights = False
     may_differ = frozenset({"sightings"})
 
     sightings: tuple[PeerSighting, ...]
@@ -174,6 +179,7 @@ class RecordFiles(Command, frozen=True, tag=130):
 
     action = "record_files"
     level = 5
+    may_take_rights = False
     may_differ = frozenset({"files"})
 
     files: tuple[IssuedFile, ...]
@@ -275,6 +281,7 @@ class RestoreRecords(Command, frozen=True, tag=75):
 
     action = "restore_records"
     level = 5
+    may_take_rights = False
     may_differ = frozenset({"encoded"})
 
     restore_id: str
@@ -317,6 +324,7 @@ class RotateTunnelKey(Command, frozen=True, tag=73):
 
     action = "tunnel_rotate"
     level = 4
+    may_take_rights = False
     may_differ = frozenset({"old_key", "sealed_key", "in_file"})
 
     service: str
@@ -341,6 +349,7 @@ class SetTunnelDefaults(Command, frozen=True, tag=74):
 
     action = "tunnel_defaults"
     level = 4
+    may_take_rights = False
 
     service: str
     client: ClientSettings = ClientSettings()
@@ -359,6 +368,7 @@ class AllowAccess(Command, frozen=True, tag=80):
 
     action = "tunnel_access_allow"
     level = 4
+    may_take_rights = True
 
     service: str
     group: str = ""
@@ -380,6 +390,7 @@ class RevokeAccess(Command, frozen=True, tag=81):
 
     action = "tunnel_access_revoke"
     level = 4
+    may_take_rights = True
 
     service: str
     group: str
@@ -396,6 +407,7 @@ class EndAccess(Command, frozen=True, tag=82):
 
     action = "tunnel_access_off"
     level = 4
+    may_take_rights = False
 
     service: str
 
@@ -408,6 +420,7 @@ class SetAccess(Command, frozen=True, tag=83):
 
     action = "tunnel_access_set"
     level = 8
+    may_take_rights = True
     may_differ = frozenset({"policy", "replaces"})
 
     service: str
