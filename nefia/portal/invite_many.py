@@ -18,12 +18,13 @@ async def invite_many(visit: Visit) -> Response:
     known = await visit.site.ask(PortalGroups(visit.secret))
     with words.mistakes() as wrong:
         if step := visit.form["step"]:
-            guests, ignored = guest_list.read(visit.form["list"])
-            guests = [evolve(each, group=each.group or visit.form["group"]) for each in guests]
+            listed = guest_list.read(visit.form["list"])
+            group = visit.form["group"]
+            guests = [evolve(each, group=each.group or group) for each in listed.guests]
             visit.expires()  # A wrong day is shown before the preview.
             if step == "invite":
                 return await _invite(visit, guests)
-            return visit.seeded_page("guests", {}, guests=guests, ignored=ignored, known=known)
+            return visit.seeded_page("guests", {}, guests=guests, listed=listed, known=known)
     return visit.page(
         "invite_many",
         wrong=wrong,

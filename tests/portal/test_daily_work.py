@@ -200,6 +200,18 @@ async def test_a_pasted_list_is_previewed_and_invited_once_despite_a_lost_answer
     assert (await web.office.ask("person_show", who="Tom Roe"))["person"]["group"] == "guests"
 
 
+async def test_somebody_who_has_left_gets_no_link(web):
+    admin = await web.admin()
+    pasted = "displayName,accountEnabled\nZoe Roe,True\n<b>Tom</b>,False"
+    preview = await admin.press(await admin.open("/invitations/many"), "Preview", list=pasted)
+    assert preview.rows == ["Zoe Roe"]
+    assert "Line 3: <b>Tom</b> (accountEnabled: False)" in preview.text
+
+    await admin.press(preview, "Create links")
+    invitations = (await web.office.tunnel("invitations"))["invitations"]
+    assert [each["name"] for each in invitations] == ["Zoe-Roe"]
+
+
 async def test_a_download_is_an_uncached_attachment_that_the_daemon_never_sees(web):
     routes = [f"2001:1db8:{0x1000 + n:x}:aaaa:bbbb:cccc:dddd:eeee/128" for n in range(1000)]
     browser, form = await web.invited(client={"routes": routes})

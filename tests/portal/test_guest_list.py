@@ -11,7 +11,7 @@ import pytest
 from attrs import evolve
 
 from nefia.portal.downloads import offer_table
-from nefia.portal.guest_list import MAX_GUESTS, SEPARATORS, Guest, read
+from nefia.portal.guest_list import MAX_GUESTS, SEPARATORS, Guest, GuestList, LeftOut, read
 from nefia.portal.words import Invalid
 from nefia.state.tunnels import validation
 
@@ -29,19 +29,84 @@ ZOE = Guest("zoe@example.com", "Zoë Roe", "Zoe@example.com", "sales")
     ],
 )
 def test_a_header_says_what_each_column_is(text, ignored):
-    assert read(text) == ([ZOE], ignored)
+    assert read(text) == GuestList([ZOE], ignored, left_out=[])
 
 
 def test_the_export_of_google_workspace_is_read():
     headings = "First Name [Required],Last Name [Required],Email Address [Required]"
-    ignored = ["Password [Required]", "Status [READ ONLY]", "New Primary Email [UPLOAD ONLY]"]
-    text = f"{headings},{','.join(ignored)}\nZoë,Roe,Zoe@example.com,****,Active,\n"
-    assert read(text) == ([evolve(ZOE, group="")], ignored)
+    others = "Password [Required],Status [READ ONLY],New Primary Email [UPLOAD ONLY]"
+    rows = "Zoë,Roe,Zoe@example.com,****,Active,\nTom,Poe,tom@example.com,****,Suspended,\n"
+    listed = read(f"{headings},{others}\n{rows}")
+    assert listed.guests == [evolve(ZOE, group="")]
+    assert listed.ignored == ["Password [Required]", "New Primary Email [UPLOAD ONLY]"]
+    assert listed.left_out == [LeftOut(3, "Tom Poe", "Status [READ ONLY]: Suspended")]
+
+
+@pytest.mark.parametrize(
+    ("heading", "present", "former"),
+    [
+        ("accountEnabled", "True", "False"),
+        ("Enabled", "TRUE", "FALSCH"),
+        ("Status", "ACTIVE", "DEPROVISIONED"),
+        ("Status", "", "Archived"),
+        ("Block credential", "False", "True"),
+        ("suspended", "no", "yes"),
+    ],
+)
+def test_former_staff_are_left_out(heading, present, former):
+    listed = read(f"Email,{heading}\na@b.test,{present}\nc@b.test,{former}")
+    assert [each.email for each in listed.guests] == ["a@b.test"]
+    assert listed.left_out == [LeftOut(3, "c@b.test", f"{heading}: {former}")]
+
+
+def test_a_row_that_is_left_out_is_neither_checked_nor_counted():
+    rows = "".join(f"Person {n},,Active\nPerson {n},#N/A,Suspended\n" for n in range(MAX_GUESTS))
+    listed = read(f"Name,Email,Status\n{rows}")
+    assert len(listed.guests) == len(listed.left_out) == MAX_GUESTS
+
+
+@pytest.mark.parametrize(
+    ("text", "full_name"),
+    [
+        ("Name,Surname\nAnn,Roe", "Ann Roe"),
+        ("Name,Surname\nAnn Roe,Roe", "Ann Roe"),
+        ('Name,Surname\n"Roe, Ann",Roe', "Roe, Ann"),
+        ("Name,Surname\nLeena,Lee", "Leena Lee"),
+        ("First name,Name\nAnn,Annan", "Ann Annan"),
+        ("First name,Name\nAnn,Ann Roe", "Ann Roe"),
+        ("Name,First name,Last name\nAnn,Ann,Roe", "Ann Roe"),
+        ("Name,First name,Last name\nDr Ann Roe,Ann,Roe", "Dr Ann Roe"),
+        ("Name,First name,Last name\nAnn,Ann,", "Ann"),
+    ],
+)
+def test_no_half_of_a_name_is_lost(text, full_name):
+    [guest] = read(text).guests
+    assert guest.full_name == full_name
+
+
+def test_two_people_with_one_first_name_get_a_device_each():
+    guests = read("Name,Surname\nAnn,Roe\nAnn,Poe").guests
+    assert [each.name for each in guests] == ["Ann-Roe", "Ann-Poe"]
+
+
+@pytest.mark.parametrize(
+    ("headings", "email", "ignored"),
+    [
+        ("User principal name,Note", "first@b.test", "Note"),
+        ("Primary Email,Note", "first@b.test", "Note"),
+        ("userPrincipalName,Primary Email", "second@b.test", "userPrincipalName"),
+        ("userPrincipalName,mail", "second@b.test", "userPrincipalName"),
+    ],
+)
+def test_the_best_column_of_addresses_is_taken(headings, email, ignored):
+    listed = read(f"{headings}\nfirst@b.test,second@b.test")
+    assert [each.email for each in listed.guests] == [email]
+    assert listed.ignored == [ignored]
 
 
 @pytest.mark.parametrize("row", ["Roe, Zoe", '"Roe, Zoe"'])
 def test_below_a_single_heading_a_comma_is_part_of_the_name(row):
-    assert read(f"Name\r\n{row}\r\n") == ([Guest("Roe-Zoe", "Roe, Zoe", "", "")], [])
+    assert read(f"Name\r\n{row}\r\n") == GuestList([Guest("Roe-Zoe", "Roe, Zoe", "", "")], [], [])
 
 
 def test_no_spreadsheet_finds_a_formula_in_the_links():
@@ -57,7 +122,7 @@ def test_no_spreadsheet_finds_a_formula_in_the_links():
 
 def test_a_single_column_needs_no_header():
     guests = [Guest("Tom-OHara", "Tom O'Hara", "", ""), Guest("a@b.test", "", "a@b.test", "")]
-    assert read("Tom O'Hara\t\n\na@b.test") == (guests, [])
+    assert read("Tom O'Hara\t\n\na@b.test") == GuestList(guests, [], [])
 
 
 @pytest.mark.parametrize(
@@ -73,7 +138,8 @@ def test_a_single_column_needs_no_header():
         ("Name\tGroup\n\tsales", "Line 2 has neither"),
         ('Name\n"Zoe\nTom', "Line 2 has a line break"),
         ("Name", "has 0"),
-        ("x\n" * (MAX_GUESTS + 1), "has 101"),
+        ("Name,Status\nZoe,Contractor", "Nobody in this list is active: line 2 has “Status: Contr"),
+        ("".join(f"x{n}\n" for n in range(MAX_GUESTS + 1)), "has 101"),
     ],
 )
 def test_what_would_need_a_guess_is_refused(text, cause):
@@ -88,10 +154,10 @@ def test_a_written_table_is_read_back_and_a_damaged_one_gives_only_valid_guests(
         writer = csv.writer(out := io.StringIO(), delimiter=random.choice(SEPARATORS))
         writer.writerows([("Group", "Name"), *(("g", name) for name in names)])
         text = out.getvalue()
-        assert [each.full_name for each in read(text)[0]] == names
+        assert [each.full_name for each in read(text).guests] == names
         at = random.randrange(len(text))
         try:
-            guests, _ = read(text[:at] + random.choice('\0\r\t",@\u2028') + text[at + 1 :])
+            guests = read(text[:at] + random.choice('\0\r\t",@\u2028') + text[at + 1 :]).guests
         except Invalid:
             continue
         for each in guests:
