@@ -82,4 +82,7 @@ ROLES_LEVEL = 8
 
 # Level 9, in 0.8.0: the key-value store, and expectations about all other groups.
 
+FINISHES_JOBS_LEVEL = 9
+"""A member can load a configuration with the key `finishes_jobs`."""
+
 NEWEST_LEVEL = 9

@@ -14,7 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.config.queue_worker import wraps_queue_worker
+from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
@@ -29,7 +29,7 @@ from nefia.config.schema.services import (
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation import portal, reactor, services, virtual_ips, wireguard
-from nefia.config.validation.findings import Check, services_of_kind
+from nefia.config.validation.findings import Check
 
 
 @frozen(kw_only=True)
@@ -127,14 +127,7 @@ def advice(config: Config) -> Iterator[str]:
     """Yield notes on settings that are valid but rarely intended."""
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
-    for _, service in services_of_kind(config, CommandConfig):
-        if wraps_queue_worker(service.run):
-            yield (
-                f"{service.name} runs nefia queue work through {service.run[0]}, so a stop also "
-                "sends SIGTERM to the tasks' commands, and one that then exits with 0 counts as "
-                "done. nefia also cannot interrupt its jobs when this node cannot serve. Begin run "
-                "with nefia itself, and put variables into env."
-            )
+    yield from undeclared_workers(config.services)
 
 
 def portal_hosts(config: Config) -> list[str]:

@@ -1,21 +1,24 @@
-"""Recognizes a service that runs `nefia queue work`, and works out how long stops may take.
+"""Works out how long the services' stops may take, and advises on the key `finishes_jobs`.
 
-Such a *worker* is configured as an ordinary `kind: command`. But it must report its last tasks to
-the cluster before it exits, so its stop gets extra time.
+A *worker* is a service whose planned stop waits for its jobs (`ServiceBase.is_worker`). A command
+that is `nefia queue work` is one without saying so.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import pairwise, takewhile
-from os.path import basename
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from typing import Protocol
 
 from nefia.base.text import format_duration
+from nefia.config.schema.keys import settings_of
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
+LONG_STOP_SECONDS = 30.0
+"""A longer `stop_timeout` suggests that the service is a worker."""
 
 
 class _Stoppable(Protocol):
@@ -29,7 +32,7 @@ def planned_stop_seconds(service: _Stoppable) -> float:
     A worker's tasks may use the whole `stop_timeout`. A task that ends in the last moment must
     still be acknowledged, or the next leader would repeat it.
     """
-    if launcher_of_worker(service):
+    if isinstance(service, ServiceBase) and service.is_worker:
         return service.stop_timeout + RETURN_SECONDS
     return service.stop_timeout
 
@@ -40,33 +43,42 @@ def describe_stops(services: Sequence[ServiceConfig]) -> str:
     parts = ", ".join(f"{name} {format_duration(each)}" for name, each in seconds.items())
     total = format_duration(sum(seconds.values()))
     text = f"The services' stops can hold up a switchover for {total} ({parts})."
-    if any(map(launcher_of_worker, services)):
+    if any(each.is_worker for each in services):
         text += " A failure that moves the services ends the wait for the workers' jobs."
     return text
 
 
-def is_queue_worker(argv: Sequence[str]) -> bool:
-    """Return whether `argv` runs the worker directly. A wrapper may not pass SIGTERM on."""
-    if ("queue", "work") not in pairwise(argv):
-        return False
-    return basename(argv[0]) == "nefia" or tuple(argv[1:3]) == ("-m", "nefia")
-
-
-def wraps_queue_worker(argv: Sequence[str]) -> bool:
-    """Return whether this runs the worker through another program, such as `env` or `sh -c`."""
-    return "nefia queue work" in " ".join(argv) and not is_queue_worker(argv)
+def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
+    """Yield a note for each service that may be a worker, and does not say so."""
+    for each in services:
+        if each.is_worker or "finishes_jobs" not in settings_of(type(each)):
+            continue
+        has_others = any(other.is_vital and other is not each for other in services)
+        if isinstance(each, CommandConfig) and "nefia queue work" in " ".join(each.run):
+            yield (
+                f"{each.name} runs nefia queue work through {each.run[0]}, so a stop also sends "
+                "SIGTERM to the tasks' commands, and one that then exits with 0 counts as done. "
+                "nefia also cannot interrupt its jobs when this node cannot serve. Begin run with "
+                "nefia itself; or let the wrapper exec it, and set finishes_jobs: true."
+            )
+        elif has_others and each.stop_timeout > LONG_STOP_SECONDS:
+            yield (
+                f"If another service fails, the stop of {each.name} can hold up its move for "
+                f"{format_duration(each.stop_timeout)}. If {each.name} only finishes its jobs in "
+                "that time, set finishes_jobs: true; a failure then ends the wait."
+            )
 
 
 def launcher_of_worker(service: object) -> str | None:
-    """Return the program by which a service runs the worker, or None for any other service."""
-    if isinstance(service, CommandConfig) and is_queue_worker(service.run):
+    """Return the program by which a service runs `nefia queue work`, or None if it does not."""
+    if isinstance(service, CommandConfig) and service.is_queue_worker:
         return service.run[0]
     return None
 
 
 def works_for_own_daemon(service: object) -> bool:
-    """Return whether a service runs the worker, and names no configuration file for it."""
-    if not (isinstance(service, CommandConfig) and is_queue_worker(service.run)):
+    """Return whether a service runs `nefia queue work`, and names no configuration file for it."""
+    if not (isinstance(service, CommandConfig) and service.is_queue_worker):
         return False
     own_words = takewhile(lambda word: word != "--", service.run)  # The rest is the task's command.
     has_option = any(word.partition("=")[0] == "--config" for word in own_words)

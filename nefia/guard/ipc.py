@@ -137,7 +137,7 @@ class Stop(_Message, frozen=True, tag="stop"):
 
 
 class Interrupt(_Message, frozen=True, tag="interrupt"):
-    """Make a queue worker stop its commands now, return their tasks, and exit.
+    """Make a worker give up its jobs and exit. It is killed if that takes long.
 
     It may come before or after the worker's `Stop`. There is no answer.
     """

@@ -227,7 +227,7 @@ class Lifecycles:
             self._stop(service, self._out.now + service.spec.stop_timeout, reason)
 
     def interrupt(self, name: str, reason: str) -> None:
-        """Stop a queue worker, and leave it only the time to return its tasks."""
+        """Stop a worker, and leave it only the time to return its tasks."""
         service = self._services.get(name)
         if service and service.needs_lease:
             self._stop(service, self._out.now + RETURN_SECONDS, reason)

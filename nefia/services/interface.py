@@ -134,7 +134,7 @@ class GuardedService(Service, Protocol):
 
 @runtime_checkable
 class Interruptible(Protocol):
-    """A service whose planned stop waits for work in progress: a queue worker."""
+    """A service whose planned stop waits for work in progress: a worker."""
 
     def interrupt(self, reason: str) -> None:
         """Give up that work, without waiting. `stop` may be in progress, or else has to follow."""

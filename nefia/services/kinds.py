@@ -16,7 +16,6 @@ from attrs import frozen
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import is_queue_worker
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
@@ -34,7 +33,7 @@ from nefia.services.guarded.external_service import (
     UnitService,
     stray_link,
 )
-from nefia.services.guarded.worker_service import WorkerService
+from nefia.services.guarded.worker_service import WorkerCommand, WorkerUnit
 from nefia.services.interface import GuardedService, Service, Supervisable
 from nefia.services.portal import PortalService
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
@@ -96,7 +95,7 @@ def kind_of(config: Supervisable) -> Kind:
         return Kind(fences=fencing_status.in_daemon, guarded=None)
     match config:
         case CommandConfig():
-            service = WorkerService if is_queue_worker(config.run) else ProgramService
+            service = WorkerCommand if config.is_worker else ProgramService
             return Kind(
                 fences=fencing_status.of_commands,
                 guarded=partial(service, config),
@@ -133,7 +132,7 @@ def kind_of(config: Supervisable) -> Kind:
         case SystemdConfig():
             return Kind(
                 fences=fencing_status.of_unit,
-                guarded=partial(UnitService, config),
+                guarded=partial(WorkerUnit if config.is_worker else UnitService, config),
                 can_run=("units", _why_units_cannot_run),
             )
         case ReactorConfig():

@@ -61,6 +61,7 @@ class SupervisedWorkers(Workers):
         config = each.service.config
         has_units = isinstance(config, ServiceBase) and bool(config.units)
         is_down = each.is_wanted and each.state is not ServiceState.RUNNING
+        is_down = is_down and not each.is_worker  # A worker is not meant to start again.
         return has_units and is_down and self._node.duplicates.leaving
 
     async def await_change(self) -> None:

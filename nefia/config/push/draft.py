@@ -36,6 +36,7 @@ class Draft:
     has_file_sets: bool
     new_kinds: list[str]
     """Its kinds of service that members of 0.2.0 cannot read."""
+    has_finishes_jobs: bool
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
 
@@ -68,9 +69,12 @@ def draft(
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
     plan = PushPlan.of(running, Bundle.decode(data))
-    kinds = (KINDS.get(str(each.get("kind"))) for each in plan.services() if isinstance(each, dict))
+    sections = [each for each in plan.services() if isinstance(each, dict)]
+    kinds = (KINDS.get(str(each.get("kind"))) for each in sections)
     new_kinds = [fields(of).kind.default for of in kinds if of and not of.is_in_level_3]
-    return Draft(data, bool(plan.file_sets), new_kinds, describe(before, plan) if before else None)
+    has_finishes_jobs = any("finishes_jobs" in each for each in sections)
+    changes = describe(before, plan) if before else None
+    return Draft(data, bool(plan.file_sets), new_kinds, has_finishes_jobs, changes)
 
 
 def not_portable(config: Config) -> list[Path]:

@@ -221,6 +221,11 @@ class ServiceBase:
     def has_can_run(self) -> bool:
         return bool(self.can_run or self.can_run_tcp or self.can_run_http)
 
+    @property
+    def is_worker(self) -> bool:
+        """True if its planned stop waits for its jobs, while all other services go on."""
+        return False
+
     # What the rest of the machine has to know about a service, whatever its kind.
 
     @property
@@ -251,6 +256,18 @@ class ServiceBase:
     def destinations(self, table: str, but: str) -> list[str]:
         """Return the networks to which it has routes in a table, except on the interface `but`."""
         return []
+
+
+def finishes_jobs_key() -> bool:
+    """Declare the key `finishes_jobs`, which commands and units have."""
+    finishes_jobs: bool = setting(
+        BOOLEAN,
+        False,
+        "The service is a [worker](../guides/services.md#workers): on SIGTERM, its main process "
+        "finishes its jobs and exits. A planned stop waits for that while the other services go "
+        "on, unless a failure moves them. Implied for a command that is `nefia queue work`.",
+    )
+    return finishes_jobs
 
 
 def kind_of(word: str) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import pairwise
+from os.path import basename
 from pathlib import Path
 from typing import TypeAlias, get_args
 
@@ -28,7 +30,7 @@ from nefia.config.schema.keys import (
 )
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.service_base import ARGUMENTS, kind_of
+from nefia.config.schema.service_base import ARGUMENTS, finishes_jobs_key, kind_of
 from nefia.config.schema.service_base import ServiceBase as ServiceBase
 from nefia.config.schema.systemd import SystemdConfig
 
@@ -352,6 +354,18 @@ class CommandConfig(ProgramBase):
             "0. Unlike `check`, it does not run afterwards.",
         ),
     )
+    finishes_jobs: bool = finishes_jobs_key()
+
+    @property
+    def is_worker(self) -> bool:
+        return self.finishes_jobs or self.is_queue_worker
+
+    @property
+    def is_queue_worker(self) -> bool:
+        """True if it runs `nefia queue work` directly. A wrapper may not pass SIGTERM on."""
+        if ("queue", "work") not in pairwise(self.run):
+            return False
+        return basename(self.run[0]) == "nefia" or self.run[1:3] == ("-m", "nefia")
 
 
 @frozen(kw_only=True)

@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 from nefia.base.text import InvalidValue
 from nefia.config.schema.keys import Kind, Scalar, described, shown
-from nefia.config.schema.service_base import ServiceBase, kind_of
+from nefia.config.schema.service_base import ServiceBase, finishes_jobs_key, kind_of
 
 DROP_IN_NAME = "zz-nefia.conf"
 """Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
@@ -66,6 +66,11 @@ class SystemdConfig(ServiceBase):
             Kind("unit name", _unit), None, "The service unit, such as `nginx.service`."
         )
     )
+    finishes_jobs: bool = finishes_jobs_key()
+
+    @property
+    def is_worker(self) -> bool:
+        return self.finishes_jobs
 
     @property
     def units(self) -> tuple[str, ...]:

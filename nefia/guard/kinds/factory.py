@@ -13,7 +13,7 @@ from attrs import evolve, fields, frozen
 
 from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import is_queue_worker, planned_stop_seconds
+from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import (
@@ -67,7 +67,9 @@ def kind_of(config: ServiceConfig) -> GuardKind:
         case SystemdConfig():
             return GuardKind(
                 plan=lambda start: systemd.plan_of(
-                    config, start.environment | dict(config.env), start.triggers
+                    config,
+                    start.environment | _told_to_worker(config) | dict(config.env),
+                    start.triggers,
                 ),
                 removal=lambda: systemd.removal_of(config),
                 commands_get_env=False,
@@ -81,12 +83,20 @@ def kind_of(config: ServiceConfig) -> GuardKind:
 
 
 def _command_plan(config: CommandConfig, start: Start) -> Plan:
-    plan = Plan(main=config.run, account=start.account)
-    if not is_queue_worker(config.run):
-        return plan
-    # SIGTERM for the worker's commands would make a switchover repeat each of them.
-    environment = {STOP_TIMEOUT: format_duration(planned_stop_seconds(config))}
-    return evolve(plan, stops_its_children=True, environment=environment)
+    return Plan(
+        main=config.run,
+        account=start.account,
+        # SIGTERM for a worker's children would make a switchover repeat each of its jobs.
+        stops_its_children=config.is_worker,
+        environment=_told_to_worker(config),
+    )
+
+
+def _told_to_worker(config: ServiceConfig) -> dict[str, str]:
+    """Return the variable from which a worker learns how long its jobs may take."""
+    if not config.is_worker:
+        return {}
+    return {STOP_TIMEOUT: format_duration(planned_stop_seconds(config))}
 
 
 def plan_of(config: ServiceConfig, start: Start) -> Plan:

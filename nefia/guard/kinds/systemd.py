@@ -57,6 +57,7 @@ def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Seq
         ),
         stop=(
             Do(f"close the start gate of {unit.name}", unit.close_gate),
+            *([_finish_jobs(unit)] if config.is_worker else []),
             _systemctl("stop", unit.name),
         ),
         fence=unit.fence,
@@ -125,6 +126,20 @@ def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
     if may_fail:  # It would complain of each unit that is inactive and so not loaded.
         argv = ("env", "SYSTEMD_LOG_LEVEL=crit", *argv)
     return Run(argv, may_fail=may_fail, what=f"systemctl {verb} {' '.join(units)}")
+
+
+def _finish_jobs(unit: _Unit) -> Run:
+    """Send SIGTERM to the main process alone, and wait for its exit.
+
+    `systemctl stop` would by default signal the jobs too, and kill them after 90 s. A unit without
+    a main process is left to that.
+    """
+    script = (
+        'pid=$(systemctl show --property=MainPID --value "$0") && [ "$pid" != 0 ] && '
+        'systemctl --no-ask-password kill --kill-who=main --signal=SIGTERM "$0" && '
+        'while [ -e "/proc/$pid" ]; do sleep 0.1; done'
+    )
+    return Run(("sh", "-c", script, unit.name), may_fail=True, what=f"let {unit.name} finish")
 
 
 def _fence_unit(unit: _Unit) -> Run:

@@ -34,7 +34,7 @@ from nefia.base.errors import (
     PeerUnreachable,
     ShuttingDown,
 )
-from nefia.base.feature_levels import FILE_SETS_LEVEL
+from nefia.base.feature_levels import FILE_SETS_LEVEL, FINISHES_JOBS_LEVEL
 from nefia.config import Config
 from nefia.config.push.bundle import KIND
 from nefia.config.push.draft import Draft, draft
@@ -162,6 +162,11 @@ class Sender:
         if new and self._node().replica.feature_level < FILE_SETS_LEVEL:
             raise NewerFormat(
                 f"a member runs a version of nefia that does not know {new[0]}", hint=UPGRADE_HINT
+            )
+        if drafted.has_finishes_jobs and self._node().replica.feature_level < FINISHES_JOBS_LEVEL:
+            raise NewerFormat(
+                "a member runs a version of nefia that does not know finishes_jobs",
+                hint=UPGRADE_HINT,
             )
         return drafted
 

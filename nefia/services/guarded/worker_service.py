@@ -1,12 +1,17 @@
-"""The daemon's object for a service that runs `nefia queue work`."""
+"""The daemon's objects for workers, whose jobs can be interrupted (`interface.Interruptible`)."""
 
 from __future__ import annotations
 
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Interrupt
-from nefia.services.guarded.external_service import ProgramService
+from nefia.services.guarded.external_service import ProgramService, UnitService
 
 
-class WorkerService(ProgramService[CommandConfig]):
+class WorkerCommand(ProgramService[CommandConfig]):
     def interrupt(self, reason: str) -> None:
         self._guard.send(Interrupt(self.config.name, reason))
+
+
+class WorkerUnit(UnitService):
+    def interrupt(self, reason: str) -> None:
+        self.fence()
