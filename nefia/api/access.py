@@ -29,6 +29,7 @@ MAX_EXCLUDED_NETWORKS = 2_000
 MAX_NAMED_NETWORKS = 1_000
 MAX_INCLUSIONS = 200
 MAX_EXPECTATIONS = 200
+MAX_ONLY_GROUPS = 1_000
 ANY = "any"
 NONE = "none"
 HUB = "hub"
@@ -91,6 +92,10 @@ def is_network(target: str) -> bool:
 def in_short(target: str) -> str:
     """Return a target for people to read, in which a single address has no prefix length."""
     return target.removesuffix("/128" if ":" in target else "/32")
+
+
+def group_in_words(group: str) -> str:
+    return group or "devices without a group"
 
 
 def named_group(text: str) -> str:

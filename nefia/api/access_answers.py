@@ -87,6 +87,20 @@ class AccessDifference(Struct, frozen=True):
         return f"{self.change} {self.what.text}{remark}"
 
 
+class GuardedGain(Struct, frozen=True):
+    """A part of a gain that an exception or an expectation keeps from some group."""
+
+    group: str | None
+    """The group that gains it. Null for the devices without one."""
+    what: Destinations
+    """That part."""
+    guard: str
+    """The exception or the expectation, as a clause."""
+
+    def __str__(self) -> str:
+        return f"this opens {self.what.text}, although {self.guard}"
+
+
 class Effect(Struct, kw_only=True):
     """What a change of the access policy does."""
 
@@ -97,9 +111,13 @@ class Effect(Struct, kw_only=True):
     more_differences: int
     """The number of those that are left out."""
     groups: list[GroupMembers]
-    """Who is in each group that `differences` names."""
+    """Who is in each group that `differences` or `guarded` names."""
     warnings: list[str]
     """Likely mistakes in the changed policy, such as an exception that another rule undoes."""
+    guarded: tuple[GuardedGain, ...] = ()
+    """The guarded addresses within all gains. Of more than 200, each group has its share."""
+    has_more_guarded: bool = False
+    """Some of those are left out."""
 
 
 class Way(Struct):

@@ -7,6 +7,10 @@ not reach office", is a test that every later change must pass.
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from msgspec import Meta
+
 from nefia.api.action import Params
 
 
@@ -36,6 +40,17 @@ class Expected(Params):
     """The group reaches all of these ports, or none. By default, any one port counts."""
 
 
+class ExpectedOnly(Params):
+    """That only some groups reach a target, whichever groups there will be (feature level 9)."""
+
+    groups: Annotated[tuple[str, ...], Meta(min_length=1)]
+    """The groups that may reach it. They need not. An empty name is for the peers without one."""
+    to: str
+    """An address, a network, a name, `hub` or `internet`."""
+    ports: str = ""
+    """The others reach none of these ports. By default, no port at all."""
+
+
 class Policy(Params):
     """All that decides what the groups of a tunnel reach."""
 
@@ -50,3 +65,5 @@ class Policy(Params):
     """Their order does not matter."""
     expectations: tuple[Expected, ...] = ()
     """A change of the policy that breaks one is refused."""
+    only: tuple[ExpectedOnly, ...] = ()
+    """The expectations that a file writes with `only`."""

@@ -111,6 +111,9 @@ ACCESS_MUTANTS = (
         "if False and command.replaces !=",
         "tests/state/test_access_rules.py",
     ),
+    _policy(
+        "only forgets new groups", _SAFEGUARDS, "_FUTURE_GROUP, *flatten", "*flatten", _ACTIONS
+    ),
     _policy("the portal has no limits", _IN_PORTAL, ", is_from_portal=True", "", _PAGES),
     _policy("the portal always edits", _IN_PORTAL, "not visit.portal.edit_access", "False", _PAGES),
     _policy(

@@ -55,6 +55,13 @@ async def test_a_change_is_previewed_confirmed_and_recorded(web, admin):
     assert "The rules are so already" in (await admin.press(preview, "Confirm")).text
 
 
+async def test_a_preview_that_opens_payroll_says_so_and_is_not_green(admin):
+    form = await admin.open("/access/rule")
+    preview = await admin.press(form, "Show the effect", group="interns", to="office")
+    assert "This opens 10.99.0.20 (payroll), although" in preview.text
+    assert not preview.all(**{"class": "notice good"})
+
+
 async def test_a_preview_of_another_policy_is_shown_again(web, admin):
     preview = await preview_of_exception(admin)
     await web.office.tunnel("access_include", group="finance", included=["office"])

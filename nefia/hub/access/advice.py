@@ -16,8 +16,8 @@ from nefia.state.records import AccessPolicy, AccessRule, flatten
 def failing_expectations(terrain: Terrain, policy: AccessPolicy) -> Iterator[str]:
     """Warn of each expectation, such as "guests must not reach payroll", that does not hold."""
     for expected in policy.expectations:
-        if found := safeguards.violations(terrain, policy, expected):
-            cause = safeguards.explain(terrain, policy, expected, found[0])
+        if found := next(safeguards.violations(terrain, policy, expected), None):
+            cause = safeguards.explain(terrain, policy, expected, found)
             yield f"The expectation that {expected} no longer holds: {cause}."
 
 
@@ -58,6 +58,6 @@ def unknown_groups(policy: AccessPolicy, with_devices: Iterable[str]) -> Iterato
     for each in policy.inclusions:
         if each.included not in with_rules:
             yield f"The group {each.group} includes {each.included}, which has no rules."
-    expected = {each.group for each in policy.expectations}
+    expected = {group for each in policy.expectations for group in (each.group, *each.only)}
     for group in sorted(expected - {"", *with_rules, *with_devices}):
         yield f"An expectation is about the group {group}, which has neither rules nor devices."

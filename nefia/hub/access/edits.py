@@ -12,7 +12,7 @@ from itertools import product
 from msgspec.structs import replace
 
 from nefia.api import access as api
-from nefia.api.access_policy import Expected, Policy, WrittenRule
+from nefia.api.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
 from nefia.base.errors import Conflict, NotFound
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.state.records import AccessPolicy, AccessRule, Expectation, Inclusion, NamedNetworks
@@ -165,13 +165,13 @@ def stored_name(name: str, networks: Iterable[str]) -> NamedNetworks:
     )
 
 
-def stored_expectation(expected: Expected) -> Expectation:
-    return Expectation(
-        group=as_stored(expected.group),
-        to=spelled(api.checked_target(expected.to)),
-        reaches=expected.reaches,
-        ports=expected.ports and api.checked_ports(expected.ports),
-    )
+def stored_expectation(expected: Expected | ExpectedOnly) -> Expectation:
+    to = spelled(api.checked_target(expected.to))
+    ports = expected.ports and api.checked_ports(expected.ports)
+    if isinstance(expected, ExpectedOnly):
+        only = _sorted(map(as_stored, expected.groups))
+        return Expectation(group="", to=to, reaches=False, ports=ports, only=only)
+    return Expectation(as_stored(expected.group), to, expected.reaches, ports)
 
 
 def stored(policy: Policy) -> AccessPolicy:
@@ -180,12 +180,14 @@ def stored(policy: Policy) -> AccessPolicy:
         for group, included in policy.includes.items()
         for each in included
     }
+    expectations = {*map(stored_expectation, policy.expectations)}
+    expectations.update(map(stored_expectation, policy.only))
     return AccessPolicy(
         default=spelled(policy.default),
         rules=tuple(sorted({*map(stored_rule, policy.rules)})),
         names=tuple(sorted(stored_name(*each) for each in policy.names.items())),
         inclusions=tuple(sorted(inclusions)),
-        expectations=tuple(sorted({*map(stored_expectation, policy.expectations)})),
+        expectations=tuple(sorted(expectations)),
     )
 
 
@@ -201,12 +203,16 @@ def shown_rule(rule: AccessRule) -> WrittenRule:
 
 
 def shown(policy: AccessPolicy) -> Policy:
+    of_one_group = [each for each in policy.expectations if not each.only]
     return Policy(
         default=policy.default,
         names=policy.networks_by_name,
         includes={each.group: included_by(policy, each.group) for each in policy.inclusions},
         rules=tuple(map(shown_rule, policy.rules)),
         expectations=tuple(
-            [Expected(it.group, it.to, it.reaches, it.ports) for it in policy.expectations]
+            [Expected(it.group, it.to, it.reaches, it.ports) for it in of_one_group]
+        ),
+        only=tuple(
+            [ExpectedOnly(it.only, it.to, it.ports) for it in policy.expectations if it.only]
         ),
     )

@@ -6,6 +6,9 @@ name, an included group or the default.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import NamedTuple
+
 from nefia.api import access as api
 from nefia.base.errors import Conflict, Permission
 from nefia.hub.access import targets
@@ -17,27 +20,51 @@ from nefia.state.records import AccessPolicy, Expectation, FlatRule, flatten
 
 _ASK_OPERATOR = "only an operator can do that, with nefia tunnel access"
 
+_FUTURE_GROUP = "(any other)"
+"""Stands for the groups that the policy does not mention. It is no valid name of a group."""
 
-def violations(terrain: Terrain, policy: AccessPolicy, expected: Expectation) -> list[Block]:
-    """Return what the group reaches although it must not, or lacks although it must reach it."""
+
+class Violation(NamedTuple):
+    group: str
+    blocks: list[Block]
+    """What the group reaches although it must not, or lacks although it must reach it."""
+
+
+def bound_groups(policy: AccessPolicy, expected: Expectation) -> list[str]:
+    """Return the groups that an expectation is about. The devices without a group are ""."""
+    if not expected.only:
+        return [expected.group]
+    groups = sorted({"", _FUTURE_GROUP, *flatten(policy).by_group})
+    return [group for group in groups if group not in expected.only]
+
+
+def violations(
+    terrain: Terrain, policy: AccessPolicy, expected: Expectation
+) -> Iterator[Violation]:
+    flat = flatten(policy)
     wanted = Block(terrain.addresses_in(policy, expected.to), ports_of(expected.ports))
-    rules = terrain.leading_to(wanted, flatten(policy).rules_of(expected.group))
-    opened = terrain.opened(rules)
-    if not expected.reaches:
-        return within(opened, [wanted])
-    if not expected.ports:  # An address counts as reached if any of its ports is open.
-        return without([wanted], [Block(each.addresses, ALL_PORTS) for each in opened])
-    # Like a rule, an expectation asks for a protected port only if it names that port.
-    as_rules = [FlatRule(to, expected.ports) for to in policy.resolved(expected.to)]
-    return without(terrain.opened(as_rules), opened)
+    for group in bound_groups(policy, expected):
+        opened = terrain.opened(terrain.leading_to(wanted, flat.rules_of(group)))
+        if not expected.reaches:
+            blocks = within(opened, [wanted])
+        elif not expected.ports:  # An address counts as reached if any of its ports is open.
+            blocks = without([wanted], [Block(each.addresses, ALL_PORTS) for each in opened])
+        else:  # Like a rule, an expectation asks for a protected port only if it names that port.
+            as_rules = [FlatRule(to, expected.ports) for to in policy.resolved(expected.to)]
+            blocks = without(terrain.opened(as_rules), opened)
+        if blocks:
+            yield Violation(group, blocks)
 
 
-def explain(terrain: Terrain, policy: AccessPolicy, expected: Expectation, violation: Block) -> str:
+def explain(
+    terrain: Terrain, policy: AccessPolicy, expected: Expectation, violation: Violation
+) -> str:
+    first = violation.blocks[0]
     if expected.reaches:
-        lacking = Wording(terrain, policy).of(violation, policy.resolved(expected.to))
+        lacking = Wording(terrain, policy).of(first, policy.resolved(expected.to))
         return f"no rule opens {lacking.text}"
-    rules = terrain.leading_to(violation, flatten(policy).rules_of(expected.group))
-    return why(policy, expected.group, rules[0])
+    rules = terrain.leading_to(first, flatten(policy).rules_of(violation.group))
+    return why(policy, violation.group, rules[0])
 
 
 def require_expectations(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> None:
@@ -58,17 +85,28 @@ def require_expectations(terrain: Terrain, before: AccessPolicy, after: AccessPo
 def _require(
     terrain: Terrain, before: AccessPolicy, after: AccessPolicy, expected: Expectation, when: str
 ) -> None:
-    found = violations(terrain, after, expected)
+    found = [*violations(terrain, after, expected)]
+    earlier: dict[str, list[Block]] = {}
     if found and expected in before.expectations:
-        found = without(found, violations(terrain, before, expected))
-    if found:
-        raise Conflict(
-            f"this would break the expectation that {expected}: {when}, "
-            f"{explain(terrain, after, expected, found[0])}",
-            hint="if it is out of date, an operator must first apply the present rules without it, "
-            "with nefia tunnel access export and apply",
-            entry=str(expected),
-        )
+        earlier = dict(violations(terrain, before, expected))
+    for group, blocks in found:
+        if worse := without(blocks, earlier.get(group, ())):
+            raise Conflict(
+                f"this would break the expectation that {expected}: {when}, "
+                f"{explain(terrain, after, expected, Violation(group, worse))}",
+                hint=_how_to_satisfy(after, expected),
+                entry=str(expected),
+            )
+
+
+def _how_to_satisfy(policy: AccessPolicy, expected: Expectation) -> str:
+    if_outdated = (
+        "if the expectation is out of date, an operator must first change it, with nefia tunnel "
+        "access export and apply"
+    )
+    if expected.reaches or not policy.is_restricted or expected.to in api.NAMED_TARGETS:
+        return if_outdated
+    return f"a rule can leave out {api.in_short(expected.to)} as an exception; {if_outdated}"
 
 
 def require_allowed_in_portal(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> None:

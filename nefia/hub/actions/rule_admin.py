@@ -31,6 +31,7 @@ from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.survey import Survey
 from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess, SetAccess
+from nefia.state.levels import level_of_fields
 from nefia.state.records import AccessPolicy, Denial, TunnelAccess
 
 PROBE_SECONDS = 3.0
@@ -189,6 +190,13 @@ class RuleAdmin:
             return Plan(survey.hub.service, before, after, survey.effect(before, after))
 
         plan = await self._hubs.in_thread(work)
+        level = self._node.replica.feature_level
+        if level >= SetAccess.level and level_of_fields(plan.after) > level:
+            raise NewerFormat(
+                "a member runs nefia 0.7, which knows no expectation with only",
+                changed=False,
+                hint="upgrade all members first",
+            )
         if plan.after.is_restricted and not before.is_restricted:
             await self._require_ready(survey, lacks_default)
         return plan

@@ -25,6 +25,7 @@ from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.access import advice, edits, questions
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
+from nefia.hub.access.guarded import guarded_gains
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
@@ -108,12 +109,17 @@ class Survey:
         found = questions.differences(self.terrain, before, after, self._groups(before, after))
         first = questions.fair_share(found, answers.MAX_DIFFERENCES)
         wording = Wording(self.terrain, after, before)
+        all_guarded = guarded_gains(self.terrain, before, after, found)
+        guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
+        groups = [each.group for each in first] + [each.group or "" for each in guarded]
         return answers.Effect(
             edits=[*islice(edits.changes(before, after), answers.MAX_DIFFERENCES)],
             differences=[each.shown(wording) for each in first],
             more_differences=len(found) - len(first),
-            groups=[*map(self.census.members, dict.fromkeys(each.group for each in first))],
+            groups=[*map(self.census.members, dict.fromkeys(groups))],
             warnings=[*self.warnings(after, before), *self._unknown_name_servers(first, wording)],
+            guarded=guarded,
+            has_more_guarded=any(all_guarded),
         )
 
     def _unknown_name_servers(

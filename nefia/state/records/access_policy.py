@@ -70,10 +70,17 @@ class Expectation(Value, frozen=True, order=True):
     to: str
     reaches: bool
     ports: str = ""
+    only: Annotated[tuple[str, ...], Since(9)] = ()
+    """If set, all groups but these must not reach the target. `group` is then empty."""
 
     def __str__(self) -> str:
-        verb = "must reach" if self.reaches else "must not reach"
-        text = f"{self.group or 'devices without a group'} {verb} {access.in_short(self.to)}"
+        if self.only:
+            claim = f"only {' and '.join(map(access.group_in_words, self.only))} may reach"
+        elif self.reaches:
+            claim = f"{access.group_in_words(self.group)} must reach"
+        else:
+            claim = f"{access.group_in_words(self.group)} must not reach"
+        text = f"{claim} {access.in_short(self.to)}"
         return f"{text} on {self.ports}" if self.ports else text
 
 
@@ -274,9 +281,16 @@ def _check_inclusions(policy: AccessPolicy) -> None:
 def _check_expectations(policy: AccessPolicy) -> None:
     _check_count(policy.expectations, access.MAX_EXPECTATIONS, "expectations")
     names = policy.networks_by_name
+    listed_groups = 0
     for each in policy.expectations:
-        if each.group:
-            _check_group(each.group)
+        listed_groups += len(each.only)
+        if listed_groups > access.MAX_ONLY_GROUPS:
+            limit = f"All expectations together may list {access.MAX_ONLY_GROUPS} groups."
+            raise TooLarge(limit, entry=str(each))
+        if each.only and (each.group or each.reaches):
+            raise InvalidArgument("An expectation is about one group, or about all but some.")
+        for group in filter(None, (each.group, *each.only)):
+            _check_group(group)
         if each.to in (access.ANY, access.PEERS) or access.named_group(each.to):
             raise InvalidArgument(
                 f"an expectation cannot be about {each.to}",

@@ -98,6 +98,29 @@ def reaches(policy: dict, group: str, address: str, service: str) -> bool:
     return any(reaches(policy, it, address, service) for it in policy["includes"].get(group, ()))
 
 
+def holds(policy: dict) -> bool:
+    """Tell whether all expectations hold. Each must be about one address and one port."""
+    for each in policy.get("expectations", ()):
+        if reaches(policy, each["group"], each["to"], each["ports"]) != each["reaches"]:
+            return False
+    for each in policy.get("only", ()):
+        others = {*GROUPS, "", "not yet founded"} - {*each["groups"]}
+        if any(reaches(policy, group, each["to"], each["ports"]) for group in others):
+            return False
+    return True
+
+
+def is_guarded(policy: dict, address: str) -> bool:
+    """Tell whether an exception or an expectation keeps anybody from an address."""
+    places = [place for rule in policy.get("rules", ()) for place in rule.get("excluded", ())]
+    places += [each["to"] for each in policy.get("expectations", ()) if not each["reaches"]]
+    places += [each["to"] for each in policy.get("only", ())]
+    networks = [each for place in places for each in policy["names"].get(place, [place])]
+    return any(
+        has_address(each if "/" in each else str(ip_network(each)), address) for each in networks
+    )
+
+
 def opens(policy: dict, rule: dict, address: str, service: str) -> bool:
     def matching(place: str) -> list[str]:
         return [each for each in policy["names"].get(place, [place]) if has_address(each, address)]

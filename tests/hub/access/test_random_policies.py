@@ -124,13 +124,41 @@ def test_a_preview_has_exactly_the_gains_and_losses(survey, seeds):
             assert told == expected, (seed, group, point)
 
 
-def true_expectations(policy: dict, random: Random) -> list[dict]:
-    found = []
+def true_expectations(policy: dict, random: Random) -> dict:
+    found = {"expectations": [], "only": []}
     for to, ports in random.sample([it for it in POINTS if it[1] != "other"], 5):
+        let_in = {it for it in GROUPS if model.reaches(policy, it, to, ports)}
         group = random.choice(GROUPS)
-        reaches = model.reaches(policy, group, to, ports)
-        found.append({"group": group, "to": to, "ports": ports, "reaches": reaches})
+        if random.random() < 0.4:
+            found["only"].append({"groups": sorted({*let_in, group}), "to": to, "ports": ports})
+        else:
+            expected = {"group": group, "to": to, "ports": ports, "reaches": group in let_in}
+            found["expectations"].append(expected)
     return found
+
+
+@seeded(landing=3, release=100)
+def test_a_preview_names_exactly_the_guarded_addresses_of_its_gains(survey, seeds):
+    named = 0
+    for seed in seeds:
+        random = Random(seed)
+        before = model.random_policy(random)
+        before |= true_expectations(before, random)
+        after = model.changed(before, random) if seed % 10 else OFF
+        effect = msgspec.to_builtins(survey.effect(stored(before), stored(after)))
+        named += len(effect["guarded"])
+        guarded = {
+            it
+            for it in model.ADDRESSES
+            if model.is_guarded(before, it) or model.is_guarded(after, it)
+        }
+        for group in set(SOURCES.values()):
+            told = [each["what"] for each in effect["guarded"] if (each["group"] or "") == group]
+            for point in POINTS:
+                gains = model.reaches(after, group, *point) > model.reaches(before, group, *point)
+                is_told = any(model.describes(each, *point) for each in told)
+                assert is_told == (gains and point[0] in guarded), (seed, group, point)
+    assert named
 
 
 @seeded(landing=30, release=500)
@@ -139,11 +167,10 @@ def test_a_change_is_refused_just_if_it_breaks_an_expectation(survey, seeds):
         random = Random(seed)
         before = model.random_policy(random)
         after = model.changed(before, random)
-        before["expectations"] = after["expectations"] = true_expectations(before, random)
-        holds = all(
-            model.reaches(after, it["group"], it["to"], it["ports"]) == it["reaches"]
-            for it in after["expectations"]
-        )
+        expected = true_expectations(before, random)
+        before |= expected
+        after |= expected
+        holds = model.holds(after)
         try:
             safeguards.require_expectations(survey.terrain, stored(before), stored(after))
         except Conflict:
@@ -176,7 +203,7 @@ def test_an_exported_policy_is_read_as_it_was(tmp_path, seeds):
     for seed in seeds:
         random = Random(seed)
         policy = model.random_policy(random)
-        policy["expectations"] = true_expectations(policy, random)
+        policy |= true_expectations(policy, random)
         for group in ("no", "007", "1.5", "null"):
             policy["rules"].append({"group": group, "to": "hub"})
             policy["includes"][group] = ["1e3"]

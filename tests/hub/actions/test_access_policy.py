@@ -197,3 +197,52 @@ async def test_many_gains_hide_no_loss(office):
     result = await office.tunnel("access_apply", policy={"default": "none", "rules": rules})
     assert told(result)[-1] == "staff loses hub"
     assert result["effect"]["more_differences"] == 1
+
+
+ONLY_FINANCE = POLICY | {"expectations": [], "only": [{"groups": ["finance"], "to": "payroll"}]}
+
+
+async def test_a_new_group_is_told_of_what_others_are_kept_from(office):
+    await office.tunnel("access_apply", policy=POLICY | {"expectations": []})
+    asked = {"group": "interns", "to": ["office"], "dry_run": True}
+    [gain] = (await office.tunnel("access_allow", **asked))["effect"]["guarded"]
+    assert gain["group"] == "interns"
+    assert gain["what"]["text"] == "10.99.0.20 (payroll)"
+    assert gain["guard"] == "a rule of staff leaves out payroll"
+    narrower = await office.tunnel("access_allow", excluded=["payroll"], **asked)
+    assert narrower["effect"]["guarded"] == []
+
+
+async def test_only_binds_the_groups_that_do_not_exist_yet(office):
+    await office.tunnel("access_apply", policy=ONLY_FINANCE)
+    for command, asked, cause in (
+        ("allow", {"group": "interns", "to": ["office"]}, "interns may reach office"),
+        ("include", {"group": "board", "included": ["finance"]}, "board includes finance"),
+        ("default", {"default": "group:finance"}, "the default is group:finance"),
+        ("off", {}, "there are no access rules"),
+    ):
+        with pytest.raises(Conflict, match=f"only finance may reach payroll: .*{cause}"):
+            await office.tunnel(f"access_{command}", **asked)
+    await office.tunnel("access_allow", group="interns", to=["office"], excluded=["payroll"])
+    assert (await office.tunnel("access_revoke", group="finance"))["changed"]
+
+
+async def test_only_may_list_the_devices_without_a_group_and_have_ports(office):
+    only = [{"groups": ["", "finance"], "to": "payroll", "ports": "443/tcp"}]
+    await office.tunnel("access_apply", policy=ONLY_FINANCE | {"default": "any", "only": only})
+    await office.tunnel("access_allow", group="ops", to=["payroll"], ports=["22/tcp"])
+    with pytest.raises(Conflict):
+        await office.tunnel("access_allow", group="ops", to=["payroll"], ports=["tcp"])
+    with pytest.raises(Conflict, match="only devices without a group and finance"):
+        await office.tunnel("access_off")
+    assert (await stored(office))["only"] == only
+
+
+async def test_only_is_not_stored_beside_a_member_that_could_not_judge_it(unformed):
+    office = unformed
+    office.cluster.settings = evolve(office.cluster.settings, features=8)
+    await office.cluster.form("n1")
+    for dry_run in (True, False):
+        with pytest.raises(NewerFormat, match=r"nefia 0\.7"):
+            await office.tunnel("access_apply", policy=ONLY_FINANCE, dry_run=dry_run)
+    assert (await office.tunnel("access_apply", policy=POLICY))["changed"]

@@ -71,6 +71,10 @@ RULE = "default: none\nrules:\n- group: staff\n  to: hub\n"
         (RULE + "includes:\n  a: b\n  b: c\n  c: a", 6, "include each other"),
         (RULE + "expectations:\n- group: a", 6, "expects nothing"),
         (RULE + "expectations:\n- {group: a, reaches: peers}", 6, "cannot be about peers"),
+        (RULE + "expectations:\n- {reaches: hub}", 6, "names no group"),
+        (RULE + "expectations:\n- {only: a, group: a, reaches: hub}", 6, "has both"),
+        (RULE + "expectations:\n- {only: a, does_not_reach: hub}", 6, "takes `reaches:`"),
+        (RULE + "expectations:\n- {only: [], reaches: hub}", 6, "empty list"),
         (RULE.replace("none", "unrestricted"), 3, "only names"),
     ],
 )

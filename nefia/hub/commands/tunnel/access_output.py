@@ -48,18 +48,18 @@ def _show_definitions(policy: Policy) -> None:
         line("")
         rows = ((name, ", ".join(networks)) for name, networks in policy.names.items())
         show_table(("NAME", "STANDS-FOR"), rows)
-    if policy.expectations:
+    if policy.expectations or policy.only:
         line("")
-        expected = (
-            (
-                it.group or api.NO_GROUP,
-                "reach" if it.reaches else "not reach",
-                it.to,
-                it.ports or "any",
-            )
-            for it in policy.expectations
-        )
-        show_table(("GROUP", "MUST", "TARGET", "PORTS"), expected)
+        show_table(("GROUP", "MUST", "TARGET", "PORTS"), _expectation_rows(policy))
+
+
+def _expectation_rows(policy: Policy) -> Iterator[tuple[str, ...]]:
+    for each in policy.expectations:
+        verb = "reach" if each.reaches else "not reach"
+        yield each.group or api.NO_GROUP, verb, each.to, each.ports or "any"
+    for only in policy.only:
+        groups = ",".join(group or api.NO_GROUP for group in only.groups)
+        yield f"all but {groups}", "not reach", only.to, only.ports or "any"
 
 
 def note_likely_mistakes(rules: api.AccessRules) -> None:
@@ -103,10 +103,15 @@ def show_effect(effect: Effect) -> None:
         for each in effect.differences:
             if each.group == members.group:
                 line(f"  {each}")
+        for gain in effect.guarded:
+            if gain.group == members.group:
+                line(f"  note: {gain}")
     if any(each.what.excluded for each in effect.differences):
         line('What follows "except" there stays as it is, whether the group reaches it or not.')
     if effect.more_differences:
         line(f"There are {effect.more_differences} more gains and losses.")
+    if effect.has_more_guarded:
+        line("The gains have more addresses that an exception or an expectation guards.")
     if not effect.differences:
         line("Nobody gains or loses anything.")
 

@@ -10,7 +10,7 @@ from typing import Any
 from attrs import field, frozen
 
 from nefia.api import access as api
-from nefia.api.access_policy import Expected, Policy, WrittenRule
+from nefia.api.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import InvalidValue, printable
 from nefia.config.parsing.reader import Values, read_other
@@ -20,6 +20,7 @@ from nefia.hub.access import edits
 from nefia.state.records import Inclusion
 
 MAX_FILE_BYTES = 1 << 20
+_VERBS = ("reaches", "does_not_reach")
 
 
 def _in_one_line(error: NefiaError) -> str:
@@ -41,7 +42,11 @@ def _kind(description: str, check: Callable[[str], str], most: int = api.MAX_GRO
 
 
 def _group_or_none(text: str) -> str:
-    return "" if text == api.NO_GROUP else api.checked_group(text)
+    return text if text == api.NO_GROUP else api.checked_group(text)
+
+
+def _in_api(group: str) -> str:
+    return "" if group == api.NO_GROUP else group
 
 
 def _default(text: str) -> str:
@@ -68,7 +73,8 @@ class _RuleKeys:
 
 @frozen
 class _ExpectationKeys:
-    group: object = _key(_kind("group", _group_or_none, most=1), is_required=True)
+    group: object = _key(_kind("group", _group_or_none, most=1))
+    only: object = _key(_kind("group", _group_or_none))
     reaches: object = _key(_TARGETS)
     does_not_reach: object = _key(_TARGETS)
     ports: object = _key(_PORTS)
@@ -97,12 +103,14 @@ class PolicyFile:
         """Raises InvalidConfiguration and Permission."""
         values = read_other(_FileKeys, self._report, MAX_FILE_BYTES)
         self._require_no_mistake()
+        expectations = self._expectations(values)
         policy = Policy(
             default=values["default"],
             names=dict(self._names(values)),
             includes=dict(self._includes(values)),
             rules=self._rules(values),
-            expectations=self._expectations(values),
+            expectations=tuple([each for each in expectations if isinstance(each, Expected)]),
+            only=tuple([each for each in expectations if isinstance(each, ExpectedOnly)]),
         )
         self._require_no_mistake()
         try:
@@ -154,23 +162,27 @@ class PolicyFile:
                 self._require_at_most(api.MAX_RULES, rules, "rules", key)
         return tuple(rules)
 
-    def _expectations(self, values: Values) -> tuple[Expected, ...]:
-        found: list[Expected] = []
+    def _expectations(self, values: Values) -> list[Expected | ExpectedOnly]:
+        found: list[Expected | ExpectedOnly] = []
         for number, item in enumerate(values.get("expectations", ())):
             key = f"expectations[{number}]"
-            verbs = [verb for verb in ("reaches", "does_not_reach") if verb in item]
-            if not verbs:
-                self._report.add(key, "expects nothing; write `reaches:` or `does_not_reach:`")
-            for verb in verbs:
+            if mistake := _mistake_in_expectation(item):
+                self._report.add(key, mistake)
+                continue
+            for verb in (each for each in _VERBS if each in item):
                 for to, ports in self._pairs(item, verb, key):
-                    found.append(Expected(item["group"], to, verb == "reaches", ports))
+                    if "only" in item:
+                        groups = tuple(map(_in_api, _as_tuple(item["only"])))
+                        found.append(ExpectedOnly(groups, to, ports))
+                    else:
+                        found.append(Expected(_in_api(item["group"]), to, verb == "reaches", ports))
                     self._keys[str(edits.stored_expectation(found[-1]))] = key
                     self._require_at_most(api.MAX_EXPECTATIONS, found, "expectations", key)
-        return tuple(found)
+        return found
 
     def _pairs(self, item: Values, targets: str, key: str) -> Iterator[tuple[str, str]]:
         """Pair each target with each port. A template's empty list must not widen a rule."""
-        for name in (targets, "ports", "except"):
+        for name in (targets, "ports", "except", "only"):
             if name in item and not item[name]:
                 self._report.add(f"{key}.{name}", "is an empty list; write at least one value")
         return product(_as_tuple(item[targets]), _as_tuple(item.get("ports")) or ("",))
@@ -179,6 +191,18 @@ class PolicyFile:
         if len(found) > most:
             excess = f"has more than {most} {what}, counting each target and port"
             self._report.fail(excess, self._report.line_of(key))
+
+
+def _mistake_in_expectation(item: Values) -> str:
+    if "group" in item and "only" in item:
+        return "has both `group:` and `only:`; write two expectations"
+    if "group" not in item and "only" not in item:
+        return "names no group; write `group:` or `only:`"
+    if "only" in item and ("does_not_reach" in item or "reaches" not in item):
+        return "has `only:`, which takes `reaches:` and no `does_not_reach:`"
+    if not any(verb in item for verb in _VERBS):
+        return "expects nothing; write `reaches:` or `does_not_reach:`"
+    return ""
 
 
 def _as_tuple(value: str | tuple[str, ...] | None) -> tuple[str, ...]:
@@ -193,7 +217,10 @@ def document(policy: Policy) -> dict[str, object]:
             "names": {name: _written(networks) for name, networks in policy.names.items()},
             "includes": {group: _written(others) for group, others in policy.includes.items()},
             "rules": [*_rule_items(policy.rules)],
-            "expectations": [*map(_expectation_item, policy.expectations)],
+            "expectations": [
+                *map(_only_item, policy.only),
+                *map(_expectation_item, policy.expectations),
+            ],
         }
     )
 
@@ -219,6 +246,13 @@ def _expectation_item(expected: Expected) -> dict[str, object]:
     group = expected.group or api.NO_GROUP
     return _without_empty(
         {"group": group, verb: api.in_short(expected.to), "ports": expected.ports}
+    )
+
+
+def _only_item(expected: ExpectedOnly) -> dict[str, object]:
+    groups = [group or api.NO_GROUP for group in expected.groups]
+    return _without_empty(
+        {"only": groups, "reaches": api.in_short(expected.to), "ports": expected.ports}
     )
 
 

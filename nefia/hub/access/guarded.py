@@ -1,0 +1,84 @@
+"""Finds the addresses within a gain from which the policy keeps somebody.
+
+Staff have "office except payroll". The new rule "interns may reach office" breaks no expectation
+about staff, and does not mention payroll. Its preview has to.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from nefia.api import access as api
+from nefia.api.access_answers import GuardedGain
+from nefia.hub.access.blocks import ALL_PORTS, Block, within, without
+from nefia.hub.access.questions import Difference
+from nefia.hub.access.spans import Spans
+from nefia.hub.access.terrain import Terrain
+from nefia.hub.access.wording import Wording
+from nefia.state.records import AccessPolicy
+
+
+class Guard(NamedTuple):
+    """An exception, or an expectation that keeps a group out."""
+
+    place: str
+    """Its target as it is written."""
+    text: str
+
+
+def _guards(policy: AccessPolicy) -> Iterator[Guard]:
+    for expected in policy.expectations:
+        if expected.only:
+            yield Guard(expected.to, f"other groups are kept from {api.in_short(expected.to)}")
+        elif not expected.reaches:
+            yield Guard(expected.to, str(expected))
+    for rule in policy.rules:
+        for place in rule.excluded:
+            yield Guard(place, f"a rule of {rule.group} leaves out {api.in_short(place)}")
+
+
+def _guards_by_target(before: AccessPolicy, after: AccessPolicy) -> dict[str, str]:
+    """Return a clause for each flat target. What the change itself stops guarding counts too."""
+    found: dict[str, str] = {}
+    for policy, prefix in ((after, ""), (before, "until now ")):
+        for guard in _guards(policy):
+            for target in policy.resolved(guard.place):
+                found.setdefault(target, prefix + guard.text)
+    return found
+
+
+def guarded_gains(
+    terrain: Terrain, before: AccessPolicy, after: AccessPolicy, found: Iterable[Difference]
+) -> Iterator[GuardedGain]:
+    """Yield one of each group in turn, so that the caller can stop early and hide no group."""
+    guards = _guards_by_target(before, after)
+    all_guarded = Block(Spans.union(map(terrain.addresses, guards)), ALL_PORTS)
+    wording = Wording(terrain, after, before)
+    gained: defaultdict[str, list[Block]] = defaultdict(list)
+    for each in found:
+        if each.change == "gains" and each.block.overlaps(all_guarded):
+            not_meant = [] if each.is_protected else terrain.protected
+            gained[each.group] += without([each.block], not_meant)
+
+    def of_group(group: str) -> Iterator[GuardedGain]:
+        for target, guard in guards.items():
+            parts = within(gained[group], [Block(terrain.addresses(target), ALL_PORTS)])
+            for part in _by_addresses(parts):
+                yield GuardedGain(group or None, wording.of(part, [target]), guard)
+
+    waiting = deque(map(of_group, gained))
+    while waiting:
+        gains = waiting.popleft()
+        if gain := next(gains, None):
+            yield gain
+            waiting.append(gains)
+
+
+def _by_addresses(blocks: Iterable[Block]) -> list[Block]:
+    """Join the blocks that have the same addresses."""
+    ports: defaultdict[Spans, Spans] = defaultdict(Spans)
+    for block in blocks:
+        ports[block.addresses] |= block.ports
+    return [Block(*each) for each in ports.items()]
