@@ -79,7 +79,7 @@ class Reports:
             while self._to_move:
                 name, each = self._to_move.popitem()
                 if each.service.config.on_failure == YIELD:
-                    await placement.records.service_failed()
+                    await placement.records.service_failed(name)
                     continue
                 others_may_start = await placement.records.give_up(name, has_run=each.has_run)
                 if others_may_start and not placement.has_better_leader:

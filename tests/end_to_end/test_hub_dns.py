@@ -18,6 +18,7 @@ import pytest
 
 from nefia.hub.dns.messages import NO_ERROR
 from nefia.hub.dns.service import HUNG_SECONDS
+from nefia.state.cluster.placement import AUTO_FAILURES
 from tests.alerts.servers import WebServer
 from tests.lab import faults
 from tests.lab.conversations import Conversation, lost_among
@@ -323,6 +324,31 @@ def test_a_node_without_dnsmasq_is_the_last_choice_but_takes_a_failing_tunnel(si
         await_problem(lacking, "wg0:dns")
         hub.client.await_service()
         assert site.leader() is lacking
+
+
+def test_a_failing_resolver_avoids_and_leaves_a_node_without_dnsmasq(site: Site):
+    hub = DnsHub(site)
+    first = hub.switch_on()
+    lacking, third = site.others(first)
+    first.ok("cluster", "drain", third.node_id)
+
+    def kill_resolver() -> None:
+        [pid] = resolvers_on(first.host)
+        os.kill(pid, signal.SIGKILL)
+        at_leisure(lambda: pid not in resolvers_on(first.host), "dnsmasq has ended")
+        hub.await_names()
+
+    with dnsmasq_replaced(lacking, None):
+        at_leisure(lambda: "wg0:dns" in str(first.status()["notices"]), "the leader knows")
+        for _ in range(AUTO_FAILURES):
+            kill_resolver()
+        assert "wg0:dns has failed on it" in str(first.call("members"))
+        assert "event=handed_over" not in first.log_text
+
+        first.ok("cluster", "transfer-leader", "--to", lacking.node_id)
+        at_leisure(lambda: "event=handed_over" in lacking.log_text, "the hub returns")
+        hub.await_names()
+        assert site.leader() is first
 
 
 def test_a_chat_hears_of_a_dead_upstream_and_of_a_dead_resolver(workdir):

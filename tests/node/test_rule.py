@@ -1,7 +1,7 @@
 """The rule for who leads, over random pictures and in single cases."""
 
 import math
-from itertools import product
+from itertools import pairwise, product
 from random import Random
 
 import pytest
@@ -18,6 +18,8 @@ pytestmark = pytest.mark.slow
 FIT, UNFIT = Eligibility(), Eligibility(Ability.UNFIT)
 STALLED = causes.WriteStalled()
 NOW_MS = 10_000_000
+DNS = frozenset("de")
+"""The companions among the services, whose names are letters."""
 
 
 def decision(own, *others, **facts):
@@ -29,10 +31,10 @@ def leaders_from(first, voters):
     path = [first]
     while path.count(leader := path[-1]) == 1:
         others = tuple(it for it in voters if it is not leader)
-        move = decide(Picture(leader, others, NOW_MS, to_move=leader.given_up))
+        move = decide(Picture(leader, others, NOW_MS, to_move=leader.given_up, companions=DNS))
         if isinstance(move, Stay):
             break
-        path.append(move.to)
+        path.append(next(it for it in voters if it.node_id == move.to.node_id))
     return path
 
 
@@ -69,6 +71,28 @@ def test_the_lead_never_circulates_and_goes_only_to_ready_voters():
         assert all(it.is_heard and it.is_caught_up and not it.obstacle for it in path[1:])
         fitness = [it.eligibility.fitness for it in path]
         assert fitness == sorted(fitness)
+        moves += len(path) - 1
+    assert moves > 500
+
+
+def test_failed_services_never_circulate_and_never_move_to_where_none_of_them_can_run():
+    random = Random(2)
+
+    def some_services():
+        return frozenset(random.sample("xyde", random.randrange(5)))
+
+    moves = 0
+    for _ in range(2000):
+        voters = []
+        for name in "abc":
+            given_up = some_services()
+            eligibility = SUSPECT if given_up else FIT
+            voters.append(Voter(name, eligibility, given_up=given_up, cannot_run=some_services()))
+        path = leaders_from(voters[0], voters)
+        assert len({it.node_id for it in path}) == len(path)
+        for old, new in pairwise(path):
+            assert old.given_up - new.cannot_run
+            assert new.given_up - DNS <= old.given_up
         moves += len(path) - 1
     assert moves > 500
 

@@ -75,8 +75,13 @@ class Detours:
         async def try_path(via: str, voter: Voter) -> None:
             report = await self._fetch(via, voter.node_id, 2 * HOP_SECONDS)
             if report is not None and report.is_examined:
-                seen = health.eligibility_with(voter.node_id, report)
-                found[voter.node_id] = evolve(voter, eligibility=seen, is_heard=True, via=via)
+                found[voter.node_id] = evolve(
+                    voter,
+                    eligibility=health.eligibility_with(voter.node_id, report),
+                    cannot_run=report.cannot_run,
+                    is_heard=True,
+                    via=via,
+                )
 
         async with trio.open_nursery() as nursery:
             for via, voter in product(vias, silent):

@@ -57,6 +57,7 @@ class Evidence:
         def voter(node_id: str) -> Voter:
             eligibility = own if node_id == raft.node_id else raft.eligibility.get(node_id, UNKNOWN)
             progress = leader.progress.get(node_id)
+            report = self._health.report_of(node_id)
             obstacle = self._findings.why_no_commit(node_id)
             is_ready = node_id in caught_up and self._health.is_examined(node_id) and not obstacle
             is_steady = is_ready and _is_as_good(eligibility, own)
@@ -73,6 +74,7 @@ class Evidence:
                 is_passed_over=node_id in self._health.placement.passed_over,
                 has_overtaken=node_id in self._records.overtakers,
                 given_up=frozenset(self._health.failed_services(node_id)),
+                cannot_run=report.cannot_run if report else frozenset(),
                 latest=self._health.latest_of(node_id),
                 is_rechecking=self._is_rechecking(node_id, own, eligibility),
             )
@@ -86,7 +88,7 @@ class Evidence:
             is_only_slow=failure is not None and failure.is_only_slow,
             to_move=frozenset(self._records.to_move),
             companions=self._records.companions,
-            has_yielded=self._records.has_yielded,
+            yielded=frozenset(self._records.yielded),
             onward=self._onward(),
         )
 

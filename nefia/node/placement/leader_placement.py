@@ -204,9 +204,12 @@ class LeaderPlacement:
     def _failure_left_behind(self, move: Move) -> str:
         """Return a failure of this node that the successor does not share, or ""."""
         records = self.records
-        if records.has_yielded or records.to_move - move.to.given_up:
-            return str(causes.ServiceNotWorking())
         report = records.health.own
+        # A service that this node cannot run has a better chance even where it was given up on.
+        no_better_there = move.to.given_up - report.cannot_run
+        failed = records.yielded | (records.to_move - no_better_there)
+        if failed - move.to.cannot_run:
+            return str(causes.ServiceNotWorking())
         # A weighted check states a preference, and a missing file hinders only the next start.
         is_grave = report.failed.fatal or any(check.service for check in report.failing)
         here = astuple(evolve(report.failed, weight=0))
@@ -246,6 +249,9 @@ class LeaderPlacement:
             self._detours.back_off()
         elif are_both_unfit and not lost_role:
             # It was unfit already, so `blame` has not counted the further check that it fails.
+            await records.note_strike(self._raft.node_id, is_suspect=False)
+        elif records.to_move & move.to.given_up & records.health.own.cannot_run:
+            # A check may fail only on whichever node leads, and giving up again earns no strike.
             await records.note_strike(self._raft.node_id, is_suspect=False)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
         began = self._clock.now()

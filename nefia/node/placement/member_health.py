@@ -167,6 +167,11 @@ class Level4Report(Level3Report):
         return next((each.service for each in self.failing if each.check == ROLE), "")
 
     @property
+    def cannot_run(self) -> frozenset[str]:
+        """The services whose weighted check fails."""
+        return frozenset(self.lowered_by.split(", ") if self.lowered_by else ())
+
+    @property
     def weighted_priority(self) -> int:
         return max(MIN_PRIORITY, min(self.priority + self.weight, MAX_PRIORITY))
 

@@ -14,6 +14,7 @@ that may recur at once also makes the node *suspect* for a while.
     had a service with `on_failure: yield` fail      `service_failed`           yes
     gave up on a service with `on_failure: auto`     `give_up`                  until it is repaired
     made way for a node that is only less unfit      `leader_placement`         no
+    gave a service back to a node that had given up  `leader_placement`         no
     had a tenure refused by its guard                `services.tenure`          yes
 
 Losing a role (`can_run_is_role`) earns no strike.
@@ -91,8 +92,8 @@ class PlacementRecords:
         """Reset what is not replicated."""
         self.to_move: set[str] = set()
         """The services with `on_failure: auto` that keep failing on this leader."""
-        self.has_yielded = False
-        """True if a service with `on_failure: yield` has failed here since all last ran."""
+        self.yielded: set[str] = set()
+        """The services with `on_failure: yield` that have failed here since all last ran."""
         self.onward = ""
         """The voter to which the previous leader wants the lead passed on, or ""."""
         self.overtakers: set[str] = set()
@@ -341,10 +342,10 @@ class PlacementRecords:
 
     # Failed services.
 
-    async def service_failed(self) -> None:
+    async def service_failed(self, service: str) -> None:
         """Record that a service with `on_failure: yield` has failed on this leader."""
+        self.yielded.add(service)  # The strike alone would move it to a node that cannot run it.
         await self.note_strike(self.raft.node_id, is_suspect=True)
-        self.has_yielded = True
         self.health.notify()
 
     async def give_up(self, service: str, *, has_run: bool) -> bool:
@@ -373,7 +374,7 @@ class PlacementRecords:
         health = self.health
         if self.services().has_no_failure:
             self.to_move = set()
-            self.has_yielded = False
+            self.yielded = set()
         for name, attempts in health.placement.attempts.items():
             existing = {*health.placement.services, *health.own.services, *self.companions}
             if name not in existing:

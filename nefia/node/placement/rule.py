@@ -29,7 +29,7 @@ _FIT = Eligibility(Ability.FIT).fitness
 
 def decide(picture: Picture) -> Move | Stay:
     """Return what the leader should do now. The first case that applies decides."""
-    voters = [voter for voter in picture.others if voter.is_heard]
+    voters = picture.voters
     if resignation := _resignation(picture, voters):
         return resignation
     if picture.leader.obstacle:
@@ -205,7 +205,7 @@ def seconds_until_switchover(picture: Picture, voter: Voter) -> float:
     if leader.ability < Ability.UNFIT:
         return NEVER  # Both are witnesses, or both are drained.
     if leader.ability is Ability.SUSPECT:
-        return NOW if _is_worth_trying(picture, voter) else NEVER
+        return _wait_among_suspect(picture, voter)
     return _wait_for_higher_priority(picture, voter)
 
 
@@ -252,20 +252,32 @@ def _wait_for_suspect_leader(picture: Picture, voter: Voter) -> float:
     return max((voter.strikes.at_ms + delay_ms - picture.now_ms) / 1000, NOW)
 
 
-def _is_worth_trying(picture: Picture, voter: Voter) -> bool:
-    """Both are suspect. Return whether the leader's failed service may work on the voter."""
+def _wait_among_suspect(picture: Picture, voter: Voter) -> float:
+    """Both are suspect. The only reason to move is that a failed service may work on the voter.
+
+    If the voter has given up on that service too, it gets another try after its back-off.
+    """
     is_suspect_for_recent_strike = voter.strikes.suspect_until_ms > picture.now_ms
-    if picture.has_yielded and not is_suspect_for_recent_strike:
-        return True
-    fail_here = picture.leader.given_up
-    fail_there = voter.given_up
-    vital_to_move = picture.to_move - picture.companions
-    if vital_to_move:
-        fail_there -= picture.companions  # A hub without its name server is better than no hub.
-    if not fail_there.issubset(fail_here):
-        return False  # A service that works here fails there, so the two would take turns for ever.
-    fail_only_here = fail_here - fail_there
-    return any(name in fail_only_here for name in picture.to_move)
+    if picture.yielded - voter.cannot_run and not is_suspect_for_recent_strike:
+        return NOW
+    helped = _services_helped(picture, voter)
+    if not helped:
+        return NEVER
+    return NOW if helped - voter.given_up else _back_off(picture, voter)
+
+
+def _services_helped(picture: Picture, voter: Voter) -> frozenset[str]:
+    """Return the gravest of the leader's failed services that have a better chance on the voter.
+
+    No service as grave may have a worse chance there, or the two would take turns for ever.
+    """
+    own = picture.shortcomings(picture.leader)
+    for here, there in zip(own, picture.shortcomings(voter), strict=True):
+        if not there.issubset(here):
+            break
+        if helped := picture.to_move & (here - there):
+            return helped
+    return frozenset()
 
 
 def _wait_for_higher_priority(picture: Picture, voter: Voter) -> float:
