@@ -37,7 +37,8 @@ WORKER_MUTANTS = (
         WORKER,
         "with sigterm_deferred(self.stop):",
         "if True:",
-        "tests/admin/test_worker.py::TestSigterm",
+        "tests/admin/test_worker.py::TestSigterm"
+        "::test_the_task_is_finished_and_the_signal_then_ends_even_a_loop",
     ),
     _mutant(
         "a command goes on without its lease",
