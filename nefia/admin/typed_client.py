@@ -6,16 +6,18 @@ import math
 import os
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
 from nefia.api import queue as api
+from nefia.api import sessions
 from nefia.api.action import Request
 from nefia.api.queue import State
 from nefia.api.queue import Task as Task
+from nefia.api.sessions import Session as Session
 from nefia.api.values import Duration, Json
 from nefia.base.errors import (
     DiskFailed,
@@ -33,6 +35,10 @@ from nefia.base.errors import (
 RETRY_SECONDS = 0.2
 TRANSIENT = (NoDaemon, NoLeader, NoQuorum, NotLeader, OutcomeUnknown, ShuttingDown, DiskFailed)
 """The errors of a failover or of a daemon's restart."""
+FIRST_POLL_SECONDS = 0.05
+MAX_POLL_SECONDS = 1.0
+"""A wait for tasks polls, because that works on any node, through failovers, and over the workers'
+socket. Its pause doubles up to this."""
 
 R = TypeVar("R")
 
@@ -43,7 +49,7 @@ class Client:
     `socket` is the path of `admin.sock`; without it, the path is found as the `nefia` command
     finds it. Each call makes a connection of its own, so there is nothing to close.
 
-    The methods for the queue work on any node, and are retried through failovers and restarts for
+    The typed methods work on any node, and are retried through failovers and restarts for
     `timeout` seconds. A change keeps its request id meanwhile, so it happens at most once. If its
     outcome is still unknown then, `OutcomeUnknown` has `details["request_id"]`, under which the
     call can be repeated. Durations are seconds. All errors are subclasses of `NefiaError`.
@@ -164,6 +170,86 @@ class Client:
         while cursor is not None:
             page = self._retried(api.QueueList(queue or "", state or "", host or "", cursor=cursor))
             yield from page.tasks
+            cursor = page.cursor
+
+    def wait(self, task: Task | str, *, timeout: float | None = None) -> Task:
+        """Return a task, given as such or by its id, once it is done, dead or cancelled.
+
+        It waits through outages of any length. Raises NotFound, and OutcomeUnknown if the task has
+        not finished within `timeout` seconds. The task then stays in the queue.
+        """
+        task_id = task if isinstance(task, str) else task.id
+        seconds = math.inf if timeout is None else _duration("timeout", timeout).ms / 1000
+        deadline = time.monotonic() + seconds
+        pause = FIRST_POLL_SECONDS
+        while True:
+            limit = min(max(deadline - time.monotonic(), MAX_POLL_SECONDS), self.timeout)
+            try:
+                with AdminClient(self.socket) as client:
+                    found = client.ask(api.QueueGet(task_id), timeout=limit, forward=True).task
+            except (*TRANSIENT, Overloaded) as error:
+                why = f"it cannot be read now: {error.message}"
+            else:
+                if found.finished_at is not None:
+                    return found
+                why = f"it is {found.state}"
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
+                raise OutcomeUnknown(
+                    f"task {task_id} was not seen to finish within {seconds:g} s; {why}",
+                    changed=False,
+                    hint="wait again, or cancel the task",
+                )
+            time.sleep(min(pause, remaining))
+            pause = min(2 * pause, MAX_POLL_SECONDS)
+
+    def open_session(
+        self,
+        host: str,
+        *,
+        user: str = "",
+        cwd: str = "",
+        root: str = "",
+        shell: str = "",
+        labels: Mapping[str, str] | None = None,
+        request_id: str | None = None,
+    ) -> Session:
+        """Record that somebody works on `host`. No connection is made."""
+        request = sessions.SessionOpen(
+            host=host, user=user, cwd=cwd, root=root, shell=shell, labels=dict(labels or {})
+        )
+        return self._change(request, request_id).session
+
+    def touch_session(self, session_id: str, *, request_id: str | None = None) -> Session:
+        """Reset a session's idle timeout. Raises NotFound."""
+        return self._change(sessions.SessionTouch(session_id), request_id).session
+
+    def update_session(
+        self,
+        session_id: str,
+        *,
+        cwd: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        request_id: str | None = None,
+    ) -> Session:
+        """Change what is given, and reset the idle timeout. `labels` replace all old ones."""
+        request = sessions.SessionUpdate(session_id, cwd, None if labels is None else dict(labels))
+        return self._change(request, request_id).session
+
+    def close_session(self, session_id: str, *, request_id: str | None = None) -> Session:
+        """End a session, and return it as it was. Raises NotFound."""
+        return self._change(sessions.SessionClose(session_id), request_id).session
+
+    def session(self, session_id: str) -> Session:
+        """Return one session. Raises NotFound, also once it has expired."""
+        return self._retried(sessions.SessionGet(session_id)).session
+
+    def sessions(self, host: str = "") -> Iterator[Session]:
+        """Yield the sessions on `host`, or all. They are fetched page by page."""
+        cursor: str | None = ""
+        while cursor is not None:
+            page = self._retried(sessions.SessionList(host, cursor=cursor))
+            yield from page.sessions
             cursor = page.cursor
 
     def _change(self, request: Request[R], request_id: str | None, wait: float = 0) -> R:

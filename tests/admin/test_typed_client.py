@@ -168,3 +168,28 @@ def test_a_worker_without_a_daemon_waits_until_it_is_stopped(client, caplog, mon
     waiting.stop()
     thread.join(30)
     assert not thread.is_alive()
+
+
+PENDING = {"task": TASK | {"state": "pending", "finished_at": None}}
+DEAD = {"task": TASK | {"state": "dead", "finished_at": "2030-01-01T00:00:00Z"}}
+
+
+class TestWait:
+    def test_returns_the_finished_task_through_an_outage(self, client, tmp_path):
+        answers = in_turn(PENDING, nefia.NoLeader("none"), DEAD)
+        with FakeDaemon(tmp_path, queue_push=ANSWER, queue_get=answers) as daemon:
+            assert client.wait(client.push(1)).state == "dead"
+        assert [(each.params.id, each.forward) for each in daemon.requests[1:]] == [
+            ("12", True)
+        ] * 3
+
+    @pytest.mark.parametrize(
+        ("answer", "why"), [(PENDING, "it is pending"), (nefia.NoLeader("none"), "cannot be read")]
+    )
+    def test_says_why_its_timeout_has_passed(self, client, tmp_path, answer, why):
+        with FakeDaemon(tmp_path, queue_get=answer), pytest.raises(nefia.OutcomeUnknown, match=why):
+            client.wait("12", timeout=0)
+
+    def test_does_not_wait_for_a_task_that_is_gone(self, client, tmp_path):
+        with FakeDaemon(tmp_path, queue_get=nefia.NotFound("gone")), pytest.raises(nefia.NotFound):
+            client.wait("12")

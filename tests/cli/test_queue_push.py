@@ -17,7 +17,7 @@ PUSHED = {"task": TASK, "changed": True}
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(framework, "RETRY_SECONDS", 0.001)
-    monkeypatch.setattr(outcomes, "FIRST_PAUSE_SECONDS", 0.001)
+    monkeypatch.setattr(outcomes, "FIRST_POLL_SECONDS", 0.001)
 
 
 def in_turn(*answers):

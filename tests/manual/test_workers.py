@@ -11,6 +11,7 @@ from shutil import which
 
 import pytest
 
+import nefia
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.manual.workers import at_work, finished, work_through_crashes
@@ -51,6 +52,22 @@ def test_failures_are_reported_and_retried_in_bulk(daemon: Daemon, tmp_path: Pat
         "cancel --state pending": "Pending tasks: 1001 cancelled.\n",
     }.items():
         assert daemon.cli("queue", *command.split()).stdout == said
+
+
+def test_sessions_through_the_client(daemon: Daemon) -> None:
+    client = nefia.Client(daemon.socket)
+    opened = client.open_session("db-1", user="deploy", cwd="/srv", labels={"ticket": "7"})
+    assert (opened.user, opened.cwd, opened.labels) == ("deploy", "/srv", {"ticket": "7"})
+    assert client.open_session("db-2", request_id="r") == client.open_session(
+        "db-2", request_id="r"
+    )
+    assert client.update_session(opened.id, cwd="/var").labels == {"ticket": "7"}
+    assert client.update_session(opened.id, labels={}).labels == {}
+    assert client.touch_session(opened.id).cwd == "/var"
+    assert list(client.sessions("db-1")) == [client.session(opened.id)]
+    assert client.close_session(opened.id).id == opened.id
+    with pytest.raises(nefia.NotFound):
+        client.session(opened.id)
 
 
 def test_watching_from_the_command_line(daemon: Daemon) -> None:

@@ -1,7 +1,4 @@
-"""`nefia queue push --wait`: follows tasks until they have finished, and prints their results.
-
-It polls, because that works on any node, through failovers, and over the workers' socket.
-"""
+"""`nefia queue push --wait`: follows tasks until they have finished, and prints their results."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
-from nefia.admin.typed_client import TRANSIENT
+from nefia.admin.typed_client import FIRST_POLL_SECONDS, MAX_POLL_SECONDS, TRANSIENT
 from nefia.api.queue import OneTask, QueueGet, Task
 from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown, Overloaded
 from nefia.base.text import listed
@@ -19,8 +16,6 @@ from nefia.cli.output import is_data, json_line, line, note, show_data
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN, CommandResult, has_failed, may_have_succeeded
 from nefia.cli.tasks.unclaimed import UnclaimedTasks
 
-FIRST_PAUSE_SECONDS = 0.05
-MAX_PAUSE_SECONDS = 1.0
 PAUSE_SECONDS_PER_TASK = 0.005
 """Keeps a large batch from taking much of the leader's time."""
 MIN_ANSWER_SECONDS = 1.0
@@ -99,7 +94,7 @@ class _Follower:
 
     def finished(self) -> Iterator[Answer[OneTask]]:
         """Yield each task once it has finished. Every error says that the tasks were pushed."""
-        pause = FIRST_PAUSE_SECONDS
+        pause = FIRST_POLL_SECONDS
         try:
             while True:
                 yield from self._look()
@@ -111,7 +106,7 @@ class _Follower:
                         "not every task has finished within --timeout", hint=self._how_to_go_on()
                     )
                 time.sleep(min(pause + PAUSE_SECONDS_PER_TASK * len(self._unfinished), remaining))
-                pause = min(2 * pause, MAX_PAUSE_SECONDS)
+                pause = min(2 * pause, MAX_POLL_SECONDS)
         except NefiaError as error:
             error.changed = True
             if isinstance(error, NotFound):
