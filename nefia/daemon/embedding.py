@@ -11,10 +11,10 @@ import json
 import os
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast, overload
 
 import trio
 
@@ -41,7 +41,9 @@ from nefia.state.commands import ApplicationCommand, validate
 from nefia.state.machine import Machine
 from nefia.state.records import ApplicationOutcome, unless_refused
 
-M = TypeVar("M", bound=StateMachine)
+M = TypeVar("M", bound=StateMachine | None)
+"""The type of the program's state machine, or None if it has none."""
+S = TypeVar("S", bound=StateMachine)
 
 _OVER = "this node has stopped or failed"
 
@@ -74,6 +76,7 @@ class EmbeddedNode(Generic[M]):
         (from the machine), NotLeader, NoLeader, NoQuorum, Overloaded, TooLarge, Conflict,
         NotInitialized, OtherMachine or NewerFormat.
         """
+        self._require_machine()
         if type(command) is not bytes:
             raise InvalidArgument(f"a command must be bytes, not {type(command).__name__}")
         change = ApplicationCommand(self._name, command)
@@ -103,11 +106,13 @@ class EmbeddedNode(Generic[M]):
         Read it before the next Trio checkpoint, and never change it. Raises NotLeader, NoLeader,
         NoQuorum, Overloaded and NotInitialized.
         """
+        self._require_machine()
         with self._call(ShuttingDown(_OVER)):
             return self._of(await self._daemon.node.replica.read())
 
     def local(self) -> M:
         """Return this node's state machine, which may be stale. The rules of `read` apply."""
+        self._require_machine()
         return self._of(self._daemon.node.replica.applier.machine)
 
     async def ask(self, action: str, **params: Any) -> dict[str, Any]:
@@ -125,6 +130,12 @@ class EmbeddedNode(Generic[M]):
     def leads(self) -> bool:
         """True if this node believes that it leads. Only `apply` and `read` confirm that."""
         return not self._over and self._daemon.node.leads
+
+    def _require_machine(self) -> None:
+        if not self._name:
+            raise InvalidArgument(
+                "this node has no state machine", hint="pass machine= to open_node"
+            )
 
     def _of(self, machine: Machine) -> M:
         assert machine.application is not None
@@ -153,11 +164,29 @@ class EmbeddedNode(Generic[M]):
 ServeNode = Callable[[EmbeddedNode[M], Tenure], Awaitable[None]]
 
 
+@overload
+def open_node(
+    config: Config, *, machine: Callable[[], S], serve: ServeNode[S] | None = None
+) -> AbstractAsyncContextManager[EmbeddedNode[S]]: ...
+
+
+@overload
+def open_node(
+    config: Config, *, machine: None = None, serve: ServeNode[None] | None = None
+) -> AbstractAsyncContextManager[EmbeddedNode[None]]: ...
+
+
 @asynccontextmanager
 async def open_node(
-    config: Config, *, machine: Callable[[], M], serve: ServeNode[M] | None = None
-) -> AsyncIterator[EmbeddedNode[M]]:
+    config: Config,
+    *,
+    machine: Callable[[], StateMachine] | None = None,
+    serve: ServeNode[Any] | None = None,
+) -> AsyncIterator[EmbeddedNode[Any]]:
     """Run a node for the duration of the block. `machine()` returns an empty state machine.
+
+    A program that only wants to lead needs no `machine`. Its node then has no `apply`, `read` and
+    `local`, which raise InvalidArgument.
 
     `serve(node, tenure)` runs only on the leader. It is cancelled when the tenure ends, and
     restarted if it ends earlier. `tenure.term` is the fencing token.
@@ -176,7 +205,7 @@ async def open_node(
     configure_for_program(os.environ)
     if serve is not None:
         _check_stop_budget(config)
-    node: EmbeddedNode[M] = EmbeddedNode(_name_of(machine()))
+    node: EmbeddedNode[Any] = EmbeddedNode(_name_of(machine()) if machine else "")
     daemon = node._daemon = Daemon(config, machine, partial(serve, node) if serve else None)
     failure: BaseException | None = None
     try:

@@ -160,6 +160,27 @@ def test_leaving_the_block_stops_the_service_gracefully(workdir: Path) -> None:
     run(main)
 
 
+def test_a_program_that_only_wants_to_lead_needs_no_machine(workdir: Path) -> None:
+    began = trio.Event()
+
+    async def serve(node: nefia.EmbeddedNode[None], tenure: nefia.Tenure) -> None:
+        began.set()
+        await trio.sleep_forever()
+
+    async def main() -> None:
+        async with nefia.open_node(config_of(workdir), serve=serve) as node:
+            await began.wait()
+            assert (await node.ask("status"))["is_leader"]
+            with pytest.raises(InvalidArgument, match="no state machine"):
+                await node.apply(b"a")
+            with pytest.raises(InvalidArgument, match="no state machine"):
+                await node.read()
+            with pytest.raises(InvalidArgument, match="no state machine"):
+                node.local()
+
+    run(main)
+
+
 def test_a_node_without_a_possible_successor_may_stall(
     workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
