@@ -5,11 +5,12 @@ Importing it imports none of them, so that a command loads only its own module.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from nefia.admin.actions.context import Context
+    from nefia.config import ServiceConfig
     from nefia.services.factory import MakeExtension
 
 
@@ -22,15 +23,32 @@ class DaemonPart(NamedTuple):
     """Makes its services, and runs the tasks around them."""
 
 
+class Loader(NamedTuple):
+    """How a daemon gets a feature's part. Both functions block."""
+
+    is_needed: Callable[[Sequence[ServiceConfig]], bool]
+    """Tells whether a node with these services needs the part before any request does."""
+    load: Callable[[], DaemonPart]
+
+
 class Feature(NamedTuple):
     package: str
     commands: tuple[str, ...]
     """Modules of `package`, each with a top-level command of the same name."""
-    in_daemon: Callable[[], DaemonPart] | None = None
+    in_daemon: Loader | None = None
     """None if the node itself implements the feature."""
 
 
-def _hub() -> DaemonPart:
+def _needs_hub(services: Sequence[ServiceConfig]) -> bool:
+    from nefia.hub.need import is_needed
+
+    return is_needed(services)
+
+
+def _load_hub() -> DaemonPart:
+    from nefia.base.footprint import import_in_stages
+
+    import_in_stages(("nefia.hub.service", "nefia.hub.feature"))
     from nefia.hub.feature import HubServices, owners
 
     return DaemonPart(owners, HubServices)
@@ -42,13 +60,12 @@ FEATURES = {
     "queue": Feature("nefia.cli", ("queue", "session", "event")),
     "alerts": Feature("nefia.cli", ("alerts",)),
     "tools": Feature("nefia.cli", ("bench", "drill", "mcp")),
-    "hub": Feature("nefia.hub.commands", ("setup", "tunnel", "portal", "person"), _hub),
+    "hub": Feature(
+        "nefia.hub.commands", ("setup", "tunnel", "portal", "person"), Loader(_needs_hub, _load_hub)
+    ),
 }
+IN_DAEMON = tuple(each.in_daemon for each in FEATURES.values() if each.in_daemon)
 
 
 def command_modules() -> dict[str, str]:
     return {name: f"{each.package}.{name}" for each in FEATURES.values() for name in each.commands}
-
-
-def daemon_parts() -> list[DaemonPart]:
-    return [each.in_daemon() for each in FEATURES.values() if each.in_daemon]

@@ -11,10 +11,15 @@ BUILD_ID_BYTES = 4
 
 @cache
 def build_id() -> str:
+    """A daemon asks at its start, and so keeps reporting the code that it runs when the files are
+    replaced."""
+    return installed_build_id()
+
+
+def installed_build_id() -> str:
     """Hash the package's source, so that the id needs neither git nor a build step.
 
-    A checkout, its wheel and its Debian package have the same id. A daemon asks at its start, and
-    so keeps reporting the code that it runs when the files are replaced.
+    A checkout, its wheel and its Debian package have the same id.
     """
     package = Path(__file__).parent.parent
     hasher = blake2b(digest_size=BUILD_ID_BYTES)

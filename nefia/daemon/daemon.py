@@ -26,7 +26,7 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
-from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.dispatcher import Dispatcher, MakeOwners
 from nefia.admin.actions.requeue import ClaimRequeuer
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
@@ -74,6 +74,7 @@ from nefia.config.validation.cluster import is_open_without_tls
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
+from nefia.daemon.loaded_features import LoadedFeatures
 from nefia.daemon.portal_socket import PortalSocket
 from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
@@ -84,7 +85,6 @@ from nefia.daemon.runtime import (
 )
 from nefia.daemon.startup import take_deferred_reload
 from nefia.daemon.worker_socket import WorkerSocket
-from nefia.features import daemon_parts
 from nefia.net.congestion import why_no_bbr
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
@@ -122,8 +122,6 @@ cancelled.
 
 PROGRAM = "program"
 """The name of an embedding program's service."""
-
-_FEATURES = daemon_parts()
 
 _log = structlog.get_logger("nefia.daemon")
 
@@ -219,7 +217,8 @@ class Daemon:
         self._network: Network = ResolvingNetwork(self._plain_network, self._resolver, self._clock)
         self._guard: GuardClient | None = None
         self._service_factory: ServiceFactory | None = None
-        self._reloader = Reloader()
+        self._features = LoadedFeatures.needed_by(config.services)
+        self._reloader = Reloader(self._features.load_for)
         self._one_reload = trio.Lock()
         self._started = trio.Event()
         self._credentials: CredentialsReloader | None = None
@@ -508,7 +507,12 @@ class Daemon:
             self._node = node
             provisioner = self._provisioner
             self._dispatcher = make_dispatcher(
-                node, self._lifetimes, self._requeuer, provisioner, alert_actions
+                node,
+                self._lifetimes,
+                self._requeuer,
+                provisioner,
+                alert_actions,
+                features=self._features,
             )
             async with trio.open_nursery() as nursery:
                 self._service_factory = ServiceFactory(
@@ -522,7 +526,7 @@ class Daemon:
                     hold=provisioner.hold if provisioner else lambda: "",
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
                     raft_addresses=self._addresses,
-                    extensions=[each.extension for each in _FEATURES],
+                    extensions=[each.extension for each in self._features.parts],
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
@@ -648,7 +652,10 @@ class Daemon:
                 self._node.drift_monitor.update(reloaded.alike)
             on_applied()
 
-        await self._service_factory.reload(self._config.services, self._guard, on_replaced)
+        extensions = [each.extension for each in self._features.parts]
+        await self._service_factory.reload(
+            self._config.services, self._guard, on_replaced, extensions
+        )
         await self._alerts.channels.refresh()
         _log.info("configuration_reloaded", services=len(self._config.services))
         return True
@@ -699,16 +706,23 @@ def make_dispatcher(
     requeuer: ClaimRequeuer,
     parts: Provisioner | None,
     *owners: object,
+    features: LoadedFeatures | None = None,
 ) -> Dispatcher:
-    """Return the dispatcher for a node, with the actions of its provisioner and of `owners`."""
-    features = [each.owners for each in _FEATURES]
-    features.append(lambda _: owners)
+    """Return the dispatcher for a node, with the actions of its provisioner and of `owners`.
+
+    Without `features`, all are loaded now.
+    """
+    loaded = features or LoadedFeatures()
     if parts is not None:
-        features.append(
-            lambda _: filter(None, [parts.statements, parts.certificates, parts.sender])
-        )
+        owners += tuple(filter(None, [parts.statements, parts.certificates, parts.sender]))
+
+    async def load_features() -> list[MakeOwners]:
+        await loaded.load_all(node)
+        return [each.owners for each in loaded.parts]
+
+    known: list[MakeOwners] = [*(each.owners for each in loaded.parts), lambda _: owners]
     invite = parts.inviter.invite if parts else None
-    return Dispatcher(node, lifetimes, invite, requeuer.add, features)
+    return Dispatcher(node, lifetimes, invite, requeuer.add, known, load_features)
 
 
 def _read_settings(config: Config) -> Settings:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import structlog
 import trio
@@ -12,7 +12,8 @@ from attrs import evolve, frozen
 from nefia.api.remarks.daemon import ReloadFailed, ReloadNeedsRestart, RestartNeeded
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import Conflict, NefiaError
-from nefia.config import Config, load
+from nefia.base.threads import in_thread
+from nefia.config import Config, ServiceConfig, load
 from nefia.config.diff import differing
 from nefia.config.schema.keys import values_of
 from nefia.config.validation.cluster import why_restart_needed
@@ -42,9 +43,15 @@ class _NeedsRestart(Exception):
 
 
 class Reloader:
-    """Reads the file. `warning` is None if the file is valid and all of it is in force."""
+    """Reads the file. `warning` is None if the file is valid and all of it is in force.
 
-    def __init__(self) -> None:
+    `load_code` imports what the new services need, in a thread.
+    """
+
+    def __init__(
+        self, load_code: Callable[[Sequence[ServiceConfig]], None] = lambda services: None
+    ) -> None:
+        self._load_code = load_code
         self.warning: StatusWarning | None = None
 
     async def read(self, running: Config) -> Reloaded | None:
@@ -56,6 +63,7 @@ class Reloader:
             reloaded, need_restart = await trio.to_thread.run_sync(
                 _read, running, abandon_on_cancel=True
             )
+            await in_thread(self._load_code, reloaded.config.services)
         except _NeedsRestart as error:
             self.warning = ReloadNeedsRestart(str(error))
             _log.error("configuration_not_reloaded", error=str(error))

@@ -10,8 +10,6 @@ IMPORT_STAGES = (
     "trio",
     "nefia.node.node",
     "nefia.services.factory",
-    "nefia.hub.service",
-    "nefia.hub.feature",
     "nefia.daemon.main",
 )
 """They divide the daemon's imports into parts of a few megabytes, for `import_in_stages`."""

@@ -4,6 +4,7 @@ Each part imports only those after it:
 
 commands/   `nefia tunnel` and `nefia portal`
 feature     what the hub adds to a daemon
+need        decides whether a daemon loads it
 actions/    the admin actions, and those of the portal's socket
 hubs        finds a node's tunnels and their peers, for the actions
 service     the `Service` that starts a tunnel and keeps its peers in sync

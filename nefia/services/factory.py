@@ -95,12 +95,9 @@ class ServiceFactory:
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
-        site = Site(
-            node, clock, nursery, raft_addresses, has_guard=guard is not None, guarded=self._guarded
-        )
-        self._extensions = [make(site) for make in extensions]
-        for each in self._extensions:
-            each.configure(self._configs)
+        self._raft_addresses = raft_addresses
+        self._extensions: dict[MakeExtension, Extension] = {}
+        self._extend(extensions)
         self._tenures = node.services = TenureManager(
             node,
             clock,
@@ -119,7 +116,9 @@ class ServiceFactory:
             self._health,
             stop_budget,
             is_installing,
-            lambda configs: [it for each in self._extensions for it in each.conditions(configs)],
+            lambda configs: [
+                it for each in self._extensions.values() for it in each.conditions(configs)
+            ],
         )
         node.conditions.add_source(self._remarks)
         nursery.start_soon(self._health.run)
@@ -136,6 +135,17 @@ class ServiceFactory:
         if guard is not None:
             nursery.start_soon(update_fence_peers, node, guard, clock)
 
+    def _extend(self, extensions: Iterable[MakeExtension]) -> None:
+        """Make those of `extensions` that are new."""
+        has_guard = self._guard is not None
+        site = Site(
+            self._node, self._clock, self._nursery, self._raft_addresses, has_guard, self._guarded
+        )
+        for make in extensions:
+            if make not in self._extensions:
+                self._extensions[make] = make(site)
+                self._extensions[make].configure(self._configs)
+
     def _publish_service_names(self) -> None:
         names = tuple(each.name for each in (*self._configs, *map(attrgetter("config"), self._own)))
         self._node.member_health.update(services=names)
@@ -151,6 +161,7 @@ class ServiceFactory:
         services: Sequence[ServiceConfig],
         guard: Guard | None = None,
         on_replaced: Callable[[], None] = lambda: None,
+        extensions: Iterable[MakeExtension] = (),
     ) -> None:
         """Apply a new list of services, in a daemon. It does not wait for their stops and starts.
 
@@ -162,6 +173,7 @@ class ServiceFactory:
             self._guard = guard
             self._tenures.add_guard(guard)
             self._nursery.start_soon(update_fence_peers, self._node, guard, self._clock)
+        self._extend(extensions)
         self.addresses.configure(services)
         if self._guard is not None:
             self._guard.configure(services)
@@ -170,7 +182,7 @@ class ServiceFactory:
             self._publish_service_names()
             self._eligibility.configure(services, self._guard)
             self.flows.take(services)
-            for each in self._extensions:
+            for each in self._extensions.values():
                 each.configure(services)
             self._tenures.reconfigure(services, self._make)
         on_replaced()
@@ -190,7 +202,7 @@ class ServiceFactory:
             is_started=lambda: self._tenures.supervisor.is_started(config.name),
             configured=lambda: self._configs,
         )
-        made = (each.make(config, parts) for each in self._extensions)
+        made = (each.make(config, parts) for each in self._extensions.values())
         return next(filter(None, made), None) or kind_of(config).make(parts)
 
     def _remarks(self) -> Iterator[Remark]:

@@ -56,6 +56,7 @@ def test_a_plain_daemon_imports_only_what_it_needs() -> None:
         "mcp",
         "nefia.cli.root",
         "nefia.guard.loop",
+        "nefia.hub.feature",
         "nefia.daemon.http",
         "nefia.services.reactor",
         "prometheus_client",
@@ -95,6 +96,7 @@ def test_an_idle_daemon_keeps_nothing_large_that_it_does_not_use(tmp_path: Path)
     assert {"structlog", "nefia.node.node"} <= set(modules)
     libraries = {"rich", "pygments", "cryptography", "httpx2", "jinja2", "fido2", "apprise"}
     parts = {"nefia.cli.cluster", "nefia.hub.commands", "nefia.portal", "nefia.provisioning"}
+    parts |= {"nefia.hub.service", "nefia.hub.actions"}
     assert set(modules) & (libraries | parts) == set()
     assert [name for name in sources if "nefia.raft." in name] == []
     assert decodable_actions == len(COMMANDS) + 1  # A push has two forms.

@@ -83,6 +83,22 @@ def test_a_gateway_from_scratch(site, tmp_path):
     assert hub.run("nft", "list", "ruleset") == ""
 
 
+def test_a_reload_brings_the_first_tunnel(site, tmp_path):
+    """The daemon has started without the hub's code."""
+    [daemon] = site.machines
+    client = site.add_host(21)
+    laptop = tmp_path / "laptop.conf"
+    site.form()
+    daemon.ok("tunnel", "init", "--virtual-ip", f"{VIRTUAL_IP}/24", "--directory", str(tmp_path))
+    daemon.process.send_signal(signal.SIGHUP)
+    until(lambda: "configuration_reloaded" in daemon.log_text, "the file is reloaded")
+    site.serving()
+    daemon.ok("tunnel", "add", "laptop", "--output", str(laptop))
+    client.run("wg-quick", "up", str(laptop))
+    until(lambda: reaches(client), "the client reaches the hub")
+    assert daemon.stop() == 0
+
+
 def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(site, tmp_path):
     """The daemon and the guard are killed, and the tunnel leaves nefia.yaml before they return."""
     [daemon] = site.machines

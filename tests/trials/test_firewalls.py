@@ -23,7 +23,7 @@ import pytest
 
 from nefia.hub import diverted_ports
 from nefia.hub.gateway import firewalld
-from nefia.hub.gateway.keeper import RECORDS
+from nefia.hub.gateway.records import RECORDS
 from tests.lab import faults
 from tests.lab.hosts import Host, Switch
 from tests.lab.machines.images import scratch, with_packages

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
+from typing import TypeAlias
 from weakref import WeakKeyDictionary
 
 from nefia.admin.actions import backups, cluster, queue, service, session
-from nefia.admin.actions.action import actions_of
+from nefia.admin.actions.action import Action, actions_of
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
 from nefia.admin.actions.table import ACTIONS, COMMANDS
@@ -41,12 +42,14 @@ SLOW_ACTION_SECONDS = 120.0
 """How long a follower waits for the leader's answer to an action that `is_slow`, besides the time
 that the services may need to stop."""
 
+MakeOwners: TypeAlias = Callable[[Context], Iterable[object]]
+
 
 class Dispatcher:
     """Performs the admin requests for one node.
 
     `invite` creates invitations, and is None without TLS. Each of `features` makes the owners of
-    further actions.
+    further actions. `load_features` returns more of them, for an action that has no owner yet.
     """
 
     def __init__(
@@ -55,7 +58,8 @@ class Dispatcher:
         lifetimes: session.SessionLifetimes,
         invite: cluster.Invite | None = None,
         requeue: Requeue = lambda claim: None,
-        features: Iterable[Callable[[Context], Iterable[object]]] = (),
+        features: Iterable[MakeOwners] = (),
+        load_features: Callable[[], Awaitable[Iterable[MakeOwners]]] | None = None,
     ) -> None:
         self._node = node
         self._context = context = Context(node)
@@ -69,15 +73,30 @@ class Dispatcher:
             service.ServiceActions(context),
             backups.BackupActions(context),
         ]
-        owners += [owner for make in features for owner in make(context)]
-        self.actions = {each.name: each for owner in owners for each in actions_of(type(owner))}
-        self._handlers = {each.name: owner for owner in owners for each in actions_of(type(owner))}
+        self.actions: dict[str, Action] = {}
+        self._handlers: dict[str, object] = {}
         """For each action, the object whose method it is."""
+        self._features: set[MakeOwners] = set()
+        self._load_features = load_features
+        self._add_owners(owners)
+        self._add_features(features)
         self._next_number = 0
         """Numbers the changes of local clients, in the order of their arrival."""
         self._last_forwarded: WeakKeyDictionary[Hashable, int] = WeakKeyDictionary()
         """For each client, the number of its newest change that has gone to another leader."""
         node.calls.serve_without_task(CHANGES, partial(perform_all, self._propose_here))
+
+    def _add_owners(self, owners: Iterable[object]) -> None:
+        for owner in owners:
+            for each in actions_of(type(owner)):
+                self.actions[each.name] = each
+                self._handlers[each.name] = owner
+
+    def _add_features(self, features: Iterable[MakeOwners]) -> None:
+        for make in features:
+            if make not in self._features:
+                self._features.add(make)
+                self._add_owners(make(self._context))
 
     def handle(
         self, request: AdminRequest, reply: Reply
@@ -204,6 +223,8 @@ class Dispatcher:
         return await self._forward_change(request)
 
     async def _perform(self, request: AdminRequest) -> JsonObject:
+        if request.action not in self.actions and self._load_features:
+            self._add_features(await self._load_features())
         action = self.actions.get(request.action)
         handlers = self._handlers.get(request.action)
         if action is None:

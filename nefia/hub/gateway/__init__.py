@@ -4,6 +4,7 @@ A packet has to pass every base chain at a hook, so a table of nefia's own can t
 cannot accept it. Each firewall is therefore asked in its own way.
 
 keeper       keeps all of it in force while a tunnel's link exists, and removes it afterwards
+records      remembers the gateways for the next daemon
 table        nefia's own table: NAT, the MSS clamp, and counters of what the firewalls let through
 nat          finds the links of `nat_source`, and the ports that no peer may get
 notices      says which connections end at a failover, since they have the leader's own address

@@ -7,11 +7,9 @@ follows its link, and leaves a record in /run by which the next daemon finds wha
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from pathlib import Path
 
 import structlog
 import trio
@@ -28,13 +26,13 @@ from nefia.base.execute import Execute, execute
 from nefia.hub.gateway import chains, firewalls, iptables
 from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.nat import Nat, Survey, survey
+from nefia.hub.gateway.records import record_of, recorded_interfaces, write_record
 from nefia.hub.gateway.table import GatewayTable
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.link.forwarding import turn_on
 from nefia.services.kernel_events import ruleset_events
 
-RECORDS = Path("/run/nefia-gateways")
 POLL_SECONDS = 1.0
 """How often the link, the counters and the sysctls are read, which takes no program."""
 PASS_PAUSE_SECONDS = 0.5
@@ -167,7 +165,7 @@ class Gateways:
         gateway.survey_pause = POLL_SECONDS
         self._left.pop(interface, None)
         self._woken.set()
-        _write_record(interface)
+        write_record(interface)
         with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
             await self._restore(gateway)
 
@@ -183,7 +181,7 @@ class Gateways:
 
         The record was lost with that container's /run, so there may or may not be such a gateway.
         """
-        _write_record(interface)
+        write_record(interface)
         self._woken.set()
 
     def set_probed(self, interface: str, is_probed: bool) -> None:
@@ -208,7 +206,7 @@ class Gateways:
         try:
             while True:
                 self._woken = trio.Event()
-                if not (self._open or self._left or _recorded()):
+                if not (self._open or self._left or recorded_interfaces()):
                     await self._woken.wait()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._follow_ruleset)
@@ -227,7 +225,7 @@ class Gateways:
         while True:
             self._woken = trio.Event()
             # A record whose link exists may be another daemon's.
-            recorded = {*self._open, *_recorded()}
+            recorded = {*self._open, *recorded_interfaces()}
             for interface in recorded:
                 if not link_exists(interface) or self._foreign_links.includes(interface):
                     self.close(interface)
@@ -327,13 +325,13 @@ class Gateways:
         if interface not in self._left:
             return  # It has been opened again, and a pass is due.
         self._left[interface] += 1
-        if errors and interface in _recorded():
+        if errors and interface in recorded_interfaces():
             if self._left[interface] < MAX_REMOVALS:
                 return
             _log.warning("gateway_not_removed", interface=interface, error=errors[0])
         del self._left[interface]
         with suppress(OSError):
-            _record(interface).unlink()
+            record_of(interface).unlink()
 
     async def _in_order(self, commit: Callable[[], None]) -> None:
         await trio.to_thread.run_sync(commit, abandon_on_cancel=True, limiter=self._commits)
@@ -342,23 +340,3 @@ class Gateways:
         with self._clock.deadline_scope(self._clock.now() + PROGRAM_SECONDS):
             return await self._run(argv, text)
         raise TimeoutError(f"{argv[0]} has not answered for {PROGRAM_SECONDS:g} s")
-
-
-def _record(interface: str) -> Path:
-    """Several network namespaces may share /run."""
-    return RECORDS / f"{os.stat('/proc/self/ns/net').st_ino}-{interface}"
-
-
-def _write_record(interface: str) -> None:
-    with suppress(OSError):
-        RECORDS.mkdir(mode=0o700, exist_ok=True)
-        _record(interface).touch()
-
-
-def _recorded() -> list[str]:
-    with suppress(OSError):
-        prefix = _record("").name
-        return [
-            name.removeprefix(prefix) for name in os.listdir(RECORDS) if name.startswith(prefix)
-        ]
-    return []
