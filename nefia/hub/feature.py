@@ -55,7 +55,7 @@ from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.service import Tunnel
-from nefia.hub.standby import stay_prepared
+from nefia.hub.standby import WORKING_KEYS, send_working_keys, stay_prepared, take_working_keys
 from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
@@ -122,6 +122,7 @@ class HubServices:
         self._uplinks: dict[str, Uplinks] = {}
         self._diverted = DivertedPorts(site.node, site.clock)
         self._resolvers = Resolvers(site.node, site.clock, site.guarded)
+        site.node.calls.serve(WORKING_KEYS, partial(take_working_keys, site.node, site.clock))
         site.node.conditions.add_source(self._remarks)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
@@ -156,6 +157,7 @@ class HubServices:
             enforcer=enforcer,
             connections=self._replication.of(config.name),
             await_later_services=partial(self._await_services_after, config.name),
+            send_working_keys=partial(send_working_keys, parts.node, config.name),
         )
 
     async def _await_services_after(self, name: str) -> None:

@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import closing, suppress
 from functools import partial
 from heapq import nlargest
@@ -60,11 +69,12 @@ from nefia.hub.link.forwarding import IPV4_FORWARDING, HookNat, forwarding_off, 
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.repeated_calls import removable
 from nefia.hub.link.resolver import Resolver
-from nefia.hub.link.roll_call import RollCall
+from nefia.hub.link.roll_call import RollCalls
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.hub.link.settings_file import SettingsFile, changed_peers, with_reloaded
 from nefia.hub.link.shared_files import SharedFiles
+from nefia.hub.link.working_devices import WorkingDevices
 from nefia.hub.peers.admission import Admission, named_endpoints
 from nefia.hub.peers.admitter import Admitter, Inputs
 from nefia.hub.peers.free_addresses import FreeAddresses
@@ -77,6 +87,8 @@ POLL_SECONDS = 3.0
 """How often the link's peers and routes are read and corrected."""
 STATE_POLL_SECONDS = 0.2
 """The pause between reads of the replicated state, which may change a thousand times a second."""
+WORKING_KEYS_SECONDS = 1.0
+"""How often the standbys are told of the working devices, since one may just have restarted."""
 RESOLVE_SECONDS = 2.0
 """How long a reload waits for host names."""
 REREAD_SECONDS = 2.0
@@ -128,6 +140,7 @@ class Tunnel:
         enforcer: Enforcer | None = None,
         connections: Connections | None = None,
         await_later_services: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        send_working_keys: Callable[[Sequence[str]], None] = lambda _keys: None,
     ) -> None:
         """`await_later_services` returns once the services after this one are ready."""
         assert isinstance(inner.config, WireguardConfig)
@@ -140,7 +153,9 @@ class Tunnel:
         self._enforcer = enforcer or Enforcer(self.config.interface, clock)
         self._connections = connections or Connections()
         self._await_later_services = await_later_services
-        self.roll_call = RollCall(self, clock, connected=(), others=())
+        self._send_working_keys = send_working_keys
+        self.working = WorkingDevices()
+        self.roll_call = RollCalls(self, clock)
         """The calls of its last start."""
         self._on_disk = SettingsFile(self.config.config)
         self._device_lock = trio.Lock()
@@ -194,7 +209,11 @@ class Tunnel:
         """Work out what a start would admit now. Nothing on this machine is changed."""
         with suppress(OSError, ValueError):  # The start would report it.
             file = await self._on_disk.read()
-            await self._admitter.compute(Inputs(file, self.store.registry(), {}, HookOverrides()))
+            inputs = Inputs(file, self.store.registry(), {}, HookOverrides())
+            admission = await self._admitter.compute(inputs)
+            await self._connections.prepare(admission.peers)
+            if admission.restriction:
+                await self._enforcer.prepare(admission.restriction)
 
     async def start(self, tenure: Tenure) -> None:
         deadline = self._clock.now() + self.config.start_timeout
@@ -242,8 +261,9 @@ class Tunnel:
                 self._term = tenure.term
                 await self._admit(self._hub)
                 connected, others = peers_to_call(self.store, self._admission.peers, time.time())
-                self.roll_call = RollCall(self, self._clock, connected, others)
-                await self._apply_peers(self._hub, present)
+                working = self.working.keys(self._clock.now())
+                self.roll_call = RollCalls(self, self._clock, connected, others, working)
+                await self._apply_peers(self._hub, present, first=self.roll_call.working)
                 self._last_endpoints_deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
             self._enforcer.check_soon()
             self._replicate_connections()
@@ -281,14 +301,15 @@ class Tunnel:
         """Configure the link and run PostUp. Return the peers that the link has afterwards."""
         file = self._file
         device = self._device
-        blocked = self.store.registry().blocked_keys(self.config.name)
+        has_hooks = bool(file.pre_up or file.post_up)
+        blocked = self.store.registry().blocked_keys(self.config.name) if has_hooks else set()
         if file.pre_up:
             await self._adopt_hook_changes({}, blocked)
         if file.listen_port != device.port:  # PreUp may have given the link its port.
             ports.require_free(self.config.name, file.listen_port)
         mtu = await device.bring_up(file)
         self.client_mtu = mtu if mtu < USUAL_MTU else None
-        if not (file.pre_up or file.post_up):
+        if not has_hooks:
             if file.dns:
                 await _hiding_keys(self._inner.finish())
             return {}
@@ -363,6 +384,7 @@ class Tunnel:
                 nursery.start_soon(self._follow_state)
                 nursery.start_soon(self._resolve)
                 nursery.start_soon(self._follow_names)
+                nursery.start_soon(self._tell_standbys)
                 nursery.start_soon(self.roll_call.run, self._await_later_services)
         return failures[0]
 
@@ -419,6 +441,14 @@ class Tunnel:
                 return ServiceFailed(f"{name} hangs: wg has not answered for {HUNG_SECONDS:g} s")
             await sleep(self._clock, POLL_SECONDS)
             self._warn_of_missing_kernel_lease()
+
+    async def _tell_standbys(self) -> None:
+        """Send them the working devices until cancelled. An idle hub sends nothing."""
+        while True:
+            keys = self.working.keys(self._clock.now())
+            if keys:
+                self._send_working_keys(keys)
+            await tick(self._clock, WORKING_KEYS_SECONDS if keys else POLL_SECONDS)
 
     async def _follow_state(self) -> None:
         """Apply changes for which no request waits: expiries, and those whose client has gone."""
@@ -526,6 +556,7 @@ class Tunnel:
             before = self.peer_status
             self.peer_status = self.probes.hidden_in(found)
             self.shared_files.update(before, self.peer_status, self._clock.now())
+            self.working.update(before, self.peer_status, self._clock.now())
             changed = await self._device.changed_by_others(found)
             if self._corrections.expects_edit(changed):
                 await self._follow_file(found)
@@ -620,8 +651,10 @@ class Tunnel:
     async def _record_endpoints(self, seconds: float) -> None:
         """A client that the next hub cannot call waits for 15 s before it calls by itself."""
         with self._clock.deadline_scope(self._clock.now() + seconds), suppress(OSError):
-            heard = (await self._device.read_peers()).values()
-            await self._recorder.update(heard, self._admission.known, self._clock.now())
+            heard = await self._device.read_peers()
+            self.working.update(self.peer_status, heard, self._clock.now())
+            self._send_working_keys(self.working.keys(self._clock.now()))
+            await self._recorder.update(heard.values(), self._admission.known, self._clock.now())
 
     def fence(self) -> None:
         self._term = 0
@@ -678,11 +711,13 @@ class Tunnel:
 
     # Admitting peers.
 
-    async def _apply_peers(self, hub: TunnelFile, present: Mapping[str, PeerStatus]) -> None:
+    async def _apply_peers(
+        self, hub: TunnelFile, present: Mapping[str, PeerStatus], first: Sequence[str] = ()
+    ) -> None:
         """Make the link's peers, routes and access rules match.
 
         Keys are removed first, whatever nftables does, and added only once it has their groups. New
-        peers are contacted at their last endpoint.
+        peers are contacted at their last endpoint, and those in `first` before all others.
         """
         await self._admit(hub)
         admission = await self.probes.beside(self._admission, hub)
@@ -694,7 +729,7 @@ class Tunnel:
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
             sightings = last_sightings(self.store)
-            await self._device.set_peers(wanted, present, sightings, self.roll_call.uncalled)
+            await self._device.set_peers(wanted, present, sightings, self.roll_call.uncalled, first)
 
     def _admission_inputs(self, hub: TunnelFile) -> Inputs:
         return Inputs(hub, self.store.registry(), self._resolver.addresses, self.overrides)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import socket
 import time
 
@@ -11,10 +12,12 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import wait_all_tasks_blocked
 
+from nefia.base.clock import TrioNodeClock
 from nefia.hub.link import roll_call
 from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
-from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
+from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS, Tunnel
 from nefia.node.outages.attendance import Attendance
+from nefia.services.interface import Tenure
 from nefia.state.commands import RecordSightings
 from nefia.state.records import PeerSighting
 from tests.hub.fake_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
@@ -277,3 +280,51 @@ async def test_a_tunnel_that_was_kept_through_an_outage_gives_no_count(inner, li
     await watch(tunnel, 10)
     assert await tunnel.attendance(tunnel.started_at, math.inf) == Attendance(1, 0, None)
     assert await tunnel.attendance(trio.current_time(), math.inf) is None
+
+
+def added_in_order(link):
+    """Return the keys of each `wg addconf`."""
+    commands = [each for each in link.told if "[Peer]" in each]
+    return [re.findall(r"PublicKey=(\S+)", each) for each in commands]
+
+
+async def started_after(inner, link, working):
+    tunnel = Tunnel(inner, connected_before(A, B, C), TrioNodeClock(), link.run)
+    tunnel.working.take(working, trio.current_time())
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected", {}))
+    return tunnel
+
+
+@simulated
+async def test_a_working_device_is_added_and_called_before_all_others(inner, link):
+    await started_after(inner, link, working=[key("revoked"), C])
+    assert added_in_order(link) == [[C], [A, B]]
+    assert link.has(C, "PersistentKeepalive") != "off"
+
+
+@simulated
+@pytest.mark.parametrize(("working", "added"), [([B], [[C, B], [A]]), ([], [[A, C, B]])])
+async def test_no_router_is_added_before_a_peer_inside_its_network(inner, link, working, added):
+    file = inner.config.config
+    file.write_text(file.read_text().replace(B, f"{B}\nAllowedIPs = 10.77.0.12/30"))
+    await started_after(inner, link, working)
+    assert added_in_order(link) == added
+
+
+@simulated
+async def test_the_standbys_hear_of_traffic_until_the_stop_and_not_of_keepalives(inner, link):
+    sent = []
+    tunnel = Tunnel(inner, FakeStore(), TrioNodeClock(), link.run, send_working_keys=sent.append)
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected", {}))
+    await watch(tunnel, 1)
+    link.set(A, rx="32")
+    await watch(tunnel, 2 * POLL_SECONDS)
+    assert sent == []
+
+    link.set(A, rx="96")
+    await watch(tunnel, 2 * POLL_SECONDS)
+    assert sent[-1] == [A]
+
+    link.set(B, rx="64")
+    await tunnel.stop("a switchover")
+    assert sent[-1] == [B, A]

@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from nefia.hub.service import POLL_SECONDS
 from tests.lab import faults
 from tests.lab.cloud import Provider
 from tests.lab.conversations import lost_among
@@ -75,6 +76,26 @@ class TestOffice:
         assert far < undisturbed + GRACE_SECONDS
         satellite.await_server()
         assert not satellite.handshake(satellite.all[0]).has_called
+
+
+@pytest.mark.parametrize("fault", [faults.kill, faults.switchover])
+def test_the_working_device_is_called_first_although_its_handshake_is_the_oldest(site, fault):
+    hub = Hub(site)
+    site.form(*hub.services())
+    working = hub.connect(1, Link(DELAY))
+    time.sleep(1)  # Handshakes are recorded in whole seconds.
+    idle = hub.connect(5, Link(DELAY))
+    with working.sending(working.all, every=0.1):
+        time.sleep(2 * POLL_SECONDS + 2)  # The idle devices' pings are then older traffic.
+        leader = site.settle()
+        for group in (working, idle):
+            group.wire.forget()
+        with fault(leader):
+            working.await_back()
+            idle.await_back()
+
+    first_idle_call = min(idle.handshake(each).called_at for each in idle.all)
+    assert working.handshake(working.all[0]).called_at < first_idle_call
 
 
 def test_the_record_and_the_drill_tell_how_many_devices_answered_and_when(site):

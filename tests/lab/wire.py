@@ -25,6 +25,8 @@ class Handshake:
     """The one of `PACKETS` that is dropped when it next comes."""
     session: bytes = b""
     """The index that the device has chosen in its newest answer."""
+    called_at: float | None = None
+    """When the hub's first call came."""
     back_at: float | None = None
     """When the packet arrived with which the device takes up a new session."""
     has_called: bool = False
@@ -53,6 +55,8 @@ class Wire:
     def _from_hub(self, device: Handshake, message: bytes) -> bool:
         kind = message[0]
         is_confirmation = kind == TRANSPORT and message[4:8] == device.session
+        if kind == INITIATION and device.called_at is None:
+            device.called_at = time.monotonic()
         if kind == INITIATION and _drops(device, "call"):
             return False
         if is_confirmation and _drops(device, "confirmation"):

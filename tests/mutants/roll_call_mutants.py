@@ -16,9 +16,16 @@ ROLL_CALL_MUTANTS = (
     _mutant(
         "a router gets the address of a peer that is called again",
         REPEATED_CALLS,
-        " if not _is_covered(peer, routed)",
+        ".difference(*inner_peers(peers).values())",
         "",
         "a_peer_whose_address_another_would_get_is_not_removed",
+    ),
+    _mutant(
+        "a working router is added before the peers inside its network",
+        "nefia/hub/link/device.py",
+        "inner_first(urgent, wanted)",
+        "urgent",
+        "no_router_is_added_before_a_peer_inside_its_network",
     ),
     _mutant(
         "a peer that has just answered is removed",

@@ -67,9 +67,8 @@ class Enforcer:
         self._wanted: Restriction | None = None
         self._settled: Restriction | None = None
         """The last restriction with which the link's peers have agreed."""
-        self._layout: Layout | None = None
-        self._layout_for: tuple[Restriction | None, MemberPorts] | None = None
-        """The rules and ports from which `_layout` was computed."""
+        self._computed: tuple[Restriction | None, MemberPorts, Layout] | None = None
+        """The last layout, after the rules and the ports from which it was computed."""
         self._pending_since = math.inf
         """Since when `_wanted` has waited for its pass."""
         self._error = ""
@@ -110,6 +109,13 @@ class Enforcer:
         finally:
             self._is_starting = False
 
+    async def prepare(self, wanted: Restriction) -> None:
+        """Work out on a standby what the kernel would get for these rules."""
+        ports = self.find_ports()
+        await trio.to_thread.run_sync(
+            lambda: self._tables.prepare(self._layout_of(wanted, ports)), abandon_on_cancel=True
+        )
+
     async def apply(self, wanted: Restriction | None) -> None:
         """Return once the kernel has these rules, or none. Raises OSError."""
         self._follow_members()
@@ -129,7 +135,7 @@ class Enforcer:
     ) -> AsyncIterator[None]:
         """Apply `wanted` around a change of the link from `present` to `peers`. Raises OSError."""
         meanwhile = wanted
-        if wanted is not None and wanted is not self._settled:
+        if present and wanted is not None and wanted is not self._settled:
             meanwhile = await trio.to_thread.run_sync(
                 wanted.while_changing, peers, present, abandon_on_cancel=True
             )
@@ -199,21 +205,22 @@ class Enforcer:
                 return ""
             return self._commit(wanted, ports)
 
+    def _layout_of(self, wanted: Restriction | None, ports: MemberPorts) -> Layout:
+        computed = self._computed
+        if computed is None or computed[:2] != (wanted, ports):
+            computed = wanted, ports, layout_of(self._interface, wanted, ports)
+            self._computed = computed
+        return computed[2]
+
     def _commit(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
-        if ports is None:
-            self._layout = None
-            self._layout_for = None
-        elif self._layout is None or self._layout_for != (wanted, ports):
-            self._layout = layout_of(self._interface, wanted, ports)
-            self._layout_for = wanted, ports
         why_open = ""
         try:
-            if self._layout is None:
+            if ports is None:
                 self._tables.remove()
             elif wanted is None:
-                why_open = self._put_without_rules(self._layout)
+                why_open = self._put_without_rules(self._layout_of(wanted, ports))
             else:
-                self._tables.put(self._layout)
+                self._tables.put(self._layout_of(wanted, ports))
         except OSError as error:
             return explained(error)
         self.why_ports_open = why_open

@@ -58,7 +58,7 @@ def chain_of(group: str) -> str:
 
 def addresses_of(target: str, version: Version) -> AddressSet:
     whose = target if target == api.PEERS else chain_of(api.named_group(target))
-    return AddressSet(f"to/{version.name}/{whose}", version, is_map=False)
+    return AddressSet(f"to/{version.name}/{whose}", version)
 
 
 def is_of_peers(target: str) -> bool:

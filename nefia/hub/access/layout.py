@@ -1,15 +1,10 @@
 """Translates access rules into chains and sets. In nft's words, for `wg0`:
 
-    map from/v4/32 { type ipv4_addr : verdict; elements = { 10.77.0.7 : goto group/guests } }
     chain forward {     and the same for input
         type filter hook forward priority -10010; policy accept;
         iifname != "wg0" meta sdifname != "wg0" accept      in a VRF, iifname is the VRF's
-        jump from_peer
+        jump from_peer                                      see `source_chains`
         counter drop
-    }
-    chain from_peer {
-        ip saddr vmap @from/v4/32
-        ip saddr & 255.255.255.0 vmap @from/v4/24
     }
     chain group/guests {
         ip daddr 10.1.0.0/16 jump unless/member_port/link_local     see `group_chains`
@@ -31,10 +26,7 @@
         oifname "wg0" ct state new tcp flags & (syn | ack) != syn tcp sport < 32768 ct label set 127
     }
 
-There is one hash map for each prefix length in use, and the longest comes first. So the cost of a
-packet does not depend on the number of peers, and a peer is one element for each of its networks.
-
-A packet that is under way during a commit can meet a map's new element, and the old content of the
+A packet that is under way during a commit can meet a set's new element, and the old content of the
 chain to which that leads. A new chain is then still empty, so the base chain drops what comes back.
 
 A gateway's peers send from the leader's address, which the other members' firewalls and a cloud's
@@ -54,7 +46,6 @@ also be a new requirement for hubs that need only the kernel.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import ip_network
 from itertools import product
@@ -75,8 +66,6 @@ from nefia.hub.access.group_chains import (
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.pieces import (
     DESTINATION_PORT,
-    DROP,
-    GOTO,
     IPV4,
     IPV6,
     IS_FOR_HUB,
@@ -85,28 +74,26 @@ from nefia.hub.access.pieces import (
     RETURN,
     AddressSet,
     IntervalSet,
-    Version,
-    by_verdict_map,
     decide,
     has_ports,
     is_within,
     leaves,
-    verdict,
 )
 from nefia.hub.access.restriction import Restriction
+from nefia.hub.access.source_chains import FROM_PEER, SourceChains
 from nefia.hub.access.targets import DNS_PORT, LINK_LOCAL
 from nefia.hub.link import matches
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import packed
 from nefia.linux.nftables import UNEQUAL
 from nefia.state.records import flatten
+from nefia.state.tunnels.validation import is_host
 
 HOOKS = {"input": nft.INPUT, "forward": nft.FORWARD, "postrouting": nft.POSTROUTING}
 """The base chains."""
 FIRST_CLIENT_PORT = 32_768
 """Linux, Windows and macOS open connections from this port upwards."""
 
-_FROM_PEER = "from_peer"
 _REPLIES = "replies"
 _WITHOUT_RULES = "without_rules"
 """The chain for the peers of a group that no rule mentions. They may still answer."""
@@ -121,8 +108,8 @@ class Layout:
 
     chains: dict[str, list[bytes]]
     """The expressions of each rule, by chain."""
-    sets: dict[AddressSet, dict[bytes, bytes]]
-    """The addresses in each set. In a map, each has its verdict."""
+    sets: dict[AddressSet, frozenset[bytes]]
+    """The addresses in each set."""
     interval_sets: frozenset[IntervalSet] = frozenset()
 
 
@@ -134,7 +121,7 @@ def layout_of(
     link_local = [*_except_link_local(interface)]
     is_foreign = matches.comes_from(interface, UNEQUAL)
     is_foreign += matches.comes_from_vrf_member(interface, UNEQUAL)
-    first = UNLESS_EITHER if restriction is None else _FROM_PEER
+    first = UNLESS_EITHER if restriction is None else FROM_PEER
     enter = [is_foreign + nft.accept(), decide(JUMP, first), _COUNTED_DROP]
     chains = {"input": enter, "forward": enter}
     chains[UNLESS_EITHER] = [*_accept_ordinary(ports), *members, *link_local, nft.accept()]
@@ -158,36 +145,38 @@ def _layout_of_groups(restriction: Restriction, link: str) -> Layout:
         ]
         for group in ("", *sorted(access.groups))
     }
-    verdicts: dict[str | None, bytes] = {
-        group: verdict(GOTO, chain_of(group)) for group in ("", *access.groups)
+    chain_by_group: dict[str | None, str | None] = {
+        group: chain_of(group) for group in ("", *access.groups)
     }
-    verdicts[None] = verdict(DROP)  # The network is blocked while it changes hands.
-    targets = {rule.to for rule in access.rules if is_of_peers(rule.to)}
-    sets: dict[AddressSet, dict[bytes, bytes]] = {
-        addresses_of(to, version): {} for to in targets for version in (IPV4, IPV6)
-    }
-    sources: defaultdict[tuple[int, Version], dict[bytes, bytes]] = defaultdict(dict)
-    only_answers = verdict(GOTO, _WITHOUT_RULES)
-    for network, group in restriction.groups.items():
-        text, _, prefix = network.partition("/")
-        address = packed(text)
-        version = IPV6 if ":" in text else IPV4
-        sources[int(prefix), version][address] = verdicts.get(group, only_answers)
-        is_single_address = int(prefix) == 8 * version.size
-        if targets and is_single_address and group is not None:
-            for to in targets & {api.PEERS, api.OF_GROUP + group}:
-                sets[addresses_of(to, version)][address] = b""
-    lookups = []
-    for length, version in sorted(sources, reverse=True):
-        name = f"from/{version.name}/{length}"
-        sets[AddressSet(name, version, is_map=True)] = sources[length, version]
-        source = nft.is_family(version.family) + version.source() + version.mask(length)
-        lookups.append(source + by_verdict_map(name))
+    chain_by_group[None] = None  # The network is blocked while it changes hands.
+    sources = SourceChains(
+        {
+            network: chain_by_group.get(group, _WITHOUT_RULES)
+            for network, group in restriction.groups.items()
+        }
+    )
     chains[_WITHOUT_RULES] = [decide(JUMP, _REPLIES), _COUNTED_DROP]
     chains[_REPLIES] = [*_replies()]
-    chains[_FROM_PEER] = lookups
     chains["postrouting"] = [_label_unknown_opener(link)]
-    return Layout(chains | inner.chains, sets, frozenset(inner.sets))
+    sets = sources.sets | _peers_as_targets(restriction)
+    return Layout(chains | sources.chains | inner.chains, sets, frozenset(inner.sets))
+
+
+def _peers_as_targets(restriction: Restriction) -> dict[AddressSet, frozenset[bytes]]:
+    """Return the sets of the targets `peers` and `group:NAME`, as far as the rules have them."""
+    targets = {rule.to for rule in restriction.access.rules if is_of_peers(rule.to)}
+    if not targets:
+        return {}
+    sets: dict[AddressSet, set[bytes]] = {
+        addresses_of(to, version): set() for to in targets for version in (IPV4, IPV6)
+    }
+    for network, group in restriction.groups.items():
+        if group is not None and is_host(network):
+            address = network.partition("/")[0]
+            version = IPV6 if ":" in address else IPV4
+            for to in targets & {api.PEERS, api.OF_GROUP + group}:
+                sets[addresses_of(to, version)].add(packed(address))
+    return {each: frozenset(addresses) for each, addresses in sets.items()}
 
 
 def _replies() -> Iterator[bytes]:

@@ -19,7 +19,6 @@ from nefia.linux import nftables as nft
 from nefia.linux.netlink import attribute
 from nefia.linux.nftables import REGISTER, UNEQUAL, nest, number
 
-DROP = 0
 JUMP = -3
 GOTO = -4
 RETURN = -5
@@ -82,7 +81,6 @@ IPV6 = Version(
 class AddressSet(NamedTuple):
     name: str
     version: Version
-    is_map: bool
 
 
 class Interval(NamedTuple):

@@ -82,6 +82,15 @@ class _Table(KeptTable):
         self._priority = priority
         self._flags = flags
         self.layout: Layout | None = None
+        self._prepared: tuple[Layout, bytes] | None = None
+
+    def prepare(self, layout: Layout) -> bytes:
+        """Return the batch that replaces all of the table. The last one is kept."""
+        prepared = self._prepared
+        if prepared is None or prepared[0] is not layout:
+            prepared = layout, nft.batch(*self.replacement(layout))
+            self._prepared = prepared
+        return prepared[1]
 
     def put(self, layout: Layout, through: Netlink) -> None:
         """Make this the content, atomically. Nothing is committed if it is so already."""
@@ -96,7 +105,7 @@ class _Table(KeptTable):
                 return
         # The table is new or damaged, or has refused the changes. Replace all of it.
         self.forget()
-        through.request(nft.batch(*self.replacement(layout)))
+        through.request(self.prepare(layout))
         self.layout = layout
         self.remember(rules)
 
@@ -120,12 +129,12 @@ class _Table(KeptTable):
         for intervals in new.interval_sets - old.interval_sets:
             yield from self._add_interval_set(intervals)
         for each in old.sets | new.sets:
-            before = old.sets.get(each, {})
-            after = new.sets.get(each, {})
-            gone = {key: b"" for key, verdict in before.items() if after.get(key) != verdict}
-            added = {key: verdict for key, verdict in after.items() if before.get(key) != verdict}
-            yield from self._elements(_DELETE_ELEMENT, 0, each.name, gone.items())
-            yield from self._elements(_NEW_ELEMENT, CREATE, each.name, added.items())
+            before = old.sets.get(each, frozenset())
+            after = new.sets.get(each, frozenset())
+            gone = ((address, b"") for address in before - after)
+            added = ((address, b"") for address in after - before)
+            yield from self._elements(_DELETE_ELEMENT, 0, each.name, gone)
+            yield from self._elements(_NEW_ELEMENT, CREATE, each.name, added)
         for chain, rules in new.chains.items():
             if rules != old.chains.get(chain):
                 yield from (self.add_rule(chain, rule) for rule in rules)
@@ -137,8 +146,7 @@ class _Table(KeptTable):
 
     def _add_set(self, new: AddressSet) -> bytes:
         key = number(4, new.version.key_type) + number(5, new.version.size)
-        data = number(3, _MAP) + number(6, _VERDICTS) if new.is_map else b""
-        return self._message(_NEW_SET, CREATE, named(2, new.name), key, data, number(10, 1))
+        return self._message(_NEW_SET, CREATE, named(2, new.name), key, number(10, 1))
 
     def _add_interval_set(self, new: IntervalSet) -> Iterator[bytes]:
         key = number(4, new.key_type) + number(5, new.key_bytes)
@@ -187,6 +195,11 @@ class AccessTables:
     def is_in_force(self) -> bool:
         """Whether the kernel has rules from this object. Any thread may ask."""
         return self._owned.layout is not None
+
+    def prepare(self, layout: Layout) -> None:
+        """Encode now what a first `put` of this layout will send. The kernel is not asked."""
+        self._owned.prepare(layout)
+        self._copy.prepare(layout)
 
     def put(self, layout: Layout) -> None:
         """Bring both tables up to date. While one is replaced, the other is in force."""

@@ -45,6 +45,9 @@ _log = structlog.get_logger("nefia.services")
 class Connections:
     """What a `Tunnel` tells about its life. This base class replicates nothing."""
 
+    async def prepare(self, peers: Mapping[str, WireguardPeer]) -> None:
+        """A start would now admit these peers."""
+
     async def admit(self, peers: Mapping[str, WireguardPeer], *, are_all: bool = True) -> None:
         """Call it before the link gets these peers. Unless `are_all`, a hook may add others."""
 
@@ -89,6 +92,8 @@ class Succession(Connections):
         """The last term in which the tunnel has run here."""
         self._peers: Mapping[str, WireguardPeer] = {}
         self._devices = Devices()
+        self._indexed: tuple[Mapping[str, WireguardPeer], Devices] = {}, Devices()
+        """The peers for which `_devices_of` was last asked, with its answer."""
         self._is_checked = False
         """All entries belong to `_peers`."""
         self._failure: tuple[float, str] | None = None
@@ -124,6 +129,16 @@ class Succession(Connections):
             return self._copy.take(batch, 0, lambda _: b"")
         insertion = partial(conntrack.insertion, timeouts=conntrack.timeouts())
         return self._copy.take(batch, self._node.caps().total, insertion)
+
+    async def prepare(self, peers: Mapping[str, WireguardPeer]) -> None:
+        await self._devices_of(peers)
+
+    async def _devices_of(self, peers: Mapping[str, WireguardPeer]) -> Devices:
+        known, devices = self._indexed
+        if known is not peers:
+            devices = await trio.to_thread.run_sync(Devices.of, peers, abandon_on_cancel=True)
+            self._indexed = peers, devices
+        return devices
 
     # On a new leader.
 
@@ -179,7 +194,7 @@ class Succession(Connections):
         if not (serving or self._inherited):
             return  # `serve` finds the devices later, so that the start does not wait for it.
         self._is_checked = False
-        devices = await trio.to_thread.run_sync(Devices.of, peers, abandon_on_cancel=True)
+        devices = await self._devices_of(peers)
         known = self._inherited
         if serving:
             await serving.tracker.read_events()  # These belong to the devices as they were.
@@ -222,7 +237,7 @@ class Succession(Connections):
 
     async def _run(self, serving: Serving, goes_on: Callable[[], bool]) -> None:
         peers = self._peers
-        devices = await trio.to_thread.run_sync(Devices.of, peers, abandon_on_cancel=True)
+        devices = await self._devices_of(peers)
         if peers is self._peers:  # Otherwise `admit` has newer ones.
             serving.ledger.devices = self._devices = devices
         await sleep(self._clock, min(conntrack.entry_count() * DELAY_PER_ENTRY, MAX_DELAY_SECONDS))

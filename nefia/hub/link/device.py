@@ -13,7 +13,7 @@ import json
 import os
 import socket
 from base64 import b64encode
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
@@ -24,6 +24,7 @@ from nefia.api.services import Traffic
 from nefia.base.execute import Execute, execute
 from nefia.base.text import format_second, parse_address
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
+from nefia.hub.link.nesting import inner_first
 from nefia.state.records import PeerSighting
 from nefia.state.tunnels.validation import is_endpoint
 
@@ -229,7 +230,7 @@ class Device:
                 endpoint = _last_endpoint(sightings, key) or peer.endpoint
                 keepalive = peer.keepalive if with_keepalives else ""
                 staged[key] = evolve(peer, endpoint=endpoint, keepalive=keepalive)
-            return staged, _peer_sections(staged.values(), sightings, clears_key=False)
+            return staged, _peer_sections(staged, sightings, clears_key=False)
 
         staged, sections = await _in_thread(compose)
         await self._add(sections)
@@ -243,16 +244,34 @@ class Device:
         present: Mapping[str, PeerStatus],
         sightings: Mapping[str, PeerSighting],
         uncalled: frozenset[str] = frozenset(),
+        first: Sequence[str] = (),
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
         The hub starts a handshake with each new peer that is in `sightings`, as soon as it is not
-        in `uncalled`. All three mappings are by public key.
+        in `uncalled`. The peers in `first` are written before the others are even looked at. All
+        three mappings are by public key.
         """
         # Their turn has come, but `send_keepalives` has not got to them.
         self._staged |= self._awaiting_call - uncalled
         self._awaiting_call = uncalled
+        rest = wanted
+        if urgent := [key for key in first if key in wanted]:
+            with_inner = await _in_thread(lambda: inner_first(urgent, wanted))
+            early = {key: wanted[key] for key in with_inner}
+            await self._write(early, present, sightings, uncalled)
+            rest = {key: peer for key, peer in wanted.items() if key not in early}
+        await self._write(rest, present, sightings, uncalled)
+        self._configured = wanted
+        self._staged = set()
 
+    async def _write(
+        self,
+        wanted: Mapping[str, WireguardPeer],
+        present: Mapping[str, PeerStatus],
+        sightings: Mapping[str, PeerSighting],
+        uncalled: frozenset[str],
+    ) -> None:
         def compose() -> tuple[set[str], set[str], str]:
             due = dict(self._updates(wanted, present, sightings))
             held = set()
@@ -264,15 +283,13 @@ class Device:
                 elif peer.keepalive and not has_endpoint:
                     due[key] = evolve(peer, keepalive="")
                     held.add(key)
-            return set(due), held, _peer_sections(due.values(), sightings, clears_key=True)
+            return set(due), held, _peer_sections(due, sightings, clears_key=True)
 
         due, held, sections = await _in_thread(compose)
         if due:
             # If wg fails halfway, the state of these peers is unknown.
             self._forget(due)
             await self._add(sections)
-        self._configured = wanted
-        self._staged = set()
         self._awaiting_endpoint = (self._awaiting_endpoint - due) | held
 
     def _updates(
@@ -408,19 +425,19 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 
 def _peer_sections(
-    peers: Iterable[WireguardPeer], sightings: Mapping[str, PeerSighting], *, clears_key: bool
+    peers: Mapping[str, WireguardPeer], sightings: Mapping[str, PeerSighting], *, clears_key: bool
 ) -> str:
     """Begin with the peers that were heard last, and end with those that cannot be called.
 
     wireguard-go adds and calls the peers one by one, so each waits for all before it.
     """
 
-    def urgency(peer: WireguardPeer) -> tuple[bool, int]:
-        sighting = sightings.get(peer.public_key)
-        return bool(peer.endpoint), sighting.handshake if sighting else 0
+    def urgency(key: str) -> tuple[bool, int]:
+        sighting = sightings.get(key)
+        return bool(peers[key].endpoint), sighting.handshake if sighting else 0
 
-    in_order = sorted(peers, key=urgency, reverse=True)
-    return "".join([_peer_section(peer, clears_key) for peer in in_order])
+    in_order = inner_first(sorted(peers, key=urgency, reverse=True), peers)
+    return "".join([_peer_section(peers[key], clears_key) for key in in_order])
 
 
 def _peer_section(peer: WireguardPeer, clears_key: bool) -> str:

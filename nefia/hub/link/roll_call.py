@@ -12,6 +12,9 @@ round confirms all sessions again, which is harmless, and repeats the unanswered
 
 A repeated call cancels the previous call, whose answer may only be slow. So the pauses between the
 rounds grow, no round begins while answers arrive, and the last call is left standing.
+
+The rounds of a thousand idle devices take seconds. So the working devices have a roll call of their
+own, which runs beside that of the others.
 """
 
 from __future__ import annotations
@@ -38,9 +41,9 @@ QUIET_SECONDS = 0.2
 LOOK_SECONDS = 0.05
 """The pause between two readings of the link, while answers arrive."""
 WINDOW = 200
-"""The most calls that are under way. With 512 handshakes in its queue, the kernel assumes an attack
-and rejects each answer with a cookie. wireguard-go does so at 128, but it makes its calls one by
-one, and reads the answers meanwhile."""
+"""The most calls that one roll call has under way. With 512 handshakes in its queue, the kernel
+assumes an attack and rejects each answer with a cookie. wireguard-go does so at 128, but it makes
+its calls one by one, and reads the answers meanwhile."""
 REPEAT_BATCH = 50
 """The most calls that are repeated at once. Each takes the kernel's network lock for a while."""
 ADDRESS_SECONDS = 30.0
@@ -62,8 +65,52 @@ class Link(Protocol):
         """Call these peers again, unless they have answered meanwhile."""
 
 
+class RollCalls:
+    """The calls of one start of a tunnel: those of the working devices, and those of all others."""
+
+    def __init__(
+        self,
+        link: Link,
+        clock: NodeClock,
+        connected: Sequence[str] = (),
+        others: Sequence[str] = (),
+        working: Sequence[str] = (),
+    ) -> None:
+        """See `RollCall`. Of the `working` peers, only those count that were connected."""
+        were_connected = set(connected)
+        self.working = [key for key in working if key in were_connected]
+        were_working = set(self.working)
+        idle = [key for key in connected if key not in were_working]
+        self._both = RollCall(link, clock, self.working, ()), RollCall(link, clock, idle, others)
+
+    @property
+    def uncalled(self) -> frozenset[str]:
+        of_working, of_idle = self._both
+        return of_working.uncalled | of_idle.uncalled
+
+    async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
+        async with trio.open_nursery() as nursery:
+            for each in self._both:
+                nursery.start_soon(each.run, await_later_services)
+
+    def abandon(self) -> None:
+        for each in self._both:
+            each.abandon()
+
+    async def attendance(self, deadline: float) -> Attendance | None:
+        """Return the sum, or None if nobody was connected, or a count is unfinished."""
+        counts = []
+        for each in self._both:
+            if each.connected:
+                count = await each.attendance(deadline)
+                if count is None:
+                    return None
+                counts.append(count)
+        return Attendance.total(counts) if counts else None
+
+
 class RollCall:
-    """The calls of one start of a tunnel.
+    """The calls of some of a tunnel's peers.
 
     `connected` had a session with the last hub. `others` were seen before that, and are called
     once. The start itself calls all peers except those in `uncalled`.
@@ -74,9 +121,10 @@ class RollCall:
     ) -> None:
         self._link = link
         self._clock = clock
-        self._connected = connected
+        self.connected = connected
         self._others = others
         in_order = [*connected, *others]
+        self._own = frozenset(in_order)
         self.uncalled = frozenset(in_order[WINDOW:])
         """The peers whose turn for a first call has not come yet."""
         self._window = deque(in_order[:WINDOW], maxlen=WINDOW)
@@ -100,7 +148,7 @@ class RollCall:
         if self._is_over:
             return
         self._active_at = self._clock.now()
-        if self._connected:
+        if self.connected:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._follow_later_services, await_later_services)
                 await self._bring_back()
@@ -115,13 +163,13 @@ class RollCall:
 
     async def attendance(self, deadline: float) -> Attendance | None:
         """Wait until the devices have had their time, and return how they have answered."""
-        if not self._connected:
+        if not self.connected:
             return None
         with self._clock.deadline_scope(deadline):
             await self._is_counted.wait()
         if self._is_abandoned:
             return None
-        connected = len(self._connected)
+        connected = len(self.connected)
         return Attendance(connected, connected - len(self._missing()), self._last_answer_at)
 
     async def _follow_later_services(self, await_them: Callable[[], Awaitable[None]]) -> None:
@@ -133,14 +181,14 @@ class RollCall:
         began = self._clock.now()
         await await_them()
         were_late = self._clock.now() - began > LOOK_SECONDS
-        are_most_missing = 2 * len(self._missing()) > len(self._connected)
+        are_most_missing = 2 * len(self._missing()) > len(self.connected)
         if were_late and are_most_missing:
             self._starts_over.set()
         self._are_services_ready.set()
 
     async def _bring_back(self) -> None:
         await self._save_calls_for_address()
-        await self._call(self._connected)
+        await self._call(self.connected)
         await self._rounds()
         while self.uncalled and not self._are_services_ready.is_set():
             await self._listen(QUIET_SECONDS)
@@ -154,7 +202,7 @@ class RollCall:
 
     async def _save_calls_for_address(self) -> None:
         """A first call costs much less than a repeated call, so do not spend them all in vain."""
-        if self.uncalled.isdisjoint(self._connected):
+        if self.uncalled.isdisjoint(self.connected):
             return
         with self._clock.deadline_scope(self._clock.now() + ADDRESS_SECONDS):
             while not (self._answered or self._are_services_ready.is_set()):
@@ -229,13 +277,13 @@ class RollCall:
 
     async def _read(self) -> None:
         asked_at = self._clock.now()
-        new = await self._link.peers_with_handshake() - self._answered
+        new = (await self._link.peers_with_handshake() & self._own) - self._answered
         if new:
             self._answered |= new
             self._active_at = self._clock.now()
         elif asked_at >= self._active_at + QUIET_SECONDS:
             self._window.clear()
-        if not new.isdisjoint(self._connected):
+        if not new.isdisjoint(self.connected):
             self._last_answer_at = self._clock.now()
         if not self._missing():
             self._is_counted.set()
@@ -244,4 +292,4 @@ class RollCall:
         return [key for key in self._window if key not in self._answered]
 
     def _missing(self) -> list[str]:
-        return [key for key in self._connected if key not in self._answered]
+        return [key for key in self.connected if key not in self._answered]

@@ -18,17 +18,22 @@ class Attendance:
     last_answer_at: float | None
     """On this node's clock, or None if no device has answered."""
 
+    @classmethod
+    def total(cls, parts: Sequence[Attendance]) -> Attendance:
+        answers = [each.last_answer_at for each in parts if each.last_answer_at is not None]
+        return cls(
+            connected=sum(each.connected for each in parts),
+            answered=sum(each.answered for each in parts),
+            last_answer_at=max(answers, default=None),
+        )
+
 
 def devices_back(tunnels: Sequence[Attendance], down_since: float | None) -> DevicesBack | None:
     """Sum up all tunnels. `down_since` is the start of the downtime on this node's clock."""
     if not tunnels:
         return None
-    answers = [each.last_answer_at for each in tunnels if each.last_answer_at is not None]
+    total = Attendance.total(tunnels)
     within_ms = None
-    if answers and down_since is not None:
-        within_ms = max(0, round((max(answers) - down_since) * 1000))
-    return DevicesBack(
-        connected=sum(each.connected for each in tunnels),
-        answered=sum(each.answered for each in tunnels),
-        within_ms=within_ms,
-    )
+    if total.last_answer_at is not None and down_since is not None:
+        within_ms = max(0, round((total.last_answer_at - down_since) * 1000))
+    return DevicesBack(connected=total.connected, answered=total.answered, within_ms=within_ms)

@@ -47,6 +47,9 @@ class Tables:
         self.refuses = self.is_in_force = False
         self.closed_ports = None
 
+    def prepare(self, wanted: Restriction) -> None:
+        pass
+
     def put(self, wanted: Restriction) -> None:
         if self.refuses:
             raise OSError(errno.EOPNOTSUPP, "Operation not supported")

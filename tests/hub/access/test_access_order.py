@@ -48,6 +48,7 @@ async def test_a_start_uses_what_a_standby_prepared_unless_it_is_outdated(
 ) -> None:
     hub, file = Hub(inner, monkeypatch), inner.config.config
     monkeypatch.setattr(admitter, "admit", admit := Mock(wraps=admitter.admit))
+    monkeypatch.setattr(enforcer, "layout_of", layout_of := Mock(wraps=enforcer.layout_of))
     hub.store.driver.do(RULE)
     async with hub.running():
         for _ in range(2):
@@ -61,6 +62,7 @@ async def test_a_start_uses_what_a_standby_prepared_unless_it_is_outdated(
     assert hub.place("nft") < hub.place("start") < hub.place(B)
     is_admitted = A in hub.steps[hub.place(B)]
     assert (admit.call_count, is_admitted) == ((1, True) if revoked_in == "nothing" else (2, False))
+    assert layout_of.call_count == admit.call_count
 
 
 @simulated

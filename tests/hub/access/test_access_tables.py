@@ -71,6 +71,31 @@ def test_each_peer_reaches_what_its_group_may(network: AccessNetwork) -> None:
     assert [each for each in allowed + denied if network.passes(*each)] == allowed
 
 
+def test_each_of_many_groups_reaches_only_its_own_port(network: AccessNetwork) -> None:
+    """Forty groups need three chains in a row. Their addresses lie inside a router's network."""
+    numbers = range(1, 41)
+    groups = {f"10.50.0.{n}/32": f"g{n}" for n in numbers} | {"10.50.0.0/16": "router"}
+    groups["10.50.0.41/32"] = None
+    network.put(restriction(groups, "router any", *(f"g{n} any {n}/udp" for n in numbers)))
+    packets = [(f"10.50.0.{n}", SERVER, f"{port}/udp") for n in range(1, 43) for port in numbers]
+    own = {(f"10.50.0.{n}", SERVER, f"{n}/udp") for n in numbers}
+    of_router = {each for each in packets if each[0] == "10.50.0.42"}
+    assert network.passing(packets) == own | of_router
+
+    saved = network.hub.run("nft", "list table inet nefia_access_copy/wg0")
+    network.tables.close()
+    network.hub.run("nft", f"flush ruleset\n{saved}")
+    assert network.passing(packets) == own | of_router
+
+
+def test_the_most_groups_do_not_exceed_the_kernels_depth_of_jumps(network: AccessNetwork) -> None:
+    groups = {f"10.50.{n // 250}.{n % 250}/32": f"g{n}" for n in range(998)}
+    rules = [f"g{n} peers 1/udp" for n in range(998)]
+    network.put(restriction(groups, *rules, "g0 peers 2/udp", "g997 hub"))
+    assert network.passes("10.50.3.247", HUB)
+    assert not network.passes("10.50.3.246", HUB)
+
+
 def test_the_default_is_only_for_known_peers_without_a_group(network: AccessNetwork) -> None:
     for default, reached in (("any", [SERVER, HUB]), ("group:staff", [HUB]), ("none", [])):
         network.put(restriction(GROUPS | {f"{STAFF}/32": None}, "staff hub", default=default))
@@ -265,7 +290,12 @@ def test_changes_give_what_a_new_table_would_have(network: AccessNetwork) -> Non
 
 @pytest.mark.parametrize(
     "damage",
-    ["delete table", "flush table", "add rule {} from_peer accept", "flush map {} from/v4/32"],
+    [
+        "delete table",
+        "flush table",
+        "add rule {} from_peer accept",
+        "flush set {} from/v4/32/group/guests",
+    ],
 )
 def test_a_damaged_copy_is_replaced(network: AccessNetwork, damage: str) -> None:
     network.put(SSH)

@@ -10,7 +10,8 @@ from attrs import define, field
 
 from nefia.base.clock import TrioNodeClock
 from nefia.hub.link import roll_call
-from nefia.hub.link.roll_call import WINDOW, RollCall
+from nefia.hub.link.roll_call import WINDOW, RollCalls
+from nefia.hub.link.working_devices import MAX_WORKING
 from tests.node.simulated import run_simulated
 
 COOKIE_QUEUE = 512
@@ -35,18 +36,19 @@ def away():
 class Hub:
     """It handles one answer at a time. WireGuard's own repeats are left out."""
 
-    def __init__(self, connected, others=(), *, answer_seconds=0.0, address_at=0.0):
+    def __init__(self, connected, others=(), *, working=(), answer_seconds=0.0, address_at=0.0):
         self.devices = dict(enumerate([*connected, *others]))
         keys = [*self.devices]
         count = len(connected)
         self.began = trio.current_time()
-        self.roll_call = RollCall(self, TrioNodeClock(), keys[:count], keys[count:])
+        self.roll_call = RollCalls(self, TrioNodeClock(), keys[:count], keys[count:], working)
         self.answer_seconds = answer_seconds
         self.address_at = address_at
         self.busy_until = 0.0
         self.longest_queue = 0
-        for key in self.devices.keys() - self.roll_call.uncalled:
-            self.call(self.devices[key])
+        for key in dict.fromkeys([*self.roll_call.working, *keys]):
+            if key not in self.roll_call.uncalled:
+                self.call(self.devices[key])
 
     def now(self):
         return trio.current_time() - self.began
@@ -119,7 +121,9 @@ async def test_every_device_returns_whichever_two_packets_it_loses(seed):
     present = [device() for _ in range(random.choice([1, 5, 50, 300]))]
     connected = present + [away() for _ in range(random.choice([0, 1, 100]))]
     random.shuffle(connected)
-    attendance, _ = await Hub(connected).counted(ready_at=random.choice([0, 0, 0.3, 2]))
+    ready_at = random.choice([0, 0, 0.3, 2])
+    working = random.choices(range(len(connected)), k=random.choice([0, 1, 10]))
+    attendance, _ = await Hub(connected, working=set(working)).counted(ready_at)
 
     assert last_of(present) < 6
     assert attendance.connected == len(connected)
@@ -178,6 +182,35 @@ async def test_a_slow_hub_gets_no_more_answers_than_it_takes_without_cookies(ans
     await hub.run()
     assert hub.longest_queue < COOKIE_QUEUE / 2
     assert last_of(devices) < 1.1 * 1000 * answer_seconds
+    assert {len(each.calls) for each in devices} == {1}
+
+
+@pytest.mark.parametrize("lost", [[], ["call"], ["confirmation"]])
+@pytest.mark.parametrize("place", [0, 500, 1000])
+@simulated
+async def test_a_working_device_waits_for_no_idle_one(place, lost):
+    alone = Device(lost=Counter(lost))
+    await Hub([alone], working=[0], answer_seconds=0.002).run()
+
+    among_idle = Device(lost=Counter(lost))
+    devices = [Device() for _ in range(1000)]
+    devices.insert(place, among_idle)
+    hub = Hub(devices, working=[place], answer_seconds=0.002)
+    attendance, _ = await hub.counted()
+
+    # A repeated call's answer queues behind those of one window of idle devices.
+    queue = WINDOW * 0.002 if lost == ["call"] else 0
+    assert among_idle.back_at <= alone.back_at + queue + 0.01
+    assert last_of(devices) < 1.1 * 1001 * 0.002
+    assert attendance.answered == attendance.connected == 1001
+
+
+@simulated
+async def test_all_working_devices_together_cause_no_cookie():
+    devices = [Device() for _ in range(1000)]
+    hub = Hub(devices, working=range(1000 - MAX_WORKING, 1000), answer_seconds=0.001)
+    await hub.run()
+    assert hub.longest_queue < 0.7 * COOKIE_QUEUE
     assert {len(each.calls) for each in devices} == {1}
 
 
