@@ -21,9 +21,9 @@ from trio.abc import Stream
 
 from benchmarks.measure import positive
 from nefia.net.channel import RECEIVE_BYTES
+from nefia.tls.context import tls_context
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import TlsFiles
-from nefia.tls.network import tls_context
 from nefia.tls.stream import TlsStream
 from tests.tls.certificates import bake, write
 

@@ -115,6 +115,7 @@ def issue(
     Writes the three files that tls_cert_file, tls_key_file and tls_ca_file name.
     """
     from nefia.tls.certificates import KeyPair, make_node
+    from nefia.tls.context import require_working_files
 
     try:
         parse_node_id(node_id)
@@ -144,6 +145,13 @@ def issue(
             f"{folder / CA} and {folder / CA_KEY} cannot sign: {error}",
             hint="set --directory to where `nefia cert ca` wrote the CA",
         ) from None
+    require_working_files(
+        certificate=pair.certificate,
+        key=pair.key,
+        ca=signer.certificate,
+        what=f"a certificate from {folder / CA}",
+        hint="create another CA with `nefia cert ca`",
+    )
     files = {KEY: pair.key, CERT: pair.certificate, CA: signer.certificate}
     write_files(target, files, replace=replace)
     show(tls_paths(target), f"Wrote {target / CERT}, {target / KEY} and {target / CA}.")

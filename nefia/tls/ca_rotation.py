@@ -19,11 +19,13 @@ from enum import Enum
 from pathlib import Path
 
 import msgspec
+from attrs import evolve
 
 from nefia.api.certificates import Progress
 from nefia.base.errors import NewerFormat, Permission, TLSFailed
 from nefia.tls import own_ca
 from nefia.tls.certificates import parse_certificates, private_key
+from nefia.tls.context import require_working
 from nefia.tls.credentials import Credentials, load_credentials
 from nefia.tls.invitation import fingerprint_of
 from nefia.tls.keystore import CA_KEY, TlsFiles, read_file, read_secret, replace_file
@@ -120,6 +122,7 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
             cas = [*found.cas, *parse_certificates(self.ca.encode())]
         else:
             cas = [ca for ca in found.cas if key_of(ca) not in self.replaces]
+        require_working(evolve(found, cas=tuple(cas)), f"the new {files.ca}")
         replace_file(files.ca, b"".join(map(pem_of, cas)))
 
     def pending_key(self, files: TlsFiles) -> Path:

@@ -9,7 +9,7 @@ confirmed that its node is still a member.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from hashlib import sha256
 from typing import TypeVar
@@ -19,7 +19,16 @@ from attrs import field, frozen
 from nefia.base.secret_files import clean_pem
 from nefia.base.streams import PeerCertificate
 from nefia.base.text import parse_node_id, printable
-from nefia.tls.openssl import ExtendedKeyUsageOID, ec, ed25519, hashes, serialization, x509
+from nefia.tls.openssl import (
+    ExtendedKeyUsageOID,
+    PrivateKeyTypes,
+    UnsupportedAlgorithm,
+    ec,
+    ed25519,
+    hashes,
+    serialization,
+    x509,
+)
 
 T = TypeVar("T")
 E = TypeVar("E", bound=x509.ExtensionType)
@@ -183,6 +192,20 @@ def parse_certificates(pem: bytes) -> tuple[x509.Certificate, ...]:
     return untrusted(lambda: tuple(x509.load_pem_x509_certificates(clean_pem(pem))))
 
 
+def parse_private_key(pem: bytes) -> PrivateKeyTypes:
+    """Return a key of any type. Raises TypeError if it has a passphrase, and else ValueError."""
+    try:
+        return serialization.load_pem_private_key(clean_pem(pem), password=None)
+    except UnsupportedAlgorithm as error:
+        raise ValueError(str(error)) from error
+
+
+def ca_with_key(cas: Iterable[x509.Certificate], key: object) -> x509.Certificate | None:
+    """Return the CA with this public key. If it was renewed, return the copy that ends last."""
+    copies = (each for each in cas if each.public_key() == key)
+    return max(copies, key=lambda each: each.not_valid_after_utc, default=None)
+
+
 # Creating certificates.
 
 
@@ -226,7 +249,7 @@ def sign_node(
     parse_node_id(node_id)
     cas = parse_certificates(ca.certificate)
     signing_key = private_key(ca.key)
-    signer = next((each for each in cas if each.public_key() == signing_key.public_key()), cas[0])
+    signer = ca_with_key(cas, signing_key.public_key()) or cas[0]
     if not describe(signer).is_ca:
         raise ValueError("the certificate is not a CA certificate (its CA flag is not set)")
     if signer.public_key() != signing_key.public_key():
@@ -255,7 +278,7 @@ def sign_node(
 def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     """Load an unencrypted elliptic-curve key from PEM. Raises ValueError."""
     try:
-        key = serialization.load_pem_private_key(clean_pem(pem), password=None)
+        key = parse_private_key(pem)
     except TypeError as error:
         raise ValueError(
             "the key is protected by a passphrase; remove it with `openssl pkey`"

@@ -50,14 +50,24 @@ _WHY_UNTRUSTED = {
     _CODES.ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE: _UNKNOWN,
     _CODES.ERR_CERT_SIGNATURE_FAILURE: "has a signature that its CA did not make",
     _CODES.ERR_INVALID_CA: "is signed by a certificate that may not sign others",
+    _CODES.ERR_INVALID_PURPOSE: "may not issue certificates for both serverAuth and clientAuth",
+    _CODES.ERR_PATH_LENGTH_EXCEEDED: "allows fewer intermediate CAs than the chain has",
+    _CODES.ERR_UNHANDLED_CRITICAL_EXTENSION: "has an unknown critical extension",
+    # pyOpenSSL has no names for these codes of <openssl/x509_vfy.h>.
+    47: "has a name that its CA's name constraints do not permit",
+    48: "has a name that its CA's name constraints exclude",
+    66: "has a key that is too weak",
+    67: "has a key that is too weak",
+    68: "is signed with a hash that is too weak",
 }
+NO_TLS_1_3 = "it does not support TLS 1.3"
 _CLOSED = "closed by the other side"
 _PLAINTEXT = "it does not speak TLS: it sent plaintext"
 _WHY_FAILED = {
     "peer did not return a certificate": "it presents no certificate",
-    "unsupported protocol": "it does not support TLS 1.3",
+    "unsupported protocol": NO_TLS_1_3,
     "wrong version number": "it does not speak TLS",
-    "tlsv1 alert protocol version": "it does not support TLS 1.3",
+    "tlsv1 alert protocol version": NO_TLS_1_3,
 }
 """Messages for OpenSSL's error reasons. Other alerts from the peer are handled separately."""
 
@@ -197,6 +207,11 @@ class TlsObject:
         self._failure: ssl.SSLError | None = None
         self._begun = False
 
+    @property
+    def failure(self) -> ssl.SSLError | None:
+        """The error that has ended the connection, even if no call has raised it yet."""
+        return self._failure
+
     def ask_for_renewal(self) -> None:
         self.verdict.is_renewal = True
         self._connection.set_alpn_protos([RENEWAL_PROTOCOL])
@@ -242,6 +257,10 @@ class TlsObject:
         own = self._connection.get_peer_certificate(as_cryptography=True)
         chain = self._connection.get_peer_cert_chain(as_cryptography=True) or []
         return () if own is None else (own, *(each for each in chain if each != own))
+
+    def verified_chain(self) -> list[x509.Certificate]:
+        """Return the chain from the peer's certificate to a trusted CA, after the handshake."""
+        return self._connection.get_verified_chain(as_cryptography=True) or []
 
     def version(self) -> str:
         return self._connection.get_protocol_version_name()

@@ -1,8 +1,9 @@
 """Loads and validates a node's certificate, private key and CA certificates.
 
-Any problem that would fail every handshake is found here: when the daemon starts, in `nefia config
-check`, and before changed files replace working ones. Validity in time is the exception. An expired
-certificate or a wrong clock can be fixed while the daemon runs, so it is only a warning.
+Any problem that would fail every handshake is found here, by trying one: when the daemon starts,
+in `nefia config check`, and before changed files replace working ones. Validity in time is the
+exception. An expired certificate or a wrong clock can be fixed while the daemon runs, so it is only
+a warning.
 """
 
 from __future__ import annotations
@@ -11,26 +12,25 @@ import stat
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
-from attrs import field, frozen
+from attrs import asdict, evolve, frozen
 
 from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import Notice, StatusWarning
 from nefia.base.errors import TLSFailed
-from nefia.base.secret_files import UnusableFile, clean_pem, read_file, why_unusable
+from nefia.base.secret_files import UnusableFile, read_file, why_unusable
 from nefia.tls.certificates import (
     CERTIFICATE_CLOCK_SKEW,
     Description,
     describe,
     parse_certificates,
+    parse_private_key,
     untrusted,
-    why_not_node_certificate,
 )
+from nefia.tls.context import NO_CONNECTION, KeyMaterial, key_material, try_handshake
 from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles, why_not_pem
-from nefia.tls.openssl import crypto, ec, ed25519, rsa, serialization, x509
-
-PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey
+from nefia.tls.openssl import PrivateKeyTypes, crypto, x509
 
 WARNING_TIME = timedelta(days=30)
 WARNING_SHARE = 3
@@ -46,15 +46,12 @@ second lets an intermediate CA in `tls_ca_file` act as a root."""
 
 
 @frozen(kw_only=True)
-class Credentials:
-    certificate: x509.Certificate
-    chain: tuple[x509.Certificate, ...]
-    """The other certificates in the node's certificate file."""
-    key: PrivateKey = field(repr=False)
-    cas: tuple[x509.Certificate, ...]
-    """The trusted CA certificates."""
+class Credentials(KeyMaterial):
+    """Key material with which a handshake succeeds."""
+
     path: tuple[Description, ...]
-    """The verified chain, from the node's own certificate to a trusted CA."""
+    """The verified chain, from the node's own certificate to a trusted CA. If the files have a
+    renewed copy of a CA, it stands in for the copy that it follows."""
 
     @property
     def expires_at(self) -> datetime:
@@ -104,29 +101,43 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     ca = _File(files.ca, "tls_ca_file")
     cert = _File(files.cert, "tls_cert_file")
     cas = ca.certificates()
-    # Tools write a chain in any order. The node's certificate is the one that issued no other.
-    given = cert.certificates()
-    issuers = {each.issuer for each in given if each.issuer != each.subject}
-    own, *chain = sorted(given, key=lambda each: each.subject in issuers)
-    if why := why_not_node_certificate(describe(own)):
-        cert.refuse(why)
+    key_file = _File(files.key, "tls_key_file")
+    material = key_material(cert.certificates(), key_file.private_key(), cas)
+    own = material.certificate
+    # TLS ignores names. `net.trust` checks them once a peer says which node it is.
     if node_id and (ids := describe(own).node_ids) and node_id not in ids:
         cert.refuse(f"is the certificate of {', '.join(sorted(ids))}, and this node is {node_id}")
-    key_file = _File(files.key, "tls_key_file")
-    key = key_file.private_key()
-    if own.public_key() != key.public_key():
-        key_file.refuse(f"is not the key of {files.cert}")
     try:
-        path = verify_chain(own, chain, trust_store(cas))
-    except crypto.X509StoreContextError as error:
-        cert.refuse(f"is not signed by a CA in {files.ca} ({error})")
-    return Credentials(
-        certificate=own,
-        chain=tuple(chain),
-        key=key,
-        cas=cas,
-        path=tuple(describe(each.to_cryptography()) for each in path),
-    )
+        path = try_handshake(material)
+    except TLSFailed as error:
+        if own.public_key() != material.key.public_key():
+            key_file.refuse(f"is not the key of {files.cert}")
+        cert.refuse(f"{NO_CONNECTION}: {error.message}")
+    return Credentials(**asdict(material, recurse=False), path=_with_renewed_cas(material, path))
+
+
+def _with_renewed_cas(
+    material: KeyMaterial, path: tuple[Description, ...]
+) -> tuple[Description, ...]:
+    """Return the chain that handshakes will use last.
+
+    A CA is renewed by a second certificate with the same name and key. OpenSSL changes to that copy
+    when the first ends, so that end is no reason for a warning.
+    """
+    copies = [*map(describe, (*material.chain, *material.cas))]
+    while ending := min(path[1:], key=lambda each: each.not_after, default=None):
+        end = ending.not_after
+        if not any(each.subject == ending.subject and each.not_after > end for each in copies):
+            break
+        try:
+            own, *cas = try_handshake(material, at=end + timedelta(seconds=1))
+        except TLSFailed:
+            break
+        if not all(each.is_valid_at(end) for each in cas):
+            break
+        began = max(each.not_before for each in path[1:])
+        path = (own, *(evolve(each, not_before=min(each.not_before, began)) for each in cas))
+    return path
 
 
 def trust_store(cas: tuple[x509.Certificate, ...]) -> crypto.X509Store:
@@ -140,14 +151,14 @@ def trust_store(cas: tuple[x509.Certificate, ...]) -> crypto.X509Store:
 
 def verify_chain(
     certificate: x509.Certificate, chain: list[x509.Certificate], store: crypto.X509Store
-) -> list[crypto.X509]:
-    """Return the chain from `certificate` to a CA in `store`. Raises X509StoreContextError."""
+) -> None:
+    """Raise X509StoreContextError unless another node's `certificate` chains to a CA in `store`."""
     context = crypto.X509StoreContext(
         store,
         crypto.X509.from_cryptography(certificate),
         [crypto.X509.from_cryptography(each) for each in chain],
     )
-    return context.get_verified_chain()
+    context.verify_certificate()
 
 
 @frozen
@@ -171,18 +182,15 @@ class _File:
             self.refuse(why_not_pem(content, "certificate"))
         return certificates
 
-    def private_key(self) -> PrivateKey:
+    def private_key(self) -> PrivateKeyTypes:
         """Load the key, which other users must not be able to read."""
         content = self._read(is_private=True)
         try:
-            key = serialization.load_pem_private_key(clean_pem(content), password=None)
+            return parse_private_key(content)
         except TypeError:
             self.refuse("is protected by a passphrase; remove it with `openssl pkey`")
         except ValueError:
             self.refuse(why_not_pem(content, "private key"))
-        if not isinstance(key, PrivateKey):
-            self.refuse("holds a type of key that TLS 1.3 does not use; create an EC key")
-        return key
 
     def _read(self, *, is_private: bool) -> bytes:
         try:

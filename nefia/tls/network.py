@@ -17,7 +17,8 @@ from trio.abc import Listener, Stream
 
 from nefia.base.errors import NewerFormat, TLSFailed
 from nefia.base.streams import ASK_FOR_TLS, Network, PeerCertificate, tls_failure
-from nefia.tls.connection import Judge, select_protocol, verify_certificate
+from nefia.tls.connection import Judge
+from nefia.tls.context import tls_context
 from nefia.tls.credentials import Credentials, trust_store
 from nefia.tls.openssl import SSL, crypto
 from nefia.tls.stream import TlsStream
@@ -134,29 +135,3 @@ class TlsSetup:
 def prepare(credentials: Credentials) -> TlsSetup:
     """Build the OpenSSL objects. Raises TLSFailed as `tls_context` does."""
     return TlsSetup(credentials, tls_context(credentials), trust_store(credentials.cas))
-
-
-def tls_context(credentials: Credentials) -> SSL.Context:
-    """Return a context for clients and servers. Raises TLSFailed if OpenSSL rejects a weak key."""
-    context = SSL.Context(SSL.TLS_METHOD)
-    context.set_min_proto_version(SSL.TLS1_3_VERSION)
-    # `openssl.cnf` sets the number of tickets to 0. These two also rule out resumption.
-    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
-    context.set_options(SSL.OP_NO_TICKET)
-    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify_certificate)
-    context.set_alpn_select_callback(select_protocol)
-    store = context.get_cert_store()
-    assert store is not None
-    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
-    try:
-        for ca in credentials.cas:
-            store.add_cert(crypto.X509.from_cryptography(ca))
-        context.use_certificate(credentials.certificate)
-        for certificate in credentials.chain:
-            context.add_extra_chain_cert(certificate)
-        context.use_privatekey(credentials.key)
-        context.check_privatekey()
-    except (SSL.Error, crypto.Error) as error:
-        reasons = ", ".join(reason for *_, reason in error.args[0])
-        raise TLSFailed(f"OpenSSL refuses the certificates of this node: {reasons}") from error
-    return context

@@ -30,9 +30,10 @@ def _configured() -> Iterator[None]:
 
 with _configured():
     from cryptography import x509
-    from cryptography.exceptions import InvalidTag
+    from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
+    from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV, ChaCha20Poly1305
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF
     from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
@@ -46,7 +47,9 @@ __all__ = [
     "ChaCha20Poly1305",
     "ExtendedKeyUsageOID",
     "InvalidTag",
+    "PrivateKeyTypes",
     "Scrypt",
+    "UnsupportedAlgorithm",
     "crypto",
     "ec",
     "ed25519",

@@ -14,17 +14,21 @@ from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 
+from attrs import evolve
+
 from nefia.base.errors import Permission, TLSFailed
 from nefia.tls.certificates import (
     CERTIFICATE_CLOCK_SKEW,
     Description,
     KeyPair,
+    ca_with_key,
     describe,
     parse_certificates,
     private_key,
     sign_node,
     untrusted,
 )
+from nefia.tls.context import require_working
 from nefia.tls.credentials import Credentials, load_credentials
 from nefia.tls.keystore import CA_KEY, TlsFiles, read_file, read_secret, replace_file, write_file
 from nefia.tls.openssl import ec, serialization, x509
@@ -103,9 +107,8 @@ def load_ca(files: TlsFiles) -> KeyPair:
         cas = parse_certificates(read_file(files.ca))
     except (Permission, ValueError) as error:
         raise TLSFailed(f"this member cannot use the CA key: {error}") from None
-    for ca in cas:
-        if ca.public_key() == public:
-            return KeyPair(pem_of(ca), key)
+    if ca := ca_with_key(cas, public):
+        return KeyPair(pem_of(ca), key)
     raise TLSFailed(f"{path} is not the key of a CA in {files.ca}")
 
 
@@ -195,9 +198,9 @@ def install(
         raise TLSFailed(
             f"{files.cert} holds more than the certificate, so nefia does not rewrite it"
         )
-    is_ours = described.node_ids == {node_id} and new.public_key() == old.public_key()
-    if not is_ours or own_issuer(new, found.cas) is None:
-        raise TLSFailed("the new certificate is for another node, key or CA")
+    if described.node_ids != {node_id} or own_issuer(new, found.cas) is None:
+        raise TLSFailed("the new certificate is for another node or CA")
+    require_working(evolve(found, certificate=new), "the new certificate")
     if described.is_witness != found.path[0].is_witness:
         raise TLSFailed("the new certificate is for another role")
     if not described.is_valid_at(now):

@@ -13,6 +13,7 @@ import threading
 import time
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from random import Random
@@ -37,6 +38,7 @@ from tests.cli.backups import machine as machine
 from tests.cli.backups import open_directory as open_directory
 from tests.cli.fake_daemon import FakeDaemon, follower, run
 from tests.state.state_driver import DAY_MS
+from tests.tls.chains import Chain, Shape
 
 pytestmark = pytest.mark.slow
 
@@ -324,6 +326,25 @@ def test_certificates_of_another_ca_are_kept(machine: Machine, tmp_path: Path) -
     assert machine.restore("--yes").exit_code == 0
     found = machine.files()
     assert all(found[machine.etc / name] == lost[machine.etc / name] for name in (CA, CERT, KEY))
+
+
+def test_a_certificate_that_cannot_connect_is_not_restored(
+    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def put(chain: Chain) -> None:
+        files = chain.write(tmp_path, "node-1")
+        for name, path in {CERT: files.cert, KEY: files.key, CA: files.ca}.items():
+            shutil.copy(path, machine.etc / name)
+
+    put(Chain(intermediate=Shape(usages=("serverAuth",))))
+    (machine.etc / CA_KEY).unlink()
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("nefia.config.validation.cluster._credentials", lambda _: ())
+        machine.lose()
+    for option in ("--dry-run", "--yes"):
+        machine.refuses(partial(machine.restore, option), "CN=intermediate may not issue")
+    put(Chain())
+    assert machine.restore("--yes").exit_code == 0
 
 
 def test_an_old_snapshot_replaces_no_backup(machine: Machine) -> None:

@@ -8,6 +8,7 @@ import shlex
 import shutil
 import tempfile
 from copy import copy
+from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -24,11 +25,13 @@ from nefia.hub.link import joining
 from nefia.provisioning.join_answer import Owner
 from nefia.state.cluster.statements import encode_statement
 from nefia.state.records import Statement
+from nefia.tls.certificates import NODE_LIFETIME, KeyPair, private_key, private_key_pem, sign_node
 from nefia.tls.keystore import CERT, KEY, STATEMENTS, write_file
 from tests.daemon.commands import TOKEN, add_reactor, nefia
 from tests.daemon.inviting import scene  # noqa: F401 - a fixture
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
 from tests.processes import free_ports
+from tests.tls.chains import Shape, issue
 from tests.tls.cluster import soon, tls_cluster
 
 pytestmark = [
@@ -244,6 +247,23 @@ async def test_an_older_script_is_replaced_once_there_was_a_push(elsewhere, push
     assert path.read_bytes() == (b"ours" if pushes else b"older")
     assert ("was kept" in result.stderr) == (not pushes)
     assert PushStore(elsewhere.config).installed() == version
+
+
+async def test_a_certificate_that_cannot_connect_is_not_written(elsewhere):
+    limited = issue(Shape(usages=("serverAuth",)), "servers")
+
+    def before(answer):
+        answer.authority = limited.pem.decode()
+        key = private_key((elsewhere.config.parent / join_command.PENDING_KEY).read_bytes())
+        signer = KeyPair(limited.pem, private_key_pem(limited.key))
+        pem = sign_node(signer, "node-2", key.public_key(), NODE_LIFETIME, datetime.now(UTC))
+        answer.certificate = pem.decode()
+
+    elsewhere.before = before
+    refused = await elsewhere.join()
+    assert "CN=servers may not issue certificates" in refused.stderr
+    assert "Nothing was changed." in refused.stderr
+    assert [path.name for path in elsewhere.config.parent.iterdir()] == [join_command.PENDING_KEY]
 
 
 async def test_a_repeated_join_names_the_cluster_before_the_first_start(elsewhere):

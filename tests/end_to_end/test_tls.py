@@ -21,6 +21,7 @@ from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon, certified
 from tests.processes import free_ports, memory_kib, open_files
 from tests.tls.certificates import RECIPES, bake, signer, write
+from tests.tls.chains import Chain, Shape
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -153,6 +154,26 @@ def test_files_that_cannot_be_used_change_nothing(secured: Cluster, workdir: Pat
     check_secrets(secured, keys)
 
 
+def test_a_renewal_that_cannot_connect_is_not_loaded(workdir: Path) -> None:
+    """Its issuing CA is limited to serverAuth, which only new connections would show."""
+    with new_cluster(workdir, 2, tls=True, raft=PATIENT) as cluster:
+        for daemon in cluster.daemons:
+            Chain().write(workdir / f"{daemon.node_id}-tls", daemon.node_id)
+        first, second = cluster.form().daemons
+        limited = Chain(intermediate=Shape(usages=("serverAuth",)))
+        limited.write(workdir / f"{first.node_id}-tls", first.node_id)
+        until(lambda: "CN=intermediate may not issue" in str(first.problems()), "status warns")
+        assert first.cli("config", "check").returncode == 2
+        second.kill()
+        second.start()
+        second.wait_ready()
+        push(cluster.wait_healthy(), "they have connected again")
+        first.kill()
+        refused = first.cli("daemon")
+        assert refused.returncode == 2
+        assert "CN=intermediate may not issue" in refused.stderr
+
+
 def test_status_warns_in_time(workdir: Path) -> None:
     with new_cluster(workdir, 1, tls=True) as cluster:
         [daemon] = cluster.form().daemons
@@ -170,7 +191,7 @@ def test_status_warns_in_time(workdir: Path) -> None:
     ("spoil", "why"),
     [
         (lambda files: files.key.chmod(0o644), "may be read by others (mode 0644)"),
-        (lambda files: files.cert.write_bytes(bake("server-only", "n").certificate), "only the"),
+        (lambda files: write(files.cert.parent, bake("server-only", "node-1")), "only the"),
         (lambda files: files.ca.write_bytes(signer("other").pem), "is not signed by a CA"),
     ],
 )

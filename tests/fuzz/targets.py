@@ -44,9 +44,9 @@ from nefia.state.restore import Step, decode_step, encode_step, steps
 from nefia.storage.snapshot.format import INFOS, Encoder, Sealer
 from nefia.tls.certificates import describe, untrusted
 from nefia.tls.connection import TlsObject
+from nefia.tls.context import tls_context
 from nefia.tls.credentials import load_credentials
 from nefia.tls.invitation import requested_key
-from nefia.tls.network import tls_context
 from nefia.tls.openssl import SSL, x509
 from tests import ROOT
 from tests.fuzz import calls, states

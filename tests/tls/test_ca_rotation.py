@@ -9,15 +9,33 @@ import trio
 
 from nefia.admin.why import explain
 from nefia.api.certificates import Progress, Report, SurveyedMember
-from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    NewerFormat,
+    NotFound,
+    Permission,
+    TLSFailed,
+)
 from nefia.cli import rotate_ca
 from nefia.tls import operator_key, own_ca
 from nefia.tls.ca_rotation import RETIRED_CA_KEY, RotationPlan, Step, progress_of
+from nefia.tls.certificates import private_key
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA, CA_KEY, KEY, OPERATOR_PIN, write_files
+from nefia.tls.openssl import ExtendedKeyUsageOID, hashes, x509
 from nefia.tls.own_ca import key_of, parse_certificate
 from tests.tls.certificates import bake, signer, write
-from tests.tls.cluster import LIFETIME, ago, error_of, new_ca, soon, tls_cluster, write_credentials
+from tests.tls.cluster import (
+    DUE,
+    LIFETIME,
+    ago,
+    error_of,
+    new_ca,
+    soon,
+    tls_cluster,
+    write_credentials,
+)
 
 pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
@@ -95,6 +113,25 @@ def test_the_steps_leave_other_cas_alone_and_may_be_repeated(tmp_path):
     assert (files.ca.read_bytes(), files.cert.read_bytes()) == (foreign + new.certificate, pem)
     assert (tmp_path / CA_KEY).read_bytes() == new.key
     assert (tmp_path / RETIRED_CA_KEY).read_bytes() == old.key
+
+
+def test_no_step_switches_to_a_certificate_that_cannot_connect(tmp_path):
+    old, new = new_ca(), new_ca()
+    files = write_credentials(tmp_path, old, "a")
+    pem = own_ca.certify(new, load_credentials(files).certificate, "a", LIFETIME, ago(NOW))
+    # OpenSSL takes the first copy of a CA, and this copy is limited to servers.
+    ca = own_ca.parse_certificate(new.certificate)
+    limited = (
+        x509.CertificateBuilder(ca.issuer, ca.subject, ca.public_key(), 1, ago(DUE), ago(-DUE))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .sign(private_key(new.key), hashes.SHA256())
+    )
+    files.ca.write_bytes(old.certificate + own_ca.pem_of(limited) + new.certificate)
+    before = files.cert.read_bytes()
+    with pytest.raises(TLSFailed, match="may not issue certificates"):
+        plan_for(old, new, {"a": pem.decode()}).take(Step.SWITCH, files, "a", ago(NOW))
+    assert files.cert.read_bytes() == before
 
 
 def test_a_certificate_from_another_ca_is_never_touched(tmp_path):

@@ -116,7 +116,7 @@ WHY_REFUSED = {
     "a node's certificate needs",
     "no-usage": "has no extended key usage; "
     "a node's certificate needs serverAuth and clientAuth, or any",
-    "self-signed": "is not signed by a CA in",
+    "self-signed": "is self-signed",
     "other-authority": "is not signed by a CA in",
     "other-authority-any": "is not signed by a CA in",
     "intermediate-not-sent": "is not signed by a CA in",

@@ -13,8 +13,8 @@ import trio
 import trio.testing
 
 from nefia.tls.connection import RECORD_BYTES, TlsObject
+from nefia.tls.context import tls_context
 from nefia.tls.credentials import load_credentials
-from nefia.tls.network import tls_context
 from nefia.tls.openssl import SSL
 from nefia.tls.stream import TlsStream
 from tests.tls.certificates import RECIPES, bake, signer, spoiled, write

@@ -174,6 +174,7 @@ def join(
         _require_safe(own)
         key = _own_key(config.with_name(PENDING_KEY))
         answer, own_address = ask(address, given, key, addr)
+        _require_working(answer, key)
         _write_files(answer, given, config, own_address, setup.state_dir)
     line(f"This machine is {answer.node_id} of the cluster {answer.cluster_id}.")
     for remark in answer.remarks or ():
@@ -311,6 +312,19 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
     key = curves.generate_private_key(curves.SECP256R1())
     write_file(pending, private_key_pem(key), MODES[KEY])
     return key
+
+
+def _require_working(answer: JoinAnswer, key: ec.EllipticCurvePrivateKey) -> None:
+    from nefia.tls.certificates import private_key_pem
+    from nefia.tls.context import require_working_files
+
+    require_working_files(
+        certificate=answer.certificate.encode(),
+        key=private_key_pem(key),
+        ca=answer.authority.encode(),
+        what="the certificate from the inviting member",
+        hint="replace its CA with nefia cert rotate-ca, and invite this machine again",
+    )
 
 
 def _write_files(

@@ -20,6 +20,7 @@ from nefia.base.text import format_second
 from nefia.storage.backup.archive import ArchivedFile, Backup, Manifest
 from nefia.storage.snapshot.backup import Summary
 from nefia.tls import certificates, operator_key, own_ca
+from nefia.tls.context import require_working_files
 from nefia.tls.keystore import CA_KEY, MODES, OPERATOR_KEY, OPERATOR_PIN, TlsFiles
 from nefia.tls.openssl import serialization
 
@@ -96,7 +97,17 @@ def with_new_keys(
             "other nodes' certificates on the machine that has the CA key, or copy the key here to "
             "use nefia cluster invite. If the key is lost, replace the CA."
         )
-    return files | issued
+    files |= issued
+    # This machine's own files are tried with nefia.yaml, once that is written.
+    if files.keys() >= {tls.cert, tls.key, tls.ca}:
+        require_working_files(
+            certificate=files[tls.cert].content,
+            key=files[tls.key].content,
+            ca=files[tls.ca].content,
+            what=f"the backup's {tls.cert}",
+            hint=f"put working files at {tls.cert}, {tls.key} and {tls.ca}, and restore again",
+        )
+    return files
 
 
 def _issue(
@@ -114,7 +125,7 @@ def _issue(
     new, key_path = dict[Path, ArchivedFile](), tls.ca.with_name(CA_KEY)
     key = files[key_path].content if key_path in files else b""
     public = certificates.private_key(key).public_key() if key else None
-    if signer := next((ca for ca in cas if ca.public_key() == public), None):
+    if signer := certificates.ca_with_key(cas, public):
         pair = certificates.KeyPair(own_ca.pem_of(signer), key)
     elif own_ca.belongs_on_member(issuer):
         tell("The backup has no CA key, so the new cluster gets a new CA.")
