@@ -68,9 +68,9 @@ from nefia.tls.invitation import (
     requested_key,
     vouch_for,
 )
-from nefia.tls.keystore import CA_KEY, KEY, MODES, read_file, write_file
+from nefia.tls.keystore import CA_KEY, KEY, MODES, write_file
 from nefia.tls.openssl import ec, serialization
-from nefia.tls.own_ca import key_of, load_ca
+from nefia.tls.own_ca import key_of, load_ca, read_certificates
 
 FILE_NAME = "invitations.3.json"
 FORMAT_2_NAME = "invitations.2.json"
@@ -374,10 +374,10 @@ class Inviter:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.num_tickets = 0
         context.load_cert_chain(self._files.cert, self._files.key)
-        own = read_file(self._files.cert)
-        authority = read_file(self._files.ca)
-        leaf = parse_certificates(own)[0].public_bytes(serialization.Encoding.DER)
-        return ServerIdentity(context, leaf, (own.decode(), authority.decode()))
+        own = read_certificates(self._files.cert)
+        authority = read_certificates(self._files.ca)
+        leaf = parse_certificates(own.encode())[0].public_bytes(serialization.Encoding.DER)
+        return ServerIdentity(context, leaf, (own, authority))
 
     async def _serve(self, identity: ServerIdentity, stream: Stream) -> None:
         """Serve one connection. No error that the client causes is raised."""

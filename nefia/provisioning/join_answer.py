@@ -44,6 +44,7 @@ from nefia.state.cluster.statements import decode_statement
 from nefia.tls.certificates import describe, parse_certificates, untrusted
 from nefia.tls.invitation import MAX_ANSWER_BYTES
 from nefia.tls.keystore import OPERATOR_PIN, STATEMENTS, read_file
+from nefia.tls.own_ca import read_certificates
 
 ENVELOPE_BYTES = 1024
 """Room for what surrounds the answer on its line."""
@@ -153,7 +154,8 @@ def answer_for(
 ) -> JoinAnswer:
     """Return an answer with `config`, which is in force, and with the files on this disk.
 
-    `drift` names the settings that the other members do not share. Raises NefiaError and OSError.
+    `drift` names the settings that the other members do not share. Raises NefiaError, OSError and
+    ValueError.
     """
     assert config.path is not None, "only the file of a daemon names certificates"
     assert config.cluster.tls_ca_file is not None
@@ -179,7 +181,7 @@ def answer_for(
         node_id=new.node_id,
         cluster_id=cluster_id,
         certificate=certificate.decode(),
-        authority=read_file(config.cluster.tls_ca_file).decode(),
+        authority=read_certificates(config.cluster.tls_ca_file),
         bind_host=parse_address(config.cluster.bind_addr)[0],
         peers=peers,
         shared=untrusted(lambda: shared_part(config.text, directory, for_witness=new.is_witness)),

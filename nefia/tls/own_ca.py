@@ -57,6 +57,14 @@ def pem_of(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
+def read_certificates(path: Path) -> str:
+    """Return a file's certificates in PEM, to be sent to another machine.
+
+    The file may hold a private key too, which is left out. Raises Permission and ValueError.
+    """
+    return b"".join(map(pem_of, parse_certificates(read_file(path)))).decode()
+
+
 def key_of(certificate: x509.Certificate) -> str:
     """Return the fingerprint of the certificate's key, by which a CA is identified."""
     return describe(certificate).key_fingerprint

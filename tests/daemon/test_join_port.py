@@ -19,7 +19,7 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.base.text import parse_address
-from nefia.cli.cluster.join_client import Line, ask
+from nefia.cli.cluster.join_client import Line, _connect, ask
 from nefia.provisioning.join_answer import JoinAnswer
 from nefia.tls.invitation import Token
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, write_file
@@ -34,6 +34,21 @@ async def scene(tmp_path: Path, nursery: trio.Nursery) -> Scene:
 async def join(address: str, token: Token) -> JoinAnswer:
     answer, _ = await trio.to_thread.run_sync(ask, address, token, new_key(), "127.0.0.1:7")
     return answer
+
+
+async def test_no_key_is_sent_that_shares_a_file_with_certificates(scene: Scene) -> None:
+    for certificates, key in ((CERT, KEY), (CA, CA_KEY)):
+        with (scene.directory / certificates).open("ab") as file:
+            file.write((scene.directory / key).read_bytes())
+    address, token = await scene.invite()
+
+    def greeting() -> str:
+        with _connect(address) as tls:
+            return str(Line(tls, 10.0).receive(1 << 20))
+
+    for sent in (await trio.to_thread.run_sync(greeting), (await join(address, token)).authority):
+        assert "BEGIN CERTIFICATE" in sent
+        assert "PRIVATE KEY" not in sent
 
 
 class Middle:
