@@ -135,7 +135,8 @@ class DnsOn(Change[DnsResult]):
     domain: str = ""
     """The domain of the devices' names. At first it is `vpn.internal`."""
     force: bool = False
-    """Accept a new upstream that does not answer the leader, or a domain that an upstream knows."""
+    """Accept a new upstream that does not answer the leader, or a domain that an upstream knows.
+    The given `upstreams` then need not resolve the internet's names, even if they once did."""
 
     def check(self) -> Self:
         self.upstreams = _parse_ips(self.upstreams)

@@ -38,6 +38,7 @@ from tests.lab.hosts import needs
 from tests.lab.hub import SERVER
 from tests.lab.machines.base import Machine
 from tests.lab.network import VIRTUAL_IP
+from tests.lab.resolvers import Unbound
 from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS, ssh_from, start_sshd
 from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard, new_pair
@@ -122,9 +123,8 @@ class TestOneLeader:
         assert leader.call("tunnel_show", name="laptop")["peer"]["outdated"] == []
         assert "does not answer" in leader.refused(*ON, "--upstream", SERVER)
         assert "would hide all names" in leader.refused(*ON, "--domain", INTRANET)
-        hub.server.keep("dnsmasq", "-k", "--conf-file=/dev/null", "--no-resolv")
-        at_leisure(lambda: hub.server.run("ss", "-Hltn", "sport = :53"), "it listens")
-        assert "answers REFUSED" in leader.refused(*ON, "--upstream", SERVER)
+        strict = Unbound(hub.site, 55, forwarder=hub.old.ip, clients="refuse")
+        assert "answers REFUSED" in leader.refused(*ON, "--upstream", strict.ip)
         assert hub.dig(INTRANET) == [MOVED]
 
     def test_own_names_are_never_forwarded_and_no_query_is_logged(self, hub: DnsHub):

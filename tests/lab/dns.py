@@ -33,7 +33,11 @@ class NameServer:
     def __init__(self, site: Site, number: int, intranet: str) -> None:
         self.host = site.add_host(number)
         self.ip = site.network.addresses(number)[0].partition("/")[0]
-        self._log = site.directory / f"queries-{number}"
+        self._log = site.directory / f"name-server-{number}" / "log"
+        self._log.parent.mkdir()
+        self.start(self._log.parent, intranet)
+
+    def start(self, directory: Path, intranet: str) -> None:
         large = [f"--txt-record=large.example.com,{n:0200}" for n in range(LARGE_RECORDS)]
         self.host.keep(
             *("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file="),
@@ -52,8 +56,10 @@ class NameServer:
     def silent(self) -> Iterator[None]:
         dropping = "type filter hook input priority 0; policy drop;"
         self.host.run("nft", f"table inet silent {{ chain in {{ {dropping} }}; }}")
-        yield
-        self.host.run("nft", "delete table inet silent")
+        try:
+            yield
+        finally:
+            self.host.run("nft", "delete table inet silent")
 
 
 class DnsHub:
@@ -75,9 +81,9 @@ class DnsHub:
         self.client = site.add_client(SERVER, on=self.laptop)
         await_endpoints(site, [leader.call("tunnel_show", name="laptop")["peer"]["public_key"]])
 
-    def switch_on(self) -> Machine:
+    def switch_on(self, *upstreams: NameServer) -> Machine:
         leader = self.site.settle()
-        leader.call("tunnel_dns_on", upstreams=[self.old.ip])
+        leader.call("tunnel_dns_on", upstreams=[each.ip for each in upstreams or [self.old]])
         return leader
 
     def dig(self, *question: str) -> list[str] | None:

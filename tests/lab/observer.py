@@ -2,6 +2,7 @@
 
 Every cluster has an observer, which fails the test at its end. It reads the logs. At a site it
 also watches the wire, and it compares the status and the history with what the clients saw.
+Where a hub answers DNS, those clients also resolve names.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.api.faults import silent_voters, unreachable
 from tests.lab.clients import Client, Span
+from tests.lab.lookups import Lookups
 from tests.lab.node import Node
 from tests.lab.owners import Owners
 from tests.opened import Opened
@@ -26,6 +28,8 @@ from tests.waiting import SLOWDOWN, repeating
 LOOK_SECONDS = 1.0 * SLOWDOWN
 LASTING_SECONDS = 6.0 * SLOWDOWN
 """For so long, a status may be green beside an outage. WireGuard repeats a handshake after 5 s."""
+NO_DNS_SECONDS = 30.0 * SLOWDOWN
+"""For so long, a status may be green while a device resolves no names."""
 FAR_SECONDS = 3.0 * SLOWDOWN
 FAR_FACTOR = 2
 """A recorded downtime is wrong if it is off by both. The record counts from a leader's last
@@ -43,6 +47,7 @@ class Check(Enum):
     TWO_OWNERS = "two owners"
     TRACEBACK = "a traceback"
     GREEN_OUTAGE = "an outage beside a green status"
+    GREEN_WITHOUT_DNS = "a device without DNS beside a green status"
     WRONG_DOWNTIME = "a wrong downtime"
 
 
@@ -59,6 +64,10 @@ class Observer(Opened):
         self._green_since: dict[tuple[str, float], float] = {}
         """By the client's address and the start of its outage."""
         self._green_outages: set[str] = set()
+        self._lookups = Lookups()
+        self._not_green_at = 0.0
+        """When a status last explained the failing lookups."""
+        self._green_without_dns: set[str] = set()
         self._downtimes: dict[float, Span] = {}
         """Those of the history, by their end."""
         self._history_read_at = 0.0
@@ -74,6 +83,7 @@ class Observer(Opened):
         stack.callback(Observer.active.remove, self)
         stack.push(self._conclude)
         stack.enter_context(repeating(self._look, LOOK_SECONDS))
+        stack.enter_context(repeating(self._resolve_names, LOOK_SECONDS))
 
     def _conclude(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         found = self._new_findings()
@@ -98,6 +108,7 @@ class Observer(Opened):
             Check.TWO_OWNERS: self._two_owners(),
             Check.TRACEBACK: self._tracebacks(),
             Check.GREEN_OUTAGE: set(self._green_outages),
+            Check.GREEN_WITHOUT_DNS: set(self._green_without_dns),
             Check.WRONG_DOWNTIME: self._wrong_downtimes(),
         }
         found = {
@@ -138,6 +149,17 @@ class Observer(Opened):
         for address, began in outages:
             if now - self._green_since.setdefault((address, began), now) > LASTING_SECONDS:
                 self._green_outages.add(f"{address} did not answer from {_clock(began)} on")
+
+    def _resolve_names(self) -> None:
+        if self.clients:
+            self._lookups.make(self.clients, self._nodes())
+        failing = self._lookups.failing_since
+        now = time.time()
+        if failing and not any(map(_is_green, self._nodes())):
+            self._not_green_at = now
+        for began in failing.values():
+            if now - max(began, self._not_green_at) > NO_DNS_SECONDS:
+                self._green_without_dns.add(f"no name was resolved from {_clock(began)} on")
 
     def _wrong_downtimes(self) -> Iterator[str]:
         if self.clients:

@@ -6,8 +6,9 @@ from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 
 _REMEDY = (
-    "Check that the name server runs, and that it accepts queries from each node's own address. "
-    "`nefia tunnel dns on` sets other upstreams, and needs no new files."
+    "Check that the name server runs, that it accepts queries from each node's own address, and "
+    "that it reaches its own forwarders. `nefia tunnel dns on --upstream` sets other upstreams, "
+    "and needs no new files. With `--force`, it accepts one that has lost the internet on purpose."
 )
 
 
@@ -68,3 +69,19 @@ class UpstreamFails(StatusWarning, tag="tunnel_dns_upstream_fails"):
     address: Public[str]
     why: Public[str]
     """What it does instead of answering."""
+
+
+class UpstreamOffline(Notice, tag="tunnel_dns_upstream_offline"):
+    """An upstream has never resolved names of the internet, so nefia does not expect it to."""
+
+    says = "{service}: the upstream name server {address} {why}, so it may know only its own names"
+    remedy = (
+        "Nothing, if the office has no internet. Otherwise check that the name server accepts "
+        "queries from each node's own address, and that it reaches its own forwarders."
+    )
+    scope = "cluster"
+    subject_fields = ("service", "address")
+    service: Public[str]
+    address: Public[str]
+    why: Public[str]
+    """What it does instead."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from typing import TypeAlias
 
 import trio
 from msgspec.structs import replace
@@ -25,9 +26,10 @@ from nefia.config.tunnel.client_routes import LOCAL_NETWORKS, is_within
 from nefia.hub.actions.name_servers import reach_of
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.dns import settings
+from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, readiness, resolver_of
 from nefia.hub.dns.service import DnsService
-from nefia.hub.dns.upstreams import is_domain_known, upstreams_of
+from nefia.hub.dns.upstreams import Grade, is_domain_known, upstreams_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.reach import Reach
@@ -35,9 +37,12 @@ from nefia.services.interface import ServiceState
 from nefia.state.commands import SetTunnelDns
 from nefia.state.records import PeerState, TunnelDns
 
-CHECK_SECONDS = 10.0
+CHECK_SECONDS = 15.0
 APPLY_SECONDS = 5.0
 POLL_SECONDS = 0.05
+
+Reports: TypeAlias = dict[str, Readiness | None]
+"""By node. One that does not answer has None."""
 
 
 class DnsActions:
@@ -64,12 +69,18 @@ class DnsActions:
             reach = await reach_of(self._hubs, request.service)
             directory = reach.directory
             new = settings.switched_on(directory, reach.hub, request)
-            warnings = await self._check_nodes(directory.dns, new, force=request.force)
+            found = await self._ask_nodes(new)
+            warnings = await self._hubs.in_thread(
+                lambda: self._judge_nodes(directory, new, found, force=request.force)
+            )
             warnings += settings.unknown_forwards(directory.dns, request)
             if request.domain:
                 warnings += await self._check_domain(directory, new, force=request.force)
             changed = await self._store(directory, new, request.request_id)
             await self._await_effect(new.service, new)
+            await self._remember_grades(
+                new, found, afresh=request.force and bool(request.upstreams)
+            )
             is_bare = not (request.upstreams or request.forwards or request.domain)
             if directory.dns is None or (is_bare and not _hub_in_new_files(directory)):
                 in_files = directory.defaults.client.dns or ()
@@ -98,13 +109,14 @@ class DnsActions:
                 await self._set_default(old.service, [*dict.fromkeys([*servers, *kept])])
             changed = await self._store(directory, None, request.request_id)
             await self._await_effect(directory.service, None)
+            await DnsMemory(self._node.replica, directory.service).store_best_grades({})
             return api.DnsResult(await self._view(directory.service), changed)
 
-    async def _check_nodes(
-        self, old: TunnelDns | None, new: TunnelDns, *, force: bool
+    def _judge_nodes(
+        self, before: PeerDirectory, new: TunnelDns, found: Reports, *, force: bool
     ) -> list[str]:
         """Return warnings, or raise Conflict. A fault that exists already prevents no change."""
-        found = await self._ask_nodes(new)
+        old = before.dns
         added = {it.address for it in upstreams_of(new) if not old or it not in upstreams_of(old)}
         obstacles = [
             f"on {node}, {it.obstacle}" for node, it in found.items() if it and it.obstacle
@@ -117,14 +129,28 @@ class DnsActions:
             if each is None:
                 warnings.append(f"{node} does not answer, and was not checked.")
                 continue
+            is_leader = node == self._node.node_id
             for address, why in each.failed_upstreams.items():
-                if node == self._node.node_id and address in added and not force:
+                takes_queries = each.grades.get(address) == Grade.ANSWERS
+                if is_leader and address in added and not takes_queries and not force:
                     hint = "check the address, and that it accepts queries from all nodes"
                     raise Conflict(f"{address} {why}", hint=f"{hint}; --force takes it anyway")
-                warnings.append(f"From {node}, the upstream {address} {why}.")
+                # A standby has no tunnel, and so cannot reach what is behind a device.
+                if is_leader or not settings.is_behind_device(before, address):
+                    warnings.append(f"From {node}, the upstream {address} {why}.")
             if each.closed_port:
                 warnings.append(str(each.closed_port))
         return warnings
+
+    async def _remember_grades(self, dns: TunnelDns, found: Reports, *, afresh: bool) -> None:
+        """With `afresh`, an upstream need no longer do what it has done before."""
+        memory = DnsMemory(self._node.replica, dns.service)
+        own = found[self._node.node_id]
+        assert own is not None
+        before = {} if afresh else memory.best_grades
+        best = {ip: max(grade, before.get(ip, Grade.SILENT)) for ip, grade in own.grades.items()}
+        with suppress(NefiaError):  # The name server's own watch stores them too.
+            await memory.store_best_grades(best)
 
     async def _check_domain(
         self, before: PeerDirectory, new: TunnelDns, *, force: bool
@@ -136,17 +162,17 @@ class DnsActions:
         if not force and await is_domain_known(self._node.history.clock, new):
             raise Conflict(
                 f"an upstream knows {new.domain}, and the hub would hide all names in it",
-                hint=f"choose an unused one, such as devices.{new.domain}; --force takes it anyway",
+                hint=f"choose an unused one, such as {_unused(new)}; --force takes it anyway",
             )
         warnings = [f"Names in {new.domain} are no longer forwarded."]
         if former in (before.defaults.client.dns or ()):
             warnings.append(f"Files still search {former}. See nefia tunnel defaults --dns.")
         return warnings
 
-    async def _ask_nodes(self, dns: TunnelDns) -> dict[str, Readiness | None]:
-        """Ask all members but the witnesses. One that does not answer has None."""
+    async def _ask_nodes(self, dns: TunnelDns) -> Reports:
+        """Ask all members but the witnesses."""
         node = self._node
-        found: dict[str, Readiness | None] = {}
+        found: Reports = {}
         silent = node.takeover.cannot_vote()
 
         async def ask(member: str) -> None:
@@ -213,6 +239,10 @@ class DnsActions:
                 warnings = [each.message for each in remarks if each.level == "warning"]
         view.warnings = (*warnings, *view.warnings)
         return view
+
+
+def _unused(dns: TunnelDns) -> str:
+    return api.DEFAULT_DOMAIN if dns.domain.startswith("devices.") else f"devices.{dns.domain}"
 
 
 def _stored_view(reach: Reach) -> api.HubDns:

@@ -44,6 +44,8 @@ _OPTIONS = (
     # come, and would answer anybody who routes the tunnel's address to this machine.
     "--bind-dynamic",
     "--except-interface=lo",
+    # Otherwise it stays with a silent upstream for 20 s.
+    "--all-servers",
     # The defaults are for a household: 150 names, 150 open queries and 20 connections.
     "--cache-size=10000",
     "--dns-forward-max=1000",

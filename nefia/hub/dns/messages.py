@@ -20,6 +20,7 @@ NAME_SERVERS = 2
 _DNS_HEADER = struct.Struct("!2sHHHHH")  # RFC 1035, 4.1.1
 _DNS_RECORD = struct.Struct("!HHIH")
 _RECURSION_DESIRED = 0x0100
+_RECURSION_AVAILABLE = 0x0080
 _IS_RESPONSE = 0x8000
 _ADDRESS_BYTES = {4: 4, 6: 16}
 _CLASS_INTERNET = 1
@@ -30,14 +31,23 @@ class Resolved(NamedTuple):
     code: int
     """The name server's response code."""
     addresses: tuple[str, ...]
+    offers_recursion: bool = True
+    """The server resolves other people's names for this client."""
+
+    @property
+    def error(self) -> str:
+        """The name of the response code, or "" if the server has said what it was asked."""
+        if self.code in (NO_ERROR, NO_SUCH_NAME):
+            return ""
+        return RESPONSE_CODES.get(self.code, str(self.code))
 
 
-def query(name: str, record_type: int) -> bytes:
-    """The name "" is the root."""
+def query(name: str, record_type: int, *, recurse: bool = True) -> bytes:
     labels = [label.encode() for label in name.split(".") if label]
     question = b"".join(bytes([len(label)]) + label for label in labels) + b"\0"
     question += struct.pack("!HH", record_type, _CLASS_INTERNET)
-    return _DNS_HEADER.pack(os.urandom(2), _RECURSION_DESIRED, 1, 0, 0, 0) + question
+    flags = _RECURSION_DESIRED if recurse else 0
+    return _DNS_HEADER.pack(os.urandom(2), flags, 1, 0, 0, 0) + question
 
 
 def id_of(message: bytes) -> bytes:
@@ -65,7 +75,7 @@ def parse_answer(packet: bytes, query_id: bytes, version: int) -> Resolved | Non
         at += size
         if kind == ADDRESS_TYPES[version] and len(data) == _ADDRESS_BYTES[version]:
             addresses.append(str(ip_address(data)))
-    return Resolved(flags & 0xF, tuple(addresses))
+    return Resolved(flags & 0xF, tuple(addresses), bool(flags & _RECURSION_AVAILABLE))
 
 
 def _after_name(packet: bytes, at: int) -> int:

@@ -17,6 +17,7 @@ from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.references import tunnel_names
 from nefia.hub import port_check
 from nefia.hub.dns import dnsmasq, firewall, upstreams
+from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import tunnels_of
 from nefia.net.call import Call
@@ -39,8 +40,10 @@ class Readiness(msgspec.Struct, frozen=True):
     obstacle: str
     """Why it would not start, or ""."""
     failed_upstreams: dict[str, str]
-    """The error of each upstream server that has failed, by its address."""
+    """What each upstream does that does not resolve its names, by its address."""
     closed_port: DnsPortClosed | None = None
+    grades: dict[str, int] = {}
+    """The `Grade` of each upstream for outside names, by its address."""
 
 
 CHECK_DNS = Call(
@@ -107,7 +110,8 @@ class Resolvers:
                 self._dns_is_on.set()
             present = resolver_of(self._node, name)
             if dns and not present:
-                service = DnsService(tunnel, dns, self._guarded, self._clock)
+                memory = DnsMemory(self._node.replica, name)
+                service = DnsService(tunnel, dns, memory, self._guarded, self._clock)
                 stopped = self._node.member_health.placement.stopped
                 services.supervisor.add_companion(service, name, stopped)
             elif present and not dns:
@@ -148,11 +152,12 @@ def resolver_of(node: Node, tunnel: str) -> Supervised | None:
 
 
 async def readiness(node: Node, dns: TunnelDns) -> Readiness:
-    failed = await upstreams.failures(node.history.clock, upstreams.upstreams_of(dns))
+    found = await upstreams.examine(node.history.clock, upstreams.upstreams_of(dns))
     return Readiness(
         obstacle=await _obstacle(node, dns),
-        failed_upstreams={each.address: why for each, why in failed.items()},
+        failed_upstreams={each.address: it.why for each, it in found.items() if it.why},
         closed_port=await _closed_port(node, dns),
+        grades={each.address: it.grade for each, it in found.items() if not each.domain},
     )
 
 

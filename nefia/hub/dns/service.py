@@ -13,9 +13,10 @@ import trio
 from nefia.api.dns import service_name
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
-from nefia.base.errors import ServiceFailed
+from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 from nefia.hub.dns import dnsmasq, upstreams
+from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.link.device import link_exists
 from nefia.hub.peers.dns_names import HUB, Names
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
@@ -31,7 +32,7 @@ CHECK_SECONDS = 1.0
 HUNG_SECONDS = 5.0
 FLOODED_SECONDS = 60.0
 """A service that fails only after so long is restarted, but never moved."""
-UPSTREAM_SECONDS = 10.0
+UPSTREAM_SECONDS = 5.0
 
 
 class DnsService:
@@ -44,10 +45,12 @@ class DnsService:
         self,
         tunnel: Tunnel,
         dns: TunnelDns,
+        memory: DnsMemory,
         guarded: Callable[[ServiceConfig], GuardedService],
         clock: NodeClock,
     ) -> None:
         self._tunnel = tunnel
+        self._memory = memory
         self._clock = clock
         self._directory = dnsmasq.DIRECTORY / tunnel.config.interface
         self.config = CommandConfig(
@@ -60,13 +63,18 @@ class DnsService:
         """The settings from which dnsmasq's files were written."""
         self._admission: object = None
         """The tunnel's `Admission`, its admitted peers, from which the files were written."""
+        self._left_out: dict[upstreams.Upstream, str] = {}
+        """The upstreams that had failed when the files were written."""
         self._files: dict[str, str] = {}
         self._pid = 0
+        self._findings: upstreams.Findings = {}
         self._failed_upstreams: dict[upstreams.Upstream, str] = {}
 
     async def start(self, tenure: Tenure) -> None:
         dnsmasq.remove(self._directory)
         self._files = {}
+        self._findings = {}
+        self._failed_upstreams = {}
         try:
             await self._write_files()
         except OSError as error:
@@ -97,8 +105,11 @@ class DnsService:
         while True:
             await tick(self._clock, FOLLOW_SECONDS)
             _, admission = self._tunnel.in_force
+            is_outdated = (
+                admission is not self._admission or self._left_out != self._failed_upstreams
+            )
             try:
-                if admission is not self._admission and await self._write_files():
+                if is_outdated and await self._write_files():
                     os.kill(self._pid, signal.SIGHUP)
             except OSError as error:
                 return ServiceFailed(f"its names cannot be updated: {error}")
@@ -110,12 +121,14 @@ class DnsService:
         file = FilePeers(hub, tunnel.overrides)
         directory = PeerDirectory(tunnel.config.name, file, tunnel.store.registry())
         dns = directory.dns or self.dns  # After `off`, the service is about to be removed.
+        failed = self._failed_upstreams
+        working = upstreams.without_failed(dns, failed)
 
         def generate() -> dict[str, str]:
             names = Names(dns, directory.held_names())
             return {
                 dnsmasq.HOSTS: dnsmasq.hosts_file(names, hub.addresses, admission.peers.values()),
-                dnsmasq.SERVERS: dnsmasq.servers_file(dns, hub.addresses),
+                dnsmasq.SERVERS: dnsmasq.servers_file(working, hub.addresses),
             }
 
         files = await trio.to_thread.run_sync(generate, abandon_on_cancel=True)
@@ -124,6 +137,7 @@ class DnsService:
             dnsmasq.write(self._directory, files)  # /run is in memory.
         self.dns = dns
         self._admission = admission
+        self._left_out = failed
         self._files = files
         return has_changed
 
@@ -161,7 +175,14 @@ class DnsService:
     async def _watch_upstreams(self) -> None:
         while True:
             asked = upstreams.upstreams_of(self.dns)
-            self._failed_upstreams = await upstreams.failures(self._clock, asked)
+            found = await upstreams.examine(self._clock, asked)
+            if asked != upstreams.upstreams_of(self.dns):
+                continue
+            best = upstreams.improved(self._memory.best_grades, found)
+            self._findings = found
+            self._failed_upstreams = upstreams.failures(found, best)
+            with suppress(NefiaError):  # The next round tries again.
+                await self._memory.store_best_grades(best)
             await tick(self._clock, UPSTREAM_SECONDS)
 
     async def stop(self, reason: str) -> None:
@@ -186,8 +207,8 @@ class DnsService:
         return None
 
     def status(self) -> ServiceDetail:
-        warnings = upstreams.warnings(self.dns, self._failed_upstreams)
-        return self._inner.status().with_remarks(*warnings)
+        remarks = upstreams.remarks(self.dns, self._findings, self._failed_upstreams)
+        return self._inner.status().with_remarks(*remarks)
 
 
 def _kernel_ticks(pid: int) -> int:

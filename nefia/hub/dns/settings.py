@@ -7,6 +7,7 @@ contain the hub's public name, or the devices would no longer find the hub.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from ipaddress import ip_network
 
 from msgspec.structs import replace
 
@@ -14,6 +15,7 @@ from nefia.api import dns as api
 from nefia.api.tunnels import Hub
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
 from nefia.config.tunnel.client_routes import endpoint_host
+from nefia.hub.access.spans import Spans
 from nefia.hub.dns.dnsmasq import own_domains
 from nefia.hub.dns.upstreams import upstreams_of
 from nefia.hub.peers.dns_names import is_in_domain, is_nefias
@@ -56,6 +58,11 @@ def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelD
             raise InvalidArgument(f"the hub answers for {domain} itself, and never forwards it")
     new.check()
     return new
+
+
+def is_behind_device(directory: PeerDirectory, address: str) -> bool:
+    """Tell whether the hub reaches this address through the tunnel, as in a branch office."""
+    return directory.census.routed.overlaps(Spans.of_networks([str(ip_network(address))]))
 
 
 def unknown_forwards(old: TunnelDns | None, asked: api.DnsOn) -> list[str]:

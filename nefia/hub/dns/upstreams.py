@@ -1,33 +1,66 @@
 """Asks name servers whether they work.
 
-The hub cannot count what the upstreams answer to the devices, since dnsmasq asks for them. So it
-asks by itself, for the name servers of each upstream's domain.
+An office's resolver loses the internet. It still answers for the office, and from its cache, so a
+query for a long-lived record proves nothing. nefia therefore asks for `OUTSIDE_NAMES`.
+
+Another office's server has never had the internet, and fails the same queries while it works as
+intended. So each upstream has a `Grade`, and fails only if that is below the best that it has had.
 """
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from enum import IntEnum
 from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from nefia.api.remarks import Remark
-from nefia.api.remarks.dns import UpstreamFails, UpstreamsFail
+from nefia.api.remarks.dns import UpstreamFails, UpstreamOffline, UpstreamsFail
 from nefia.base.clock import NodeClock
 from nefia.hub.dns import messages
+from nefia.hub.dns.messages import Resolved
 from nefia.hub.peers.dns_names import is_in_domain
-from nefia.state.records import TunnelDns
+from nefia.state.records import NamedAddresses, TunnelDns
 
 ATTEMPTS = 3
 ANSWER_SECONDS = 1.0
 MAX_ANSWER_BYTES = 4096
+
+OUTSIDE_NAMES = ("www.microsoft.com", "www.apple.com", "s3.amazonaws.com")
+"""Real names that content networks serve with a time to live of about 20 s or less. The majority
+counts, since a filter may answer for one of them by itself, and one owner may have an outage."""
 
 
 class Upstream(NamedTuple):
     domain: str
     """Empty for all other names."""
     address: str
+
+
+class Grade(IntEnum):
+    """How much an upstream does for the hub. The numbers are stored."""
+
+    SILENT = 0
+    REFUSES = 1
+    """It takes no queries from this node, or none but those for its own zones."""
+    ANSWERS = 2
+    """It takes queries, but does not resolve the names that it was asked for."""
+    RESOLVES = 3
+
+
+class Finding(NamedTuple):
+    grade: Grade
+    why: str = ""
+    """What it does instead of resolving, such as "does not answer"."""
+
+
+Findings = Mapping[Upstream, Finding]
+BestGrades = Mapping[str, int]
+"""The best `Grade` that each upstream for outside names has ever had, by its address."""
 
 
 def upstreams_of(dns: TunnelDns) -> list[Upstream]:
@@ -39,17 +72,18 @@ def upstreams_for(name: str, dns: TunnelDns) -> tuple[str, ...]:
     return dns.upstreams_by_domain[max(domains, key=len, default="")]
 
 
-async def is_domain_known(clock: NodeClock, dns: TunnelDns) -> bool:
-    """Tell whether the devices' domain exists for the first upstream that answers."""
-    for server in upstreams_for(dns.domain, dns):
-        with suppress(OSError):
-            return await ask(clock, server, dns.domain) == messages.NO_ERROR
-    return False
+async def ask(clock: NodeClock, server: str, name: str, *, recurse: bool = True) -> Resolved:
+    """Ask for the addresses of a name. Raises TimeoutError for silence, and other OSErrors."""
+    version = 6 if ":" in server else 4
+    query = messages.query(name, messages.ADDRESS_TYPES[version], recurse=recurse)
+    return await _exchange(clock, server, query, version)
 
 
-async def ask(clock: NodeClock, server: str, name: str) -> int:
-    """Return the response code. Raises TimeoutError for silence, and other OSErrors."""
-    query = messages.query(name, messages.NAME_SERVERS)
+async def _ask_zone(clock: NodeClock, server: str, domain: str) -> Resolved:
+    return await _exchange(clock, server, messages.query(domain, messages.NAME_SERVERS), 4)
+
+
+async def _exchange(clock: NodeClock, server: str, query: bytes, version: int) -> Resolved:
     family = trio.socket.AF_INET6 if ":" in server else trio.socket.AF_INET
     with trio.socket.socket(family, trio.socket.SOCK_DGRAM) as sock:
         await sock.connect((server, messages.DNS_PORT))
@@ -57,31 +91,115 @@ async def ask(clock: NodeClock, server: str, name: str) -> int:
             with clock.deadline_scope(clock.now() + ANSWER_SECONDS):
                 await sock.send(query)
                 packet = await sock.recv(MAX_ANSWER_BYTES)
-                if answer := messages.parse_answer(packet, messages.id_of(query), 4):
-                    return answer.code
+                if answer := messages.parse_answer(packet, messages.id_of(query), version):
+                    return answer
     raise TimeoutError
 
 
-async def failures(clock: NodeClock, upstreams: Iterable[Upstream]) -> dict[Upstream, str]:
-    """Return what each upstream does that does not work, such as "does not answer"."""
+async def is_domain_known(clock: NodeClock, dns: TunnelDns) -> bool:
+    """Tell whether the devices' domain exists for the first upstream that answers.
+
+    Under a wildcard such as `*.example.org`, every name seems to exist. A domain is then unused if
+    it gets the same answer as a made-up name in it, and as one beside it (RFC 4592).
+    """
+    label = f"nefia-{secrets.token_hex(4)}"
+    inside = f"{label}.{dns.domain}"
+    beside = f"{label}.{dns.domain.partition('.')[2]}"
+    for server in upstreams_for(dns.domain, dns):
+        with suppress(OSError):
+            own = await ask(clock, server, dns.domain)
+            if own.code != messages.NO_ERROR:
+                return False
+            for name in (inside, beside):
+                other = await ask(clock, server, name)
+                if other.code != messages.NO_ERROR or {*other.addresses} != {*own.addresses}:
+                    return True
+            return False
+    return False
+
+
+async def examine(clock: NodeClock, upstreams: Iterable[Upstream]) -> Findings:
     found = {}
 
-    async def check(each: Upstream) -> None:
-        try:
-            code = await ask(clock, each.address, each.domain)
-        except OSError:
-            found[each] = "does not answer"
-            return
-        if code not in (messages.NO_ERROR, messages.NO_SUCH_NAME):
-            found[each] = f"answers {messages.RESPONSE_CODES.get(code, code)}"
+    async def examine_one(each: Upstream) -> None:
+        if each.domain:
+            found[each] = await _for_domain(clock, each)
+        else:
+            found[each] = await _for_outside_names(clock, each.address)
 
     async with trio.open_nursery() as nursery:
         for each in upstreams:
-            nursery.start_soon(check, each)
-    return found
+            nursery.start_soon(examine_one, each)
+    return dict(sorted(found.items()))
 
 
-def warnings(dns: TunnelDns, failed: Mapping[Upstream, str]) -> Iterator[Remark]:
+async def _for_domain(clock: NodeClock, upstream: Upstream) -> Finding:
+    try:
+        answer = await _ask_zone(clock, upstream.address, upstream.domain)
+    except OSError:
+        return Finding(Grade.SILENT, "does not answer")
+    if answer.error:
+        return Finding(Grade.REFUSES, f"answers {answer.error}")
+    return Finding(Grade.RESOLVES)
+
+
+async def _for_outside_names(clock: NodeClock, server: str) -> Finding:
+    answers: list[Resolved] = []
+
+    async def ask_one(name: str) -> None:
+        with suppress(OSError):
+            answers.append(await ask(clock, server, name))
+
+    async with trio.open_nursery() as nursery:
+        for name in OUTSIDE_NAMES:
+            nursery.start_soon(ask_one, name)
+    if len([each for each in answers if not each.error]) > len(OUTSIDE_NAMES) / 2:
+        return Finding(Grade.RESOLVES)
+    # A server without the internet may try for long. It can answer this query at once.
+    with suppress(OSError):
+        answers.append(await ask(clock, server, "localhost", recurse=False))
+    if not answers:
+        return Finding(Grade.SILENT, "does not answer")
+    if all(each.error == "REFUSED" and not each.offers_recursion for each in answers):
+        return Finding(Grade.REFUSES, "answers REFUSED")
+    return Finding(Grade.ANSWERS, "resolves no names of the internet")
+
+
+def failures(found: Findings, best: BestGrades) -> dict[Upstream, str]:
+    """Return what each upstream does that does less than it should."""
+
+    def expected(upstream: Upstream) -> int:
+        if upstream.domain:
+            return Grade.RESOLVES
+        return max(best.get(upstream.address, Grade.SILENT), Grade.REFUSES)
+
+    return {each: it.why for each, it in found.items() if it.grade < expected(each)}
+
+
+def improved(best: BestGrades, found: Findings) -> BestGrades:
+    """Return the new best grades. An upstream that is no longer in use is forgotten."""
+    return {
+        each.address: int(max(best.get(each.address, Grade.SILENT), it.grade))
+        for each, it in found.items()
+        if not each.domain
+    }
+
+
+def without_failed(dns: TunnelDns, failed: Mapping[Upstream, str]) -> TunnelDns:
+    """Leave each failed upstream out of its list, unless the whole list has failed.
+
+    dnsmasq passes on the first answer, and a broken upstream says SERVFAIL soonest.
+    """
+
+    def working(domain: str) -> tuple[str, ...]:
+        listed = dns.upstreams_by_domain[domain]
+        return tuple(ip for ip in listed if Upstream(domain, ip) not in failed) or listed
+
+    forwards = tuple(NamedAddresses(each.name, working(each.name)) for each in dns.forwards)
+    return replace(dns, upstreams=working(""), forwards=forwards)
+
+
+def remarks(dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]) -> Iterator[Remark]:
     spare: dict[str, str] = {}
     for domain, addresses in dns.upstreams_by_domain.items():
         dead = {ip: why for ip in addresses if (why := failed.get(Upstream(domain, ip)))}
@@ -93,3 +211,6 @@ def warnings(dns: TunnelDns, failed: Mapping[Upstream, str]) -> Iterator[Remark]
         yield UpstreamsFail(dns.service, names, ", and ".join(causes))
     for address, why in spare.items():
         yield UpstreamFails(dns.service, address, why)
+    for each in upstreams_of(dns):
+        if each in found and each not in failed and found[each].grade < Grade.RESOLVES:
+            yield UpstreamOffline(dns.service, each.address, found[each].why)
