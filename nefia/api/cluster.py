@@ -312,6 +312,13 @@ class SnapshotRights(Read[RightsPage]):
         return self
 
 
+class SnapshotRecords(SnapshotRights):
+    """Return a page of the records that `nefia snapshot restore` may replace, for its preview.
+    Sessions and tasks are left out."""
+
+    action = "snapshot_records"
+
+
 class Applied(Struct):
     result: str
     """What the state machine has returned, in base64."""

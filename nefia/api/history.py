@@ -513,12 +513,28 @@ class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed"):
     service: Public[str]
 
 
-class TunnelDnsChanged(Happening, tag="tunnel_dns_changed"):
+class TunnelDnsChanged(Happening, tag="tunnel_dns_changed", omit_defaults=True):
     group = "tunnel"
-    says = "the DNS of {service} is {change}"
     service: Public[str]
     change: Public[str]
     """`switched on`, `changed` or `switched off`."""
+    settings: tuple[str, ...] = ()
+    """The new and the former value of each setting that has changed, or of the first few."""
+
+    def __str__(self) -> str:
+        said = f"the DNS of {self.service} is {self.change}"
+        return f"{said}: {'; '.join(self.settings)}" if self.settings else said
+
+
+class ValueBeforeRestore(Happening, tag="value_before_restore"):
+    """A setting of a tunnel or a peer that `nefia snapshot restore` is about to replace."""
+
+    group = "tunnel"
+    says = "before a restore, {subject} had {values}"
+    subject: str
+    """The record, such as `tunnel dns wg0`."""
+    values: str
+    """Its fields, each with the value that is lost."""
 
 
 class InvitationChanged(Happening, tag="peer_invitation"):

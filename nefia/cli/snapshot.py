@@ -199,14 +199,15 @@ def restore(
     """Replace all sessions, tasks and tunnel peers with those in FILE.
 
     The present people, access rules and groups stay, and a peer gets the earlier of two expiries.
-    It shows the date of FILE, the rights that differ and the tunnel peers that would be dropped,
-    and asks if both stdin and stdout are a terminal.
+    It shows the date of FILE, the rights and settings that differ and the tunnel peers that would
+    be dropped, and asks if both stdin and stdout are a terminal.
 
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
     every later term and task token is larger than any earlier one. Tunnel peers that were removed
     stay removed.
     """
+    from nefia.cli.snapshot_changes import changes
     from nefia.cli.snapshot_rights import differences
     from nefia.state.restore import encode_step, steps
     from nefia.storage.snapshot.backup import opened, summarize
@@ -234,7 +235,12 @@ def restore(
         for sentence in cases:
             tell(f"  {sentence}")
         tell("All invitations and sign-ins would end.")
-    result = {"changed": not dry_run, "snapshot": described(summary)}
+    others = changes(setup, file, kept or (), saved_ms, dry_run=dry_run)
+    if others:
+        tell("Besides the peers and the rights:")
+        for sentence in others:
+            tell(f"  {sentence}")
+    result = {"changed": not dry_run, "snapshot": described(summary), "differences": others}
     if dry_run:
         replaced = "all sessions, tasks and tunnel peers"
         show(result, f"{file} is valid. {what} would replace {replaced}; nothing was changed.")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +20,18 @@ from nefia.base.errors import (
     OutcomeUnknown,
     ServiceFailed,
 )
+from nefia.state.codec import RECORDS
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
-from nefia.state.records import AccessRule, DisabledKey, PeerProfile, TunnelAccess, TunnelPeer
+from nefia.state.records import (
+    AccessRule,
+    DisabledKey,
+    NamedAddresses,
+    PeerProfile,
+    TunnelAccess,
+    TunnelDns,
+    TunnelPeer,
+)
 from nefia.state.restore import decode_step
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.rights import EnabledKey, PeerRights, TunnelRights, encode_rights
@@ -270,7 +280,10 @@ class TestRestoring:
         save(tmp_path)
         monkeypatch.setattr("nefia.cli.snapshot.is_terminal", lambda: True)
         result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
-        assert "All later changes would be lost.\nReplace all sessions" in result.stderr
+        lost, older, question, *_ = result.stderr.splitlines()
+        assert lost.endswith("All later changes would be lost.")
+        assert "cannot tell which settings would change" in older
+        assert question.startswith("Replace all sessions")
         assert (result.exit_code, actions) == (5, ["status"])
         assert self.restore(tmp_path, Cluster(), "cluster-a", stdin="y\n")[0].exit_code == 0
         assert self.restore(tmp_path, Cluster(), "cluster-a", "--yes")[0].exit_code == 0
@@ -303,6 +316,20 @@ class TestRestoring:
         assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
         assert " app" not in shown
         assert "access rules, groups and expiries would return" in shown
+
+    def test_it_lists_the_settings_that_would_change(self, tmp_path: Path, directory) -> None:
+        payroll = NamedAddresses("payroll", ("10.1.0.20",))
+        then = TunnelDns("wg0", "10.77.0.1", "vpn.internal", ("10.1.0.53",), servers=(payroll,))
+        now = replace(then, upstreams=("10.1.0.54",), servers=())
+        make(directory, INDEX + 1, ("tunnel_dns", then))
+        run("snapshot", "save", str(tmp_path / "f"))
+        page = {"records": [b64encode(RECORDS.encode(now)).decode()], "cursor": None}
+
+        with FakeDaemon(tmp_path, status={"cluster_id": "cluster-a"}, snapshot_records=page):
+            shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
+
+        assert "tunnel dns wg0: upstreams is 10.1.0.54 now, and would be 10.1.0.53.\n" in shown
+        assert "servers[payroll].addresses is not set now, and would be 10.1.0.20.\n" in shown
 
     @pytest.mark.parametrize("options", [(), ("--old-rights",)])
     def test_it_lists_the_rights_that_differ(self, tmp_path: Path, directory, options) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import TypeAlias
 
 import trio
@@ -35,11 +36,13 @@ from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.reach import Reach
 from nefia.services.interface import ServiceState
 from nefia.state.commands import SetTunnelDns
+from nefia.state.differences import between
 from nefia.state.records import PeerState, TunnelDns
 
 CHECK_SECONDS = 15.0
 APPLY_SECONDS = 5.0
 POLL_SECONDS = 0.05
+MAX_RECORDED_SETTINGS = 8
 
 Reports: TypeAlias = dict[str, Readiness | None]
 """By node. One that does not answer has None."""
@@ -201,7 +204,9 @@ class DnsActions:
             change = "changed"
         else:
             change = "switched on"
-        await self._hubs.record(TunnelDnsChanged(service, change))
+        changes = islice(between(before.dns, new, service), MAX_RECORDED_SETTINGS)
+        said = (f"{it.field}: {it.after or 'none'} (was {it.now or 'none'})" for it in changes)
+        await self._hubs.record(TunnelDnsChanged(service, change, tuple(said)))
         return True
 
     async def _await_effect(self, service: str, new: TunnelDns | None) -> None:

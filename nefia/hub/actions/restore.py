@@ -3,23 +3,31 @@
 Ann was suspended today, and yesterday's snapshot would admit her again. So the command first reads
 the present *rights*: the access rules, the people and what each peer may do. It merges them into
 the snapshot's records, and sends those records in steps. Before the last step, the leader checks
-that the records undo none of the present rights, unless the request has `old_rights`.
+that the records undo none of the present rights, unless the request has `old_rights`. It
+also writes the settings that are about to be lost into the history.
 """
 
 from __future__ import annotations
 
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby, islice
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import cluster as api
-from nefia.base.errors import Conflict, ServiceFailed
+from nefia.api.history import ValueBeforeRestore
+from nefia.base.errors import Conflict, Overloaded, ServiceFailed
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.hubs import Hubs
 from nefia.raft.timing import first_of_next_epoch
+from nefia.state.codec import RECORDS
 from nefia.state.commands import EndRestore
-from nefia.state.records import PeerProfile
+from nefia.state.differences import Difference, differences, is_restored, restored
+from nefia.state.records import PeerProfile, Record, TunnelRecord
 from nefia.state.restore import decode_step
 from nefia.state.tunnels.rights import (
     EnabledKey,
@@ -33,6 +41,11 @@ from nefia.state.tunnels.rights import (
 
 PAGE_BYTES = 256 * 1024
 """A page ends with the record that reaches this size."""
+MAX_LOSS_EVENTS = 100
+"""The history has room for 1,000 events."""
+MAX_LOSS_CHARACTERS = 1200
+
+T = TypeVar("T")
 
 
 class RestoreActions:
@@ -40,19 +53,26 @@ class RestoreActions:
         self._context = hubs.context
         self._node = hubs.node
         self._hubs = hubs
+        self._listing: list[Record] | None = None
+        """The records whose pages are being read. Finding them takes a pass over all tasks."""
 
     @performs(api.SnapshotRights)
     async def snapshot_rights(self, request: api.SnapshotRights) -> api.RightsPage:
         await self._context.machine(request)
-        present = await self._present_rights()
-        page = api.RightsPage([], None)
-        size_bytes = 0
         # A change between two pages may hide a record, which the last step of a restore notices.
-        for number in range(int(request.cursor), len(present)):
-            if size_bytes >= PAGE_BYTES:
-                return replace(page, cursor=str(number))
-            page.records.append(encode_rights(present[number]))
-            size_bytes += len(page.records[-1])
+        return _page(await self._present_rights(), encode_rights, int(request.cursor))
+
+    @performs(api.SnapshotRecords)
+    async def snapshot_records(self, request: api.SnapshotRecords) -> api.RightsPage:
+        machine = await self._context.machine(request)
+        listing = self._listing
+        if listing is None or request.cursor == "0":
+            records = machine.snapshot_records()
+            listing = await self._hubs.in_thread(
+                lambda: [record for _, record in records if is_restored(record)]
+            )
+        page = _page(listing, _encode_record, int(request.cursor))
+        self._listing = listing if page.cursor else None
         return page
 
     @performs(api.SnapshotRestore)
@@ -62,20 +82,33 @@ class RestoreActions:
             await self._context.commit(command, request.request_id)
             return api.Restored(changed=False)
         async with self._context.changing_rights:
-            if not request.old_rights:
-                await self._require_present_rights(command.restore_id)
+            pending = (await self._node.replica.read()).pending_restore
+            # Otherwise the state refuses the step, or repeats its first answer.
+            if pending is not None and pending.begin.restore_id == command.restore_id:
+                sent = pending.tunnel_records()
+                if not request.old_rights:
+                    await self._require_present_rights(sent, pending.begin.time_ms)
+                await self._record_losses(sent)
             raft = self._node.replica.raft
             machine = self._node.replica.applier.machine
             first = first_of_next_epoch(raft.term, machine.last_token, command.first)
             await self._context.commit(replace(command, first=first), request.request_id)
         return api.Restored(changed=True)
 
-    async def _require_present_rights(self, restore_id: str) -> None:
-        pending = (await self._node.replica.read()).pending_restore
-        if pending is None or pending.begin.restore_id != restore_id:
-            return  # The state refuses the step, or repeats its first answer.
-        sent = pending.tunnel_records()
-        saved_ms = pending.begin.time_ms
+    async def _record_losses(self, sent: list[TunnelRecord]) -> None:
+        """This comes first, since the last step ends the leader's term."""
+        records = self._node.machine.tunnels.records()
+
+        def find() -> list[ValueBeforeRestore]:
+            present = [record for _, record in records if is_restored(record)]
+            found = differences(present, restored(present, sent))
+            return [*islice(_losses(found), MAX_LOSS_EVENTS)]
+
+        with suppress(Overloaded):  # A slow machine must not prevent a restore.
+            for event in await self._hubs.in_thread(find):
+                await self._node.history.record(event)
+
+    async def _require_present_rights(self, sent: list[TunnelRecord], saved_ms: int) -> None:
         # To disable a key again, as the command of 0.3.0 does, gives nobody access.
         present = [it for it in await self._present_rights() if not isinstance(it, EnabledKey)]
         if await self._hubs.in_thread(lambda: {*with_rights(sent, present, saved_ms)} != {*sent}):
@@ -111,3 +144,31 @@ class RestoreActions:
                 *(EnabledKey(key) for _, key in sorted(peers) if key not in disabled),
             ]
         )
+
+
+def _page(items: Sequence[T], encode: Callable[[T], str], first: int) -> api.RightsPage:
+    page = api.RightsPage([], None)
+    size_bytes = 0
+    for number in range(first, len(items)):
+        if size_bytes >= PAGE_BYTES:
+            return replace(page, cursor=str(number))
+        page.records.append(encode(items[number]))
+        size_bytes += len(page.records[-1])
+    return page
+
+
+def _encode_record(record: Record) -> str:
+    return b64encode(RECORDS.encode(record)).decode()
+
+
+def _losses(found: Iterable[Difference]) -> Iterator[ValueBeforeRestore]:
+    """Yield an event for each record, or several if its values do not fit into one."""
+    lost = (each for each in found if each.field and each.now is not None)
+    for subject, of_record in groupby(lost, lambda each: each.subject):
+        values: list[str] = []
+        for each in of_record:
+            if sum(map(len, values)) > MAX_LOSS_CHARACTERS:
+                yield ValueBeforeRestore(subject, "; ".join(values))
+                values = []
+            values.append(f"{each.field}: {each.now}")
+        yield ValueBeforeRestore(subject, "; ".join(values))

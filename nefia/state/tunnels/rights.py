@@ -29,9 +29,9 @@ from nefia.state.tunnels.rule import earlier
 
 LONG_AGO_MS = 1
 """An expiry that has passed. 0 would mean never."""
-_RIGHTS_IN_PROFILE = ("group", "identity", "admitted_by", "has_lost_group")
 _SET_IN_PROFILE = ("is_group_fixed", "is_expiry_fixed")
 """Without these, the owner's next sign-in would undo what an administrator has set."""
+RIGHTS_IN_PROFILE = ("group", "identity", "admitted_by", "has_lost_group", *_SET_IN_PROFILE)
 
 
 class PeerRights(Struct, frozen=True, tag="peer"):
@@ -121,7 +121,7 @@ def with_rights(
 
 
 def _with_rights_of(present: PeerProfile, saved: PeerProfile) -> PeerProfile:
-    rights = {name: getattr(present, name) for name in (*_RIGHTS_IN_PROFILE, *_SET_IN_PROFILE)}
+    rights = {name: getattr(present, name) for name in RIGHTS_IN_PROFILE}
     return replace(saved, **rights)
 
 

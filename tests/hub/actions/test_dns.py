@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
+
 import pytest
 import trio
 
@@ -9,6 +11,8 @@ from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions import dns
 from nefia.hub.dns.resolvers import Readiness
 from nefia.hub.peers import issued_files
+from nefia.state.codec import RECORDS
+from nefia.state.differences import is_restored, restored
 from tests.hub.actions.office import Office, new_key, refused
 from tests.hub.actions.restoring import restore, restore_alone, save, without_kernel  # noqa: F401
 
@@ -131,6 +135,25 @@ async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):
     await restore(office, while_on)
     await restore_alone(office.cluster)
     assert (await office.tunnel("dns"))["dns"]["upstreams"] == [OLD]
+
+
+async def test_the_history_keeps_what_a_change_or_a_restore_replaces(office):
+    await office.tunnel("dns_on", upstreams=[OLD])
+    await office.tunnel("dns_name", name="payroll", addresses=["10.1.0.20"])
+    saved = save(office)
+    await office.tunnel("dns_on", upstreams=[NEW])
+    await office.tunnel("dns_name", name="payroll", addresses=["10.1.0.21"])
+    page = await office.ask("snapshot_records")
+    present = [RECORDS.decode(b64decode(each)) for each in page["records"]]
+    previewed = restored(present, [record for _, record in saved if is_restored(record)])
+
+    await restore(office, saved)
+
+    assert {*previewed} == {record for _, record in save(office) if is_restored(record)}
+    details = [each["detail"] for each in (await office.ask("history"))["events"]]
+    assert f"the DNS of wg0 is changed: upstreams: {NEW} (was {OLD})" in details
+    lost = f"upstreams: {NEW}; servers[payroll].addresses: 10.1.0.21"
+    assert f"before a restore, tunnel dns wg0 had {lost}" in details
 
 
 @pytest.mark.parametrize(
