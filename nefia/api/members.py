@@ -98,6 +98,8 @@ class PeerRemoved(MembershipChanged, kw_only=True):
     """With `revoke`, the number of revoked keys."""
     shared_keys: int | UnsetType = UNSET
     """With `revoke`, the number of its keys that stay valid because other members use them."""
+    warning: str | UnsetType = UNSET
+    """Present if the voters that are left survive no failure. A dry run has it too."""
 
 
 class Transferred(Struct):

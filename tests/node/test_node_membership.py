@@ -296,7 +296,7 @@ async def test_removing_a_learner_cancels_its_promotion(cluster: Cluster) -> Non
 
 
 async def test_a_follower_that_runs_learns_of_its_removal(cluster: Cluster) -> None:
-    assert await cluster.ask("n1", "remove_peer", id="n3") == {"changed": True}
+    assert (await cluster.ask("n1", "remove_peer", id="n3"))["changed"]
     await cluster.until(lambda: cluster.up["n3"].node.status().state == "Removed", 2)
     term = cluster.up["n1"].raft.term
     await trio.sleep(10)
@@ -317,7 +317,7 @@ async def test_a_follower_that_was_down_learns_of_its_removal(cluster: Cluster) 
 
 
 async def test_removing_the_leader_transfers_leadership(cluster: Cluster) -> None:
-    assert await cluster.ask("n1", "remove_peer", id="n1") == {"changed": True}
+    assert (await cluster.ask("n1", "remove_peer", id="n1"))["changed"]
     leader = await cluster.new_leader("n1", seconds=0.2)
     assert cluster.members() == {"n2": True, "n3": True}
     await cluster.push(leader, 1)
@@ -352,7 +352,7 @@ async def test_force_spends_the_last_reserve_only(nodes: Cluster) -> None:
     await trio.sleep(2)
     with pytest.raises(WouldLoseQuorum):
         await nodes.ask("n1", "remove_peer", id="n3")
-    assert await nodes.ask("n1", "remove_peer", id="n3", force=True) == {"changed": True}
+    assert (await nodes.ask("n1", "remove_peer", id="n3", force=True))["changed"]
     with pytest.raises(WouldLoseQuorum):
         await nodes.ask("n1", "remove_peer", id="n2", force=True)
 
@@ -460,3 +460,13 @@ async def test_a_transfer_waits_for_an_intervening_change(cluster: Cluster) -> N
     async with trio.open_nursery() as nursery:
         nursery.start_soon(add)
         assert (await cluster.ask("n1", "transfer_leader", to="n2"))["leader_id"] == "n2"
+
+
+async def test_a_removal_warns_once_no_voter_may_fail(nodes: Cluster) -> None:
+    await nodes.form("n1", "n2", "n3", "n4")
+    assert "warning" not in await nodes.ask("n1", "remove_peer", id="n4")
+    preview = await nodes.ask("n1", "remove_peer", id="n3", dry_run=True)
+    removed = await nodes.ask("n1", "remove_peer", id="n3")
+    assert "its services stop if n1 or n2 fails" in removed["warning"]
+    assert preview["warning"] == removed["warning"]
+    assert "stop if n1 fails" in (await nodes.ask("n1", "remove_peer", id="n2"))["warning"]

@@ -170,7 +170,7 @@ async def test_the_last_eligible_node_is_not_removed(services: ServiceCluster) -
         with pytest.raises(CannotServe, match="n1 is the last node"):
             await cluster.ask("n1", "remove_peer", id="n1", dry_run=dry_run)
     assert services.lives.running() == running
-    assert await cluster.ask("n1", "remove_peer", id="n1", force=True) == {"changed": True}
+    assert (await cluster.ask("n1", "remove_peer", id="n1", force=True))["changed"]
 
 
 async def test_a_transfer_to_an_ineligible_node_is_refused(

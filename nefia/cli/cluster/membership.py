@@ -115,8 +115,8 @@ def _show_preview(result: MembershipChanged) -> bool:
 @click.option(
     "--force",
     is_flag=True,
-    help="Remove it even if the cluster then tolerates no failure, or has no node that is "
-    "eligible to lead.",
+    help="Remove a working voter although another is down and the next failure would stop the "
+    "cluster, or remove the only node that is eligible to lead.",
 )
 @click.option(
     "--revoke",
@@ -146,6 +146,8 @@ def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
         _warn_of_ca_key(setup, node_id)
     made_before = lost_member.access_made_on(setup, node_id) if request.revoke else None
     answer = _change(setup, request, if_needed=request.if_needed)
+    if answer.result.warning:
+        note(f"warning: {answer.result.warning}.")
     if _show_preview(answer.result):
         show(answer)
         return

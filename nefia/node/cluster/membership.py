@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from attrs import evolve, frozen
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from nefia.api.members import MemberAddress, PeerAdded, PeerRemoved, Quorum
 from nefia.base.caller import describe_caller
@@ -253,9 +253,10 @@ class Membership:
             return revocation.revoke_certificates(raft, new, node_id, self.utc_ms() // 1000)
 
         self._require_removable(node_id, force=force, dry_run=dry_run)
+        before, after = self._preview(self._configuration.without(node_id))
+        warning = _removal_warning(node_id, before, after)
         if dry_run:
-            before, after = self._preview(self._configuration.without(node_id))
-            return PeerRemoved(False, before=before, after=after)
+            return PeerRemoved(False, before=before, after=after, warning=warning)
         if node_id == raft.node_id:
             is_removed = await self._remove_self(without_member, force=force)
         else:
@@ -263,8 +264,9 @@ class Membership:
         if not is_removed:
             return self._not_removed(node_id, if_needed=if_needed, revoke=revoke)
         if not revoke:
-            return PeerRemoved(True, locked_keys=UNSET, shared_keys=UNSET)
-        return PeerRemoved(True, locked_keys=len(keys), shared_keys=len(member.keys) - len(keys))
+            return PeerRemoved(True, warning=warning)
+        shared = len(member.keys) - len(keys)
+        return PeerRemoved(True, locked_keys=len(keys), shared_keys=shared, warning=warning)
 
     def _require_removable(self, node_id: str, *, force: bool, dry_run: bool = False) -> None:
         raft = self.replica.raft
@@ -456,6 +458,16 @@ def _has_member_at(members: Configuration, node_id: str, address: str, *, may_mo
             hint="to change its address, leave out --if-needed",
         )
     return member is not None and member.address == address
+
+
+def _removal_warning(node_id: str, before: Quorum, after: Quorum) -> str | UnsetType:
+    if node_id not in before.voters or after.failure_tolerance > 0:
+        return UNSET
+    needed = " or ".join(after.answering)
+    return (
+        f"without {node_id}, the cluster and its services stop if {needed} fails. "
+        "A failover needs three working voters"
+    )
 
 
 def require_quorum_without(raft: Raft, node_id: str, now: float, *, force: bool) -> None:
