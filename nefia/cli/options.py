@@ -15,9 +15,10 @@ import click
 from nefia.admin import MAX_LINE_BYTES
 from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
-from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.base.errors import InvalidArgument, NoLeader, TooLarge
 from nefia.base.text import format_duration, parse_duration
-from nefia.cli.framework import new_request_id, remember, remember_form
+from nefia.cli.framework import Setup, new_request_id, remember, remember_form
+from nefia.cli.output import next_step
 
 F = TypeVar("F", bound=Callable[..., Any])
 MAX_SHOWN_DIGITS = 40
@@ -153,7 +154,17 @@ def reading_state(function: F) -> F:
         callback=remember,
         expose_value=False,
     )
-    return timeout_option(local(function))
+
+    @functools.wraps(function)
+    def offering_local(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return function(*args, **kwargs)
+        except NoLeader as error:
+            if click.get_current_context().ensure_object(Setup).consistency != "local":
+                error.hint = f"{next_step(error)}. To read this node's own copy, add --local"
+            raise
+
+    return cast(F, timeout_option(local(offering_local)))
 
 
 def changing(function: F) -> F:
