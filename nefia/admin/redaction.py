@@ -13,6 +13,7 @@ from typing import TypeVar, cast
 from msgspec.structs import replace
 
 from nefia.api.cluster import History
+from nefia.api.conditions import Condition, Conditions
 from nefia.api.eligibility import Fitness
 from nefia.api.history import HistoryEvent, LastFailover, Switchover
 from nefia.api.legacy.history import happening_of, read_unfitness
@@ -36,7 +37,14 @@ def redacted(result: T) -> T:
         found = replace(result, members=[*members], services=[*services])
     elif isinstance(result, History):
         found = replace(result, events=[*map(_event, result.events)])
+    elif isinstance(result, Conditions):
+        found = replace(result, conditions=[*map(_condition, result.conditions)])
     return cast(T, found)
+
+
+def _condition(condition: Condition) -> Condition:
+    shown = public(condition)
+    return replace(condition, message=shown.message, data=shown.data)
 
 
 def _status(status: Status) -> Status:

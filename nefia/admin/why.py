@@ -1,4 +1,4 @@
-"""Explains a node's status in plain sentences, for `why`, `status --check`, MCP and the page.
+"""Explains one node's status in plain sentences. `verdict` adds what the other members see.
 
 The functions need only the node's own status, so they work when the cluster does not. On a follower
 the caller also passes the leader's services, if it could get them, since only the leader knows
@@ -13,9 +13,11 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from nefia.api import faults as found
+from nefia.api.conditions import subject_of
 from nefia.api.faults import LeaderServices as LeaderServices
 from nefia.api.legacy.status import is_because, remarks_of
 from nefia.api.members import Members
+from nefia.api.remarks import Coded, Fault
 from nefia.api.remarks.causes import FailedRecently, GaveUpOnService
 from nefia.api.remarks.daemon import (
     CaExpired,
@@ -24,12 +26,14 @@ from nefia.api.remarks.daemon import (
     RenewalRefused,
     RenewByHand,
 )
-from nefia.api.remarks.faults import rough_duration
+from nefia.api.remarks.faults import LogInRepair, NodeUnfit, NoLeader, NotAVoter, rough_duration
 from nefia.api.services import ServiceStatus
 from nefia.api.status import SnapshotOffer, Status
 
 LAG_ENTRIES = 1000
 """A node that has more committed entries left to apply is reported as lagging."""
+STEP = "step"
+"""The level of a sentence that says what to do."""
 
 
 class Sentence(Struct):
@@ -37,9 +41,9 @@ class Sentence(Struct):
 
     text: str
     level: str = ""
-    """`fault`, the level of the warning or notice that it states, or empty."""
+    """The level of the condition that it states, `step`, or empty."""
     code: str = ""
-    """The code of that warning or notice."""
+    """The code of that condition."""
 
 
 Sentences: TypeAlias = Iterator[Sentence | str]
@@ -47,10 +51,13 @@ Sentences: TypeAlias = Iterator[Sentence | str]
 
 def explanation(status: Status, leader_services: LeaderServices = None) -> list[Sentence]:
     """Return the services that are down, who leads, other problems, and what to do."""
+    faults = found.faults_of(status, leader_services)
     said: list[Sentence | str] = [
-        _fault(_capitalized(each)) for each in services_down(status, leader_services)
+        # A follower takes a service that is only moving for no fault.
+        _stated(each.coded()) if each in faults else _capitalized(str(each))
+        for each in found.services_down(status, leader_services)
     ]
-    said += (Sentence(_capitalized(str(it)), it.level, it.code()) for it in found.reported(status))
+    said += map(_stated, _reported_faults(status))
     match status.state:
         case "Uninitialized":
             said += _uninitialized(status)
@@ -62,10 +69,12 @@ def explanation(status: Status, leader_services: LeaderServices = None) -> list[
             said += _leaderless(status)
         case _:
             said += _following(status, leader_services)
+    worded = {each.code for each in said if isinstance(each, Sentence)}
+    said += (_stated(each.coded()) for each in faults if each.code() not in worded)
     for each in remarks_of(status):
         said.append(Sentence(_capitalized(f"{each.level}: {each.message}"), each.level, each.code))
     for by_hand in status.find(RenewByHand):
-        said += by_hand.steps()
+        said += map(_step, by_hand.steps())
     return [Sentence(each) if isinstance(each, str) else each for each in said]
 
 
@@ -74,15 +83,26 @@ def explain(status: Status, leader_services: LeaderServices = None) -> list[str]
     return [each.text for each in explanation(status, leader_services)]
 
 
+def own_conditions(status: Status, leader_services: LeaderServices = None) -> list[Coded]:
+    """Return the faults, the warnings and the notices that this node sees, in that order."""
+    faults = [each.coded() for each in found.faults_of(status, leader_services)]
+    return faults + _reported_faults(status) + remarks_of(status)
+
+
 def degradations(status: Status, leader_services: LeaderServices = None) -> list[str]:
-    """Return a clause for each problem that a monitor should report, the most urgent first."""
-    warnings = [each.message for each in remarks_of(status) if each.level == "warning"]
-    return faults(status, leader_services) + warnings
+    """Return a clause for each problem that fails `status --check` on this node."""
+    conditions = own_conditions(status, leader_services)
+    return [each.message for each in conditions if each.level in ("fault", "warning")]
 
 
-def faults(status: Status, leader_services: LeaderServices = None) -> list[str]:
-    """Return the problems that are not warnings, and so cannot be ignored."""
-    return [*map(str, found.faults_of(status, leader_services))]
+def _reported_faults(status: Status) -> list[Coded]:
+    """Return the faults that the daemon has found, and that no other field of the status shows."""
+
+    def key(fault: Coded) -> tuple[str, ...]:
+        return fault.code, *subject_of(fault, status.node_id)
+
+    shown = {key(each.coded()) for each in found.faults_of(status)}
+    return [each for each in status.faults if key(each) not in shown]
 
 
 def silent_voters(status: Status) -> list[str]:
@@ -128,22 +148,23 @@ def _service_summary(services: Sequence[ServiceStatus]) -> str:
 # One explanation for each state.
 
 
-def _uninitialized(status: Status) -> Iterator[str]:
-    yield f"{status.node_id} does not belong to a cluster yet."
-    yield _capitalized(status.hint or "to add it to one, run nefia cluster add-peer on the leader")
+def _uninitialized(status: Status) -> Sentences:
+    yield _fault(NotAVoter, f"{status.node_id} does not belong to a cluster yet.")
+    hint = status.hint or "to add it to one, run nefia cluster add-peer on the leader"
+    yield _step(_capitalized(hint))
 
 
-def _removed(status: Status) -> Iterator[str]:
+def _removed(status: Status) -> Sentences:
     node = status.node_id
-    yield f"{node} was removed from the cluster."
+    yield _fault(NotAVoter, f"{node} was removed from the cluster.")
     if status.locked_out:
-        yield (
+        yield _step(
             "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
             f"has the CA key: run nefia cert issue --node {node} --replace and then add-peer, or "
             f"move its nefia.yaml and *.pem files away and run nefia cluster invite {node}."
         )
     else:
-        yield (
+        yield _step(
             "Stop its daemon. To add it again, empty its data directory, start the daemon, and run "
             "nefia cluster add-peer on the leader."
         )
@@ -172,11 +193,12 @@ def _leading(status: Status) -> Sentences:
         if is_because(evidence.fitness, FailedRecently):
             yield "It stays the leader as long as its services work."
     if hung := found.hung_disk(status):
-        yield _fault(_capitalized(str(hung)))
+        yield _stated(hung.coded())
         yield "It keeps the services until other voters show that they could store changes."
     if evidence.decision:
         yield evidence.decision
-    yield from map(_fault, (*_unreachable_voters(status), *map(str, found.logs_in_repair(status))))
+    yield from _unreachable_voters(status)
+    yield from (_fault(LogInRepair, str(each)) for each in found.logs_in_repair(status))
     yield _failure_tolerance(status)
 
 
@@ -190,7 +212,7 @@ def _following(status: Status, leader_services: LeaderServices) -> Sentences:
         yield from obstacles
     else:
         yield _readiness(status)
-    yield from map(_fault, _unreachable_voters(status))
+    yield from _unreachable_voters(status)
 
 
 def _readiness(status: Status) -> str:
@@ -216,22 +238,22 @@ def _leaderless(status: Status) -> Sentences:
     since = "since it started" if heard_ms is None else f"for {rough_duration(heard_ms)}"
     # The node may be alone in a network partition while a majority runs the services.
     services = "The services may be down: " if status.services else ""
-    yield f"{services}{node} has had no leader {since}."
+    yield _fault(NoLeader, f"{services}{node} has had no leader {since}.")
     if evidence.may_resume:
         yield "It led until its lease ran out, and leads again at once if a majority answers."
     obstacles = [*_obstacles(status)]
     yield from obstacles
-    yield from map(_fault, _unreachable_voters(status))
+    yield from _unreachable_voters(status)
     yield from _votes(status)
     if len(_reached(status)) < evidence.quorum:
-        yield _restore_quorum(status)
+        yield _step(_restore_quorum(status))
     elif evidence.repair and evidence.repair.waiting:
         yield (
             f"{_listed(evidence.repair.waiting)} cannot lead, and may be unable to vote, until "
             "corrupt data there are repaired."
         )
         if not evidence.repair.wanted_index:
-            yield _stalled_repair(status)
+            yield _step(_stalled_repair(status))
     elif not obstacles and evidence.election is None:
         timeout = rough_duration(evidence.heartbeat_timeout_ms)
         yield f"It reaches a majority, so an election should start within {timeout}."
@@ -315,7 +337,9 @@ def _obstacles(status: Status) -> Sentences:
     voters = evidence.voters
     # A node whose corrupt log has lost the list of members does not know whether it votes.
     if node not in voters and (voters or not evidence.healing):
-        yield f"{node} is a learner: it receives the log, but cannot vote or lead yet."
+        yield _fault(
+            NotAVoter, f"{node} is a learner: it receives the log, but cannot vote or lead yet."
+        )
     if not evidence.may_lead:
         yield f"{node} is a witness (may_lead: false): it votes, but never runs the services."
     elif evidence.fitness.fitness == "drained":
@@ -325,7 +349,7 @@ def _obstacles(status: Status) -> Sentences:
     yield from _corrupt_log(status)
     yield from _repair_progress(status)
     if hung := found.hung_disk(status):
-        yield _fault(f"{_capitalized(str(hung))} It can neither vote nor lead.")
+        yield _fault(type(hung), f"{_capitalized(str(hung))} It can neither vote nor lead.")
     if node in evidence.not_storing:
         yield f"{node} stores no new entries, so it could not be elected."
     behind = status.commit_index - status.applied_index
@@ -341,7 +365,7 @@ def _obstacles(status: Status) -> Sentences:
 
 def _ineligibility(status: Status) -> Sentence | str:
     clause = _not_eligible(status)
-    return _fault(clause) if status.evidence.fitness.is_fault else _sentence(clause)
+    return _fault(NodeUnfit, clause) if status.evidence.fitness.is_fault else _sentence(clause)
 
 
 def _not_eligible(status: Status) -> str:
@@ -360,7 +384,7 @@ def _not_eligible(status: Status) -> str:
 # Corrupt logs and snapshots.
 
 
-def _corrupt_log(status: Status) -> Iterator[str]:
+def _corrupt_log(status: Status) -> Sentences:
     """Yield what this node's log has lost, and which nodes can restore it."""
     evidence = status.evidence
     node = status.node_id
@@ -370,22 +394,24 @@ def _corrupt_log(status: Status) -> Iterator[str]:
     others = [voter for voter in evidence.voters if voter != node]
     silent = [peer.id for peer in found.silent_voters(status)]
     if lost.last is None:
-        yield (
+        yield _fault(
+            LogInRepair,
             f"The log of {node} is corrupt, and it has lost the record of its votes and "
             "acknowledgements. It does not count toward a majority until the other voters have "
-            "committed a new entry and it has stored that entry."
+            "committed a new entry and it has stored that entry.",
         )
         is_irreparable = len(others) < evidence.quorum
     else:
-        yield (
+        yield _fault(
+            LogInRepair,
             f"The log of {node} is corrupt: entries {lost.first} to {lost.last} are lost. It "
-            "votes, and can lead once it has fetched them from another node."
+            "votes, and can lead once it has fetched them from another node.",
         )
         is_irreparable = not others
     if not evidence.voters:
         yield "The list of members is lost too. The leader will send it without your help."
     elif is_irreparable:
-        yield (
+        yield _step(
             "Too few other nodes exist to repair it. Delete nothing, stop the daemons, and run "
             "nefia cluster recover to continue with what is left; --plan shows what is lost. If "
             "nothing is left, run nefia restore with a backup."
@@ -398,7 +424,7 @@ def _lacks_snapshot(status: Status) -> bool:
     return status.evidence.repair is not None and status.evidence.repair.lacks_snapshot
 
 
-def _repair_progress(status: Status) -> Iterator[str]:
+def _repair_progress(status: Status) -> Sentences:
     """Yield what this node needs, what each member has, and what to do if none can help."""
     node = status.node_id
     repair = status.evidence.repair
@@ -423,7 +449,7 @@ def _repair_progress(status: Status) -> Iterator[str]:
     reach = max([member.state_index or 0 for member in members], default=0)
     if repair.lacks_snapshot and reach < wanted:
         yield f"No member that answers has entries {reach + 1} to {wanted}, or a snapshot of them."
-    yield _stalled_repair(status)
+    yield _step(_stalled_repair(status))
 
 
 def _stalled_repair(status: Status) -> str:
@@ -458,8 +484,9 @@ def _member_data(member: SnapshotOffer) -> str:
 # Voters that do not answer.
 
 
-def _unreachable_voters(status: Status) -> list[str]:
-    return [str(found.unreachable(peer)) for peer in found.silent_voters(status)]
+def _unreachable_voters(status: Status) -> Sentences:
+    for fault in map(found.unreachable, found.silent_voters(status)):
+        yield _fault(type(fault), str(fault))
 
 
 def _reached(status: Status) -> list[str]:
@@ -480,8 +507,19 @@ def _sentence(clause: str) -> str:
     return clause if clause.endswith((".", "?", "!")) else f"{clause}."
 
 
-def _fault(clause: str) -> Sentence:
-    return Sentence(_sentence(clause), "fault")
+def _fault(kind: type[Fault], clause: str) -> Sentence:
+    """State a fault in other words than its own."""
+    return Sentence(_sentence(clause), "fault", kind.code())
+
+
+def _stated(fault: Coded) -> Sentence:
+    begins_with_id = fault.message.startswith(f"{fault.data.get('node')} ")
+    text = _sentence(fault.message) if begins_with_id else _capitalized(fault.message)
+    return Sentence(text, "fault", fault.code)
+
+
+def _step(text: str) -> Sentence:
+    return Sentence(text, STEP)
 
 
 def _capitalized(clause: str) -> str:

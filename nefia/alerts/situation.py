@@ -7,12 +7,12 @@ from enum import Enum, auto
 
 from attrs import field, frozen
 
+from nefia.api import conditions
 from nefia.api.history import ConditionKey, DevicesBack, Failover
 from nefia.api.members import Members
 from nefia.api.remarks.causes import LacksRole
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
 from nefia.api.remarks.forwarding import ForwardingOff
-from nefia.api.remarks.ports import PortDiverted
 from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.config.schema.services import KINDS
 from nefia.node.monitors.crash_loops import CRASHES
@@ -140,9 +140,7 @@ class Situation:
 
 def is_outage(located: LocatedCondition) -> bool:
     """Return whether the condition hits clients. For a service that is down, ask `is_vital`."""
-    if diverted := located.condition.read(PortDiverted):
-        return diverted.protocol == "UDP"  # The other port is the portal's.
-    return located.kind.is_outage and located.kind is not ServiceDown
+    return conditions.is_outage(located.condition) and located.kind is not ServiceDown
 
 
 def is_whole_outage(located: LocatedCondition) -> bool:

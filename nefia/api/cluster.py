@@ -21,6 +21,7 @@ MAX_SEALED_KEY_CHARACTERS = 1024
 
 Topic: TypeAlias = Literal["role", "leader", "membership", "service", "queue", "session"]
 TOPICS: tuple[Topic, ...] = get_args(Topic)
+Via: TypeAlias = Literal["MCP"]
 
 MemberId: TypeAlias = Annotated[Name, Meta(description="The id of the member.")]
 NewNodeId: TypeAlias = Annotated[Name, Meta(description="The id of the new node.")]
@@ -34,7 +35,7 @@ DryRun: TypeAlias = Annotated[
 
 
 class GetStatus(Local[Status]):
-    """Return this node's view of itself and its cluster, as `nefia cluster status -o json` does."""
+    """Return this node's view of itself and its cluster."""
 
     action = "status"
     reads_only = True
@@ -45,6 +46,16 @@ class GetMembers(Local[Members]):
 
     action = "members"
     reads_only = members_may_ask = needs_cluster = True
+
+
+class Identify(Local[Done]):
+    """Name the program that uses this connection. The history and the log then show the changes
+    that follow as asked by, for example, "root via MCP on node-1"."""
+
+    action = "identify"
+    reads_only = True
+    via: Via
+    """The program."""
 
 
 class Settings(Struct):
@@ -156,8 +167,9 @@ class RemovePeer(MemberChange[PeerRemoved]):
     action = "remove_peer"
     id: MemberId
     force: bool = False
-    """Remove it even if the cluster could then survive no further failure, or no node could run
-    the services."""
+    """Remove a working voter although another is down and the next failure would stop the cluster,
+    or remove the only node that could run the services. No other removal needs it: while all
+    members answer, the cluster can be reduced to one node without it."""
     revoke: bool = False
     """For a lost or stolen machine: also revoke every key that only this member has used, and every
     certificate for its id that became valid before now. This also works for a node that was invited

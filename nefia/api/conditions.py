@@ -1,29 +1,45 @@
-"""The action that lists the conditions of the whole cluster."""
+"""A condition as clients get it, and the action that lists those of the whole cluster."""
 
 from __future__ import annotations
 
-from typing import Any
-
-from msgspec import Struct
+from msgspec import UNSET, UnsetType
+from msgspec.structs import asdict
 
 from nefia.api.action import Read, ReadResult
+from nefia.api.remarks import Coded, declaration_of
+from nefia.api.remarks.ports import PortDiverted
 
 
-class Condition(Struct, kw_only=True):
-    """A fault, a warning or a notice that alerts, which has begun and not ended."""
+def concerned_node(condition: Coded, reporter: str) -> str:
+    """Return the member that a condition is about, or "". `reporter` has seen the condition."""
+    if declaration_of(condition).scope == "node":
+        return reporter
+    return str(condition.data.get("node", ""))
+
+
+def subject_of(condition: Coded, reporter: str) -> tuple[str, ...]:
+    """Return the names that tell a condition from others with its code."""
+    kind = declaration_of(condition)
+    names = [reporter] if kind.scope == "node" else []
+    names += (str(condition.data[it]) for it in kind.subject_fields if it in condition.data)
+    return tuple(dict.fromkeys(names))
+
+
+def is_outage(condition: Coded) -> bool:
+    """Return whether the condition hits clients if it holds on the leader."""
+    if diverted := condition.read(PortDiverted):
+        return diverted.protocol == "UDP"  # The other port is the portal's.
+    return declaration_of(condition).is_outage
+
+
+class Condition(Coded, kw_only=True):
+    """A fault, a warning or a notice that has begun and not ended. If it is a recorded one, its
+    figures are from that time, and long texts and lists are cut."""
 
     node_id: str
     """The member that it concerns. Empty if it concerns the whole cluster."""
     since: str
-    """When the leader recorded its beginning."""
-    code: str
-    """Its code in the runbook."""
-    level: str
-    """`fault`, `warning`, `notice`, or `ignored` for a warning in `ignore_warnings`."""
-    message: str
-    """The sentence, with the figures of the time when it was recorded."""
-    data: dict[str, Any]
-    """The fields that the runbook lists for the code. Long texts and lists are cut."""
+    """When the leader recorded its beginning. Empty in a verdict if it has not."""
     remedy: str
     """What to do. Empty if only a later version knows the code."""
     is_outage: bool
@@ -31,6 +47,27 @@ class Condition(Struct, kw_only=True):
     is_gone: bool = False
     """True if the leader knows that it does not hold at the moment. Its end is then recorded within
     seconds, or held back because it keeps returning. Absent before 0.7.0."""
+    is_seen_here: bool | UnsetType = UNSET
+    """Only in a verdict: true if this node sees it now, and false if it is only recorded."""
+
+    @classmethod
+    def of(cls, condition: Coded, node_id: str, since: str) -> Condition:
+        return cls(
+            **asdict(condition),
+            node_id=node_id,
+            since=since,
+            remedy=declaration_of(condition).remedy,
+            is_outage=is_outage(condition),
+        )
+
+    @property
+    def is_problem(self) -> bool:
+        """Notices and ignored warnings are no problem."""
+        return self.level in ("fault", "warning")
+
+    @property
+    def where_and_when(self) -> str:
+        return f"for {self.node_id or 'the cluster'} at {self.since}"
 
 
 class Conditions(ReadResult):

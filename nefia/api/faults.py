@@ -22,7 +22,6 @@ from nefia.api.remarks.faults import (
     VotersSilent,
     WorkerAwaitsJobs,
 )
-from nefia.api.remarks.roles import ROLE_FAULTS
 from nefia.api.services import ServiceStatus
 from nefia.api.status import PeerLink, Status
 
@@ -36,7 +35,7 @@ IDLE_WORKER_MS = 1_000
 
 
 def faults_of(status: Status, leader_services: LeaderServices = None) -> list[Fault]:
-    """Return the faults, the most urgent first.
+    """Return the faults that follow from the status, the most urgent first.
 
     A follower leaves out services that are merely moving, so that a switchover raises no alarm.
     """
@@ -45,7 +44,8 @@ def faults_of(status: Status, leader_services: LeaderServices = None) -> list[Fa
         found.append(NotAVoter(status.node_id, status.state))
     elif status.leader_id is None:
         found.append(NoLeader())
-    found += map(unreachable, silent_voters(status))
+    if status.state != "Removed":  # The members refuse a removed node.
+        found += map(unreachable, silent_voters(status))
     found += logs_in_repair(status)
     has_warning = status.evidence.stalled or status.evidence.not_storing
     if not (status.healthy or found or has_warning):
@@ -56,12 +56,7 @@ def faults_of(status: Status, leader_services: LeaderServices = None) -> list[Fa
     if fitness.is_fault:
         cause = fitness.cause or Coded("", "cause", fitness.unfit_because or "")
         found.append(NodeUnfit(status.node_id, cause))
-    return services_down(status, leader_services, ignore_moving=True) + reported(status) + found
-
-
-def reported(status: Status) -> list[Fault]:
-    """Return the faults that the daemon has found, and that no other field of the status shows."""
-    return [fault for each in status.faults for kind in ROLE_FAULTS if (fault := each.read(kind))]
+    return services_down(status, leader_services, ignore_moving=True) + found
 
 
 def services_down(

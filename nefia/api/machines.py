@@ -47,8 +47,10 @@ class Machines(Struct, kw_only=True):
     """False below feature level 7, where most warnings are not recorded."""
     service_tolerance: int
     """How many machines may fail while the hub goes on."""
+    summary: str
+    """Who is affected, according to the verdict."""
     conditions: list[Condition]
-    """What is wrong, oldest first. Ignored warnings are left out."""
+    """Those of the verdict, the most urgent first. Ignored warnings are left out."""
     failovers: list[HistoryEvent]
     """The last five failovers and switchovers, newest first."""
     alert_channels: int

@@ -500,7 +500,7 @@ class Overview(Struct, kw_only=True):
     problems: tuple[str, ...] = ()
     """What fails the leader's `status --check`, without anything that a program has printed."""
     unplanned_problems: tuple[str, ...] = ()
-    """The same, except that a drained voter is down, and that no standby is ready."""
+    """Those of all members, except that a drained voter is down, and that no standby is ready."""
     drained: tuple[str, ...] = ()
     """The members that are in maintenance."""
 

@@ -8,24 +8,28 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 
-from attrs import frozen
+from attrs import define
 
 from nefia.base.text import printable
 
 MAX_USER_CHARACTERS = 64
 
 
-@frozen(eq=False)
+@define(eq=False)
 class Caller:
+    """All tasks of one admin connection share one instance."""
+
     user: str = ""
     """The user, as named by the node that received the request."""
     node_id: str = ""
     """The member that forwarded the request. It is empty for a local request."""
     origin: str | None = None
     """For a visitor of the portal, the member on which their secret was made, or "" if unknown."""
+    via: str = ""
+    """The program that acts for a local user, such as "MCP"."""
 
 
-_CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B039 - it is frozen
+_CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B039 - it never changes
 FROM_PORTAL = ContextVar("from_portal", default=False)
 """Whether the request came through the portal's socket."""
 
@@ -35,6 +39,13 @@ def set_caller(user: str, node_id: str = "", origin: str | None = None) -> None:
     _CALLER.set(Caller(printable(user[:MAX_USER_CHARACTERS]), node_id, origin))
 
 
+def set_via(program: str) -> None:
+    """Name the program of the current connection's user, for all of its later requests."""
+    caller = _CALLER.get()
+    if caller.user:
+        caller.via = program
+
+
 def caller_key() -> Caller | str:
     """Return a key for one admin connection, or for all requests that one member forwards."""
     caller = _CALLER.get()
@@ -42,7 +53,8 @@ def caller_key() -> Caller | str:
 
 
 def caller_user() -> str:
-    return _CALLER.get().user
+    caller = _CALLER.get()
+    return f"{caller.user} via {caller.via}" if caller.via else caller.user
 
 
 def caller_origin(here: str) -> str:
@@ -66,4 +78,4 @@ def describe_caller(here: str) -> str:
     """
     caller = _CALLER.get()
     where = caller.node_id or here
-    return f"{caller.user} on {where}" if caller.user else caller.node_id
+    return f"{caller_user()} on {where}" if caller.user else caller.node_id

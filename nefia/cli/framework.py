@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
@@ -15,7 +16,7 @@ import click
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import AdminClient, Answer, CallOptions
 from nefia.api.action import Access, Request
-from nefia.api.cluster import Init
+from nefia.api.cluster import Identify, Init, Via
 from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -28,6 +29,7 @@ from nefia.base.errors import (
     NotLeader,
     OutcomeUnknown,
     ShuttingDown,
+    UnknownAction,
     lack_of_resources,
 )
 from nefia.cli import output
@@ -92,6 +94,8 @@ class Setup:
     request_id: str | None = None
     """None unless the command has `--request-id`."""
     forward: bool = False
+    via: Via | None = None
+    """The program that the history names beside the user."""
 
     def socket_path(self) -> Path:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
@@ -147,6 +151,9 @@ class Setup:
             options.setdefault("request_id", self.request_id or new_request_id())
         try:
             with AdminClient(self.socket_path()) as client:
+                if self.via and not request.reads_only:
+                    with suppress(UnknownAction):  # The daemon is older than 0.8.0.
+                        client.ask(Identify(self.via), timeout=options["timeout"])
                 return client.answer(request, **options)
         except KeyboardInterrupt:
             if self.request_id:

@@ -85,7 +85,7 @@ _NEXT_STEPS = {
     "change_in_progress": ("", "wait until the other change has ended, then repeat it"),
     "not_member": ("", "list the members to find the right id"),
     "shutting_down": ("", "ask another node, or wait until the daemon runs again"),
-    "timeout": ("", "list the members before repeating it: it may have happened"),
+    "timeout": ("", "it may have happened, so look at the result before you repeat it"),
 }
 """The next step for each error code: for a user at a shell, and for an MCP agent."""
 

@@ -16,14 +16,14 @@ from nefia.features import command_modules
 MAX_DEV_NODES = 9
 HEADINGS = {
     "Get started": ("dev", "setup", "daemon"),
-    "See what is going on": ("status", "members", "watch"),
+    "See what is going on": ("status", "why", "members", "watch"),
     "Manage the VPN": ("tunnel", "person", "portal"),
     "Manage the cluster": ("cluster", "service", "config", "cert", "alerts"),
     "Run work": ("queue", "session", "event"),
     "Back up and test": ("backup", "restore", "snapshot", "drill", "bench"),
     "Other commands": ("mcp", "completion", "version"),
 }
-SHORTCUTS = {"status": "cluster", "members": "cluster"}
+SHORTCUTS = {"status": "cluster", "why": "cluster", "members": "cluster"}
 
 
 @click.group(cls=Root, modules=command_modules(), headings=HEADINGS, shortcuts=SHORTCUTS)
@@ -33,6 +33,7 @@ def root() -> None:
 
     The leader of a cluster runs your services, such as virtual IPs and WireGuard tunnels, and
     another node takes over when it fails. To see a failover on this machine, run `nefia dev`.
+    If something is wrong, run `nefia why`.
     """
 
 

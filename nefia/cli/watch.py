@@ -13,17 +13,9 @@ import click
 import msgspec
 
 from nefia.admin.client import AdminClient
-from nefia.admin.elsewhere import recorded_elsewhere
-from nefia.admin.why import (
-    LeaderServices,
-    Sentence,
-    degradations,
-    explanation,
-    needs_leader_services,
-    services_in,
-)
-from nefia.api.cluster import TOPICS, GetHistory, GetMembers, GetStatus, ServiceList
-from nefia.api.conditions import Condition, GetConditions
+from nefia.admin.verdict import Verdict, ask_recorded, ask_verdict, verdict_of
+from nefia.admin.why import Sentence, degradations, services_in
+from nefia.api.cluster import TOPICS, GetHistory, GetMembers, GetStatus
 from nefia.api.history import HistoryEvent
 from nefia.api.legacy.status import remarks_of
 from nefia.api.members import Members
@@ -47,8 +39,6 @@ TOPIC_WIDTH = 10
 MIN_INTERVAL_SECONDS = 0.2
 MAX_INTERVAL_SECONDS = 60.0
 READ_SECONDS = 2.0
-LEADER_SECONDS = 1.0
-"""How long a follower waits for the leader to list its services."""
 SHOWN_EVENTS = 6
 STATE_STYLES = {
     "Leader": "bold green",
@@ -118,43 +108,25 @@ def _short(value: object) -> str:
 @reading
 @pass_setup
 def why(setup: Setup) -> None:
-    """Explain the state of the cluster: what is down, who leads, and what to do.
+    """Explain the state of the cluster: who is affected, what is wrong, and what to do.
 
-    It needs only the local daemon, so it also works when the cluster has no leader. It ends with
-    the warnings that the leader has recorded and this node does not see itself.
+    It covers all members. It needs only the local daemon, so it also works when the cluster has no
+    leader.
     """
     status = setup.call(GetStatus())
-    sentences = explanation(status, fetch_leader_services(setup, status))
-    sentences += recorded_elsewhere(status, _fetch_conditions(setup, status))
-    texts = [each.text for each in sentences]
-    result = {"why": texts, "evidence": status.evidence, "remarks": remarks_of(status)}
-    show(result, *(with_code(each.text, each.code) for each in sentences))
-
-
-def _fetch_conditions(setup: Setup, status: Status) -> list[Condition]:
-    """Return the recorded faults and warnings, from the leader or else from this node's history."""
-    if status.leader_id is not None:
-        with suppress(NefiaError):
-            return setup.call(GetConditions(), timeout=LEADER_SECONDS).conditions
-    try:
-        return setup.call(GetConditions(), consistency="local", timeout=LEADER_SECONDS).conditions
-    except NefiaError:
-        return []  # The daemon is older than 0.6.0, or has no state yet.
+    verdict = ask_verdict(setup, status)
+    result = {
+        "why": [each.text for each in verdict.explanation],
+        "verdict": verdict,
+        "evidence": status.evidence,
+        "remarks": remarks_of(status),
+    }
+    show(result, *(with_code(each.text, each.code) for each in verdict.explanation))
 
 
 def with_code(text: str, code: str) -> str:
-    """Add a warning's or notice's code on a second line, since scripts may match the first."""
+    """Add a condition's code on a second line, since scripts may match the first."""
     return f"{text}\n  code: {code}" if code else text
-
-
-def fetch_leader_services(setup: Setup, status: Status) -> LeaderServices:
-    """Ask the leader for its services, if it is another node. None if it does not answer."""
-    if not needs_leader_services(status):
-        return None
-    try:
-        return setup.call(ServiceList(), timeout=LEADER_SECONDS).services
-    except NefiaError:
-        return None  # A switchover may be under way. A lost leader soon shows in the status.
 
 
 @click.command("watch", cls=NefiaCommand)
@@ -194,8 +166,11 @@ class Observation(msgspec.Struct):
     status: Status | None = None
     members: Members | None = None
     events: list[HistoryEvent] = []
+    verdict: Verdict | None = None
     explanation: list[Sentence] = []
+    """That of the verdict."""
     degraded: list[str] = []
+    """What fails `status --check` on this node."""
     error: str | None = None
 
 
@@ -214,7 +189,8 @@ def _observations(setup: Setup, interval: float) -> Iterator[Observation]:
             seen.error = f"{error.code}: {error.message}"
         if seen.status:
             services = services_in(seen.members, seen.status)
-            seen.explanation = explanation(seen.status, services)
+            seen.verdict = verdict_of(seen.status, services, ask_recorded(setup, services))
+            seen.explanation = seen.verdict.explanation
             seen.degraded = degradations(seen.status, services)
         yield seen
         if not sys.stdout.isatty():
@@ -226,8 +202,8 @@ def frame(seen: Observation) -> RenderableType:
     from rich.console import Group
 
     parts: list[RenderableType] = []
-    if seen.status:
-        parts.append(_headline(seen.status, seen.degraded))
+    if seen.status and seen.verdict:
+        parts.append(_headline(seen.status, seen.verdict))
         parts += [_text(f"  {with_code(each.text, each.code)}") for each in seen.explanation]
     if view := seen.members:
         # These are the services of the node that has answered: the leader, if one is known.
@@ -248,7 +224,7 @@ def frame(seen: Observation) -> RenderableType:
     return Group(*parts)
 
 
-def _headline(status: Status, degraded: list[str]) -> Text:
+def _headline(status: Status, verdict: Verdict) -> Text:
     return (
         _text("")
         + _text(status.node_id, "bold")
@@ -256,7 +232,7 @@ def _headline(status: Status, degraded: list[str]) -> Text:
         + _text(f"  leader {cell(status.leader_id)}  term {status.term}")
         + _text(f"  applied {status.applied_index} of {status.commit_index}")
         + _text(time.strftime("  %H:%M:%S  "))
-        + (_text("degraded", "red") if degraded else _text("healthy", "green"))
+        + (_text("healthy", "green") if verdict.is_ok else _text("degraded", "red"))
     )
 
 

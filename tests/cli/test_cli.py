@@ -51,7 +51,10 @@ class TestStatus:
             "Node ID:    node-1\nState:      Candidate\nIs Leader:  false\nLeader ID:  -\n"
         )
         assert result.exit_code == 0
-        assert result.stderr == "fault: no leader is known\n  code: no_leader\n"
+        fault, code, verdict, step = result.stderr.splitlines()
+        assert (fault, code) == ("fault: no leader is known", "  code: no_leader")
+        assert verdict.startswith("verdict: All clients are affected, unless only node-1 is cut")
+        assert step.startswith("What to do about no_leader")
 
     def test_a_follower_names_a_dead_member(self, tmp_path: Path) -> None:
         status = statuses.status([statuses.peer("node-2"), statuses.gone("node-3")])
@@ -89,8 +92,10 @@ class TestStatus:
         as_json, _ = ask(tmp_path, "status", STATUS, "cluster", "status", "-o", "json")
         (tmp_path / "admin.sock").unlink()
         as_yaml, _ = ask(tmp_path, "status", STATUS, "cluster", "status", "-o", "yaml")
-        assert json.loads(as_json.stdout) == STATUS
-        assert YAML(typ="safe").load(as_yaml.stdout) == STATUS
+        shown = json.loads(as_json.stdout)
+        assert YAML(typ="safe").load(as_yaml.stdout) == shown
+        assert shown.pop("verdict")["is_ok"]
+        assert shown == STATUS
 
     @pytest.mark.parametrize(("healthy", "code"), [(True, 0), (False, 3)])
     def test_check_reports_a_degraded_cluster(

@@ -22,8 +22,9 @@ from click.testing import Result
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from nefia.admin.why import explain
+from nefia.admin.verdict import verdict_of
 from nefia.api.cluster import Services
+from nefia.api.conditions import Condition, Conditions
 from nefia.api.history import HistoryEvent
 from nefia.api.members import Member, MemberAddress, Members
 from nefia.api.queue import Task
@@ -54,23 +55,51 @@ MEMBERS = Members(
     source="node-1",
 )
 SICK = status([peer("node-2"), gone("node-3")], healthy=False)
+VERDICT = verdict_of(SICK)
+SENTENCES = [each.text for each in VERDICT.explanation]
 
 
-def test_why_prints_sentences(tmp_path: Path) -> None:
+@pytest.mark.parametrize("command", ["why", "cluster why"])
+def test_why_prints_sentences(tmp_path: Path, command: str) -> None:
     with FakeDaemon(tmp_path, status=SICK, service_list=on_leader()):
-        result = run("cluster", "why")
+        result = run(*command.split())
     assert result.exit_code == 0
-    assert result.stdout.splitlines() == explain(SICK)
+    lines = result.stdout.splitlines()
+    lines.remove("  code: member_unreachable")
+    assert lines == SENTENCES
 
 
 def test_why_for_programs(tmp_path: Path) -> None:
     with FakeDaemon(tmp_path, status=SICK, service_list=NoLeader("none")):
         result = run("cluster", "why", "-o", "json")
     assert json.loads(result.stdout) == {
-        "why": explain(SICK),
+        "why": SENTENCES,
+        "verdict": to_builtins(VERDICT),
         "evidence": sent(SICK)["evidence"],
         "remarks": [],
     }
+
+
+@pytest.mark.parametrize("command", ["--help", "status --help"])
+def test_the_help_leads_to_why(command: str) -> None:
+    assert "`nefia why`" in " ".join(run(*command.split()).stdout.split())
+
+
+def test_a_silent_leader_is_asked_only_once(tmp_path: Path) -> None:
+    answers = {"service_list": NoLeader("none"), "conditions": Conditions([])}
+    with FakeDaemon(tmp_path, status=SICK, **answers) as daemon:
+        run("status")
+    assert [each.consistency for each in daemon.requests if each.action == "conditions"] == [
+        "local"
+    ]
+
+
+@pytest.mark.parametrize(("options", "is_offered"), [((), True), (("--local",), False)])
+def test_without_a_leader_a_read_offers_local(tmp_path: Path, options, is_offered) -> None:
+    error = NoLeader("no leader is known", hint="try again")
+    result, _ = ask(tmp_path, "conditions", error, "cluster", "conditions", *options)
+    assert result.exit_code == 4
+    assert result.stderr.endswith("own copy, add --local.\n") == is_offered
 
 
 def on_leader(*services: ServiceStatus) -> Services:
@@ -91,16 +120,26 @@ def test_check_of_a_healthy_cluster(tmp_path: Path) -> None:
 def test_check_of_a_follower_reports_failures_on_the_leader(tmp_path: Path, state: str) -> None:
     result = checked(tmp_path, status(BOTH), on_leader(failed(state=state)))
     assert result.exit_code == 3
-    assert result.stderr == (
-        f"degraded: service vpn is down ({state} on node-2): wg-quick ended with 1\n"
-    )
+    assert result.stderr.splitlines()[:3] == [
+        f"degraded: service vpn is down ({state} on node-2): wg-quick ended with 1",
+        "  code: service_down",
+        "verdict: Clients of vpn are affected. For more, run nefia why.",
+    ]
+
+
+def test_check_names_the_warning_of_another_member_and_passes(tmp_path: Path) -> None:
+    recorded = Conditions([Condition.of(WARNING.coded(), "node-3", "NOON")])
+    with FakeDaemon(tmp_path, status=status(BOTH), service_list=on_leader(), conditions=recorded):
+        result = run("status", "--check")
+    assert result.exit_code == 0
+    assert result.stderr.startswith(f"warning: recorded for node-3 at NOON: {WARNING}\n")
 
 
 def test_a_service_that_is_down_comes_first_on_a_follower(tmp_path: Path) -> None:
     shown = replace(SICK, warning="the disk is nearly full")
     with FakeDaemon(tmp_path, status=shown, service_list=on_leader(FAILED)):
         why, check = run("cluster", "why"), run("cluster", "status", "--check")
-    assert why.output.startswith("Service vpn is down (waiting on node-2): wg-quick")
+    assert why.output.startswith("Clients of vpn are affected.\nService vpn is down (waiting on")
     assert check.stderr.startswith("degraded: service vpn is down")
     assert check.output.count("nearly full") == 1
 
@@ -123,7 +162,7 @@ def test_check_of_a_follower_lets_services_move(tmp_path: Path, services: Answer
 def test_check_of_a_degraded_cluster(tmp_path: Path, form: str) -> None:
     result = checked(tmp_path, SICK, on_leader(), "-o", form)
     assert result.exit_code == 3
-    assert result.stderr == (
+    assert result.stderr.startswith(
         "degraded: node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there\n"
     )
     assert ("evidence" in result.stdout.lower()) == (form == "json")
@@ -132,7 +171,7 @@ def test_check_of_a_degraded_cluster(tmp_path: Path, form: str) -> None:
 def test_without_check_it_is_no_failure(tmp_path: Path) -> None:
     result, _ = ask(tmp_path, "status", SICK, "cluster", "status")
     assert result.exit_code == 0
-    assert result.stderr.endswith("  code: member_unreachable\n")
+    assert "  code: member_unreachable" in result.stderr.splitlines()
 
 
 class TestWatch:
@@ -169,7 +208,7 @@ class TestWatch:
             [text] = run("cluster", "watch", "-o", "json").stdout.splitlines()
         seen = json.loads(text)
         assert (seen["status"]["term"], seen["members"]["members"][0]["lag"]) == (7, 12)
-        assert [each["text"] for each in seen["explanation"]] == explain(SICK)
+        assert [each["text"] for each in seen["explanation"]] == SENTENCES
         assert (len(seen["degraded"]), len(seen["events"]), seen["error"]) == (1, 1, None)
 
     def test_without_a_daemon(self, tmp_path: Path) -> None:
@@ -308,7 +347,8 @@ class TestCodes:
     @pytest.mark.parametrize("form", ["table", "json"])
     def test_check_names_the_code_that_fails_it(self, tmp_path: Path, form: str) -> None:
         result = checked(tmp_path, status(BOTH, WARNING), on_leader(), "-o", form)
-        assert (result.exit_code, result.stderr) == (3, f"degraded: {WARNING}\n  code: low_disk\n")
+        assert result.exit_code == 3
+        assert result.stderr.startswith(f"degraded: {WARNING}\n  code: low_disk\n")
 
     def test_an_ignored_warning_passes_and_stays_visible(self, tmp_path: Path) -> None:
         result = checked(tmp_path, ignoring(status(BOTH, WARNING), WARNING), on_leader())
@@ -318,13 +358,16 @@ class TestCodes:
         result, _ = ask(tmp_path, "status", status(BOTH, WARNING, NOTICE), "cluster", "status")
         assert len(result.stdout.splitlines()) == 4
         assert result.stderr == (
-            f"notice: {NOTICE}\n  code: {NOTICE.code()}\nwarning: {WARNING}\n  code: low_disk\n"
+            f"warning: {WARNING}\n  code: low_disk\nnotice: {NOTICE}\n  code: {NOTICE.code()}\n"
+            "verdict: No client is known to be affected, but the cluster needs attention. "
+            "For more, run nefia why.\n"
+            f"What to do about low_disk on node-1: {WARNING.remedy}\n"
         )
 
     def test_why(self, tmp_path: Path) -> None:
         with FakeDaemon(tmp_path, status=status(BOTH, WARNING), service_list=on_leader()):
             text, data = run("cluster", "why"), run("cluster", "why", "-o", "json")
-        assert text.stdout.endswith(f"Warning: {WARNING}.\n  code: low_disk\n")
+        assert f"Warning: {WARNING}.\n  code: low_disk\n" in text.stdout
         assert json.loads(data.stdout)["remarks"] == [to_builtins(WARNING.coded())]
 
 

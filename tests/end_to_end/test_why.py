@@ -51,7 +51,8 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
         "the survivor says what is missing",
     )
     told = why(cluster, cluster.daemons.index(one))
-    assert told.startswith(f"{one.node_id} has had no leader for ")
+    assert told.startswith("All clients are affected")
+    assert f"{one.node_id} has had no leader for " in told
     for dead in (leader, other):
         assert f"{dead.node_id} ({dead.address}) has been unreachable for " in told
     assert "nefia cluster recover" in told

@@ -19,11 +19,14 @@ from nefia.api.certificates import Invited
 from nefia.api.conditions import Conditions, GetConditions
 from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
 from nefia.api.status import Status
+from nefia.base.caller import set_via
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
+from nefia.node.node import Node
 from nefia.state.cluster.conditions import open_conditions
 from nefia.state.cluster.events import shown
 from nefia.state.commands import ApplicationCommand, Command
+from nefia.state.machine import Machine
 from nefia.state.records import ApplicationOutcome
 
 STATUSES_PER_ROUND = 16
@@ -36,6 +39,12 @@ Invite: TypeAlias = Callable[[str, bool, str], Awaitable[Invited]]
 
 def _applied(_: Views, __: object, outcome: ApplicationOutcome) -> api.Applied:
     return api.Applied(b64encode(outcome.result).decode())
+
+
+def recorded_conditions(node: Node, machine: Machine) -> Conditions:
+    gone = node.survey_conditions().gone
+    known = open_conditions(machine.history_after(0))
+    return Conditions([each.shown(is_gone=each.key in gone) for each in known])
 
 
 class ClusterActions:
@@ -58,6 +67,11 @@ class ClusterActions:
     async def members(self, request: api.GetMembers) -> Members:
         await turn(self._statuses)
         return await self._node.list_members()
+
+    @performs(api.Identify)
+    async def identify(self, request: api.Identify) -> Done:
+        set_via(request.via)
+        return Done()
 
     @performs(api.GetSettings)
     async def settings(self, request: api.GetSettings) -> api.Settings:
@@ -93,10 +107,7 @@ class ClusterActions:
 
     @performs(GetConditions)
     async def conditions(self, request: GetConditions) -> Conditions:
-        machine = await self._context.machine(request)
-        gone = self._context.node.survey_conditions().gone
-        known = open_conditions(machine.history_after(0))
-        return Conditions([each.shown(is_gone=each.key in gone) for each in known])
+        return recorded_conditions(self._node, await self._context.machine(request))
 
     # Members.
 

@@ -63,6 +63,3 @@ class RoleNotFollowed(Fault, tag="role_not_followed"):
     holder: Public[str]
     """The node with the role."""
     leader: Public[str]
-
-
-ROLE_FAULTS: tuple[type[Fault], ...] = (RoleVacant, RoleContested, RoleNotFollowed)

@@ -8,10 +8,9 @@ from typing import Any
 
 import click
 
-from nefia.admin.why import faults
+from nefia.admin.verdict import ask_verdict
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
-from nefia.api.faults import faults_of
-from nefia.api.legacy.status import remarks_of
+from nefia.api.conditions import Condition
 from nefia.api.status import Status
 from nefia.api.values import MAX_EVENTS
 from nefia.base.errors import (
@@ -25,7 +24,7 @@ from nefia.cli import output
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
 from nefia.cli.output import header_of, joined, label_of, note, show_data, show_fields, show_table
-from nefia.cli.watch import fetch_leader_services, with_code
+from nefia.cli.watch import with_code
 
 STATUS_LABEL_WIDTH = 12
 MEMBER_WIDTHS = (8, 17, 10)
@@ -52,15 +51,15 @@ Row = dict[str, object]
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with 3, and print the reasons, if the cluster is degraded. "
-    "Notices and ignored warnings do not count.",
+    help="Exit with 3, and print the reasons, if this node sees a fault or a warning. "
+    "Notices, ignored warnings and what only other members see do not count.",
 )
 @pass_setup
 def status(setup: Setup, check: bool) -> int:
     """Show this node's role and the current leader.
 
-    Faults, warnings and notices go to stderr. -o wide adds the term, the lease, the services, the
-    disk and more.
+    The faults, warnings and notices of all members go to stderr, and `nefia why` explains them.
+    -o wide adds the term, the lease, the services, the disk and more.
     """
     try:
         answer = setup.answer(GetStatus())
@@ -71,14 +70,10 @@ def status(setup: Setup, check: bool) -> int:
         note(f"degraded: {error.message}")
         return EXIT_DEGRADED
     node = answer.result
-    remarks = remarks_of(answer.result)
-    found: list[str] = []
-    if check:
-        found = faults(node, fetch_leader_services(setup, node))
-        found += [with_code(each.message, each.code) for each in remarks if each.level == "warning"]
-        remarks = [each for each in remarks if each.level != "warning"]
-    _remark("degraded", *found)
-    if not show_data(answer):
+    verdict = ask_verdict(setup, node)
+    failing = [it for it in verdict.conditions if check and it.is_seen_here and it.is_problem]
+    _remark("degraded", *map(_described, failing))
+    if not show_data(answer.json | {"verdict": verdict}):
         shown: Row = {
             "node_id": node.node_id,
             "state": node.state,
@@ -87,13 +82,21 @@ def status(setup: Setup, check: bool) -> int:
         }
         fields = _flattened(_widened(shown, answer.json | {"services": _services(node)}))
         show_fields({label_of(key): value for key, value in fields}, STATUS_LABEL_WIDTH)
-        for each in sorted(remarks, key=lambda each: each.level == "warning"):
-            _remark(each.level, with_code(each.message, each.code))
-        if not check:
-            for fault in faults_of(node, fetch_leader_services(setup, node)):
-                _remark("fault", with_code(str(fault), fault.code()))
-        _remark("hint", node.hint)
-    return EXIT_DEGRADED if found else 0
+        for each in verdict.conditions:
+            if each not in failing:
+                _remark(each.level, _described(each))
+        if not verdict.is_ok:
+            _remark("verdict", f"{verdict.summary} For more, run nefia why.")
+        if node.hint:
+            _remark("hint", node.hint)
+        elif verdict.next_step:
+            note(verdict.next_step)
+    return EXIT_DEGRADED if failing else 0
+
+
+def _described(condition: Condition) -> str:
+    source = "" if condition.is_seen_here else f"recorded {condition.where_and_when}: "
+    return with_code(source + condition.message, condition.code)
 
 
 @click.command(cls=NefiaCommand)

@@ -22,6 +22,11 @@ def mcp() -> None:
 @mcp.command()
 @click.option("--read-only", is_flag=True, help="Offer only the tools that change nothing.")
 @click.option(
+    "--no-membership",
+    is_flag=True,
+    help="Offer every tool but init, add_peer and remove_peer.",
+)
+@click.option(
     "--tool-names",
     "names",
     type=click.Choice(["dotted", "underscore"]),
@@ -30,7 +35,9 @@ def mcp() -> None:
     help="nefia.cluster.status, or nefia_cluster_status for clients that reject dots.",
 )
 @pass_setup
-def serve(setup: Setup, read_only: bool, names: Literal["dotted", "underscore"]) -> None:
+def serve(
+    setup: Setup, read_only: bool, no_membership: bool, names: Literal["dotted", "underscore"]
+) -> None:
     """Run an MCP server on stdin and stdout, whose tools query and manage the cluster."""
     if find_spec("mcp") is None:
         raise NotFound(
@@ -38,6 +45,7 @@ def serve(setup: Setup, read_only: bool, names: Literal["dotted", "underscore"])
             hint="reinstall it as nefia[mcp]: in its checkout, run pipx install --force '.[mcp]' "
             "or uv tool install '.[mcp]'",
         )
-    from nefia.cli.mcp.server import serve  # It takes a second to import.
+    from nefia.cli.mcp.server import build, serve  # It takes a second to import.
 
-    serve(setup, read_only=read_only, names=names)
+    setup.via = "MCP"
+    serve(build(setup, read_only=read_only, no_membership=no_membership, names=names))

@@ -15,7 +15,8 @@ from typing import Annotated, Any, ClassVar, Literal, TypeAlias
 from msgspec import NODEFAULT, inspect
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, create_model, model_validator
 
-from nefia.api import cluster, history, members, queue, services, sessions, status
+from nefia.admin import verdict
+from nefia.api import cluster, conditions, history, members, queue, services, sessions, status
 from nefia.api.docstrings import field_doc
 from nefia.base.text import nesting
 
@@ -28,6 +29,8 @@ MAX_LISTED_CHARACTERS = 500
 """The longest text in a list, since an agent's context is small."""
 MAX_SHOWN_CHARACTERS = 8000
 """The longest text of a single task. Its payload alone may be thirty times as long."""
+MAX_CONDITION_CHARACTERS = 2000
+"""The longest sentence of a condition, which often ends with its cause."""
 
 _SCALARS: dict[type, Any] = {
     inspect.StrType: str,
@@ -140,10 +143,6 @@ class NewCluster(Extensible):
     node_runs: bool = Field(description="True if this node's daemon runs, and so is the leader.")
 
 
-class _Explained(Answer):
-    why: list[str] = Field(description="The state in plain words, the most urgent first.")
-
-
 class _Sourced(Answer):
     source: str = Field(description="The node whose view it is: the leader, if one is known.")
 
@@ -170,11 +169,25 @@ _Queue: Any = _with_texts(queue.QueueCounts, "queue")
 _Session = _with_texts(sessions.Session, "host", "user", "root", "cwd", "shell", "labels")
 _Service = _with_texts(services.ServiceStatus, "error")
 _Event = _with_texts(history.HistoryEvent, "node_id", "detail", "reason", "asked_by", "data")
+_Condition: Any = _with_texts(
+    conditions.Condition, "message", "data", max_characters=MAX_CONDITION_CHARACTERS
+)
+_VERDICT_FIELDS: Any = fields_of(verdict.Verdict, conditions=list[_Condition])
+del _VERDICT_FIELDS["explanation"]  # An agent's context is small, and `why` has those sentences.
+Verdict: Any = create_model("Verdict", __doc__=verdict.Verdict.__doc__, **_VERDICT_FIELDS)
 
+
+class _Explained(Answer):
+    verdict: Verdict = Field(description="The state of the whole cluster. Read this first.")
+    why: list[str] = Field(description="The same in plain words, the most urgent first.")
+
+
+Conditions = _listed(conditions.Conditions, "conditions", _Condition)
 Status = _model(status.Status, _Explained, "hint", "warning", "notices", state=_State)
 Members = _model(members.Members, _Sourced, "note", members=list[_Member])
 Added = _model(members.PeerAdded, Answer, before=_Quorum, after=_Quorum, member=_Address)
-Removed = _model(members.PeerRemoved, Answer, before=_Quorum, after=_Quorum)
+Removed = _model(members.PeerRemoved, Answer, "warning", before=_Quorum, after=_Quorum)
+Transferred = _model(members.Transferred, Answer, "phases")
 History = _listed(cluster.History, "events", _Event)
 Services = _listed(cluster.Services, "services", _Service)
 QueuePage = _model(queue.QueuePage, Answer, queues=Annotated[list[_Queue], BeforeValidator(_named)])

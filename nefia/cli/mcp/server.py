@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Container
+from functools import partial
 from typing import Any, get_args
 
 import trio
@@ -11,13 +12,21 @@ from mcp.server.mcpserver import Context, MCPServer
 from mcp.server.mcpserver.exceptions import ResourceError, ToolError
 from mcp.server.mcpserver.tools import Tool as RegisteredTool
 from mcp_types import CallToolResult, InputRequiredResult, TextContent
+from msgspec import to_builtins
 from pydantic import ValidationError
 
 from nefia import __version__
 from nefia.api.cluster import GetMembers, GetStatus
-from nefia.base.errors import InvalidArgument, NefiaError, Permission, UnknownAction
+from nefia.base.errors import (
+    InvalidArgument,
+    NefiaError,
+    NoLeader,
+    NotLeader,
+    Permission,
+    UnknownAction,
+)
 from nefia.base.text import without_controls
-from nefia.cli.mcp.models import Answer
+from nefia.cli.mcp.models import Answer, Verdict
 from nefia.cli.mcp.runbook import INSTRUCTIONS, runbook
 from nefia.cli.mcp.tools import (
     TOOLS,
@@ -37,16 +46,19 @@ class Server(MCPServer[Any]):
         self, name: str, arguments: dict[str, Any], context: Context[Any, Any] | None = None
     ) -> CallToolResult | InputRequiredResult:
         """Call a tool. ToolError is raised only for a bug in nefia."""
+        offered = {tool.name: tool for tool in await self.list_tools()}
+        if name not in offered:
+            return _error_result(_no_such_tool(name))
+        parameters = offered[name].input_schema["properties"]
+        unused = {each for each in parameters if not arguments.get(each)}
         try:
-            if name not in {tool.name for tool in await self.list_tools()}:
-                raise _no_such_tool(name)
             return await super().call_tool(name, arguments, context)
         except NefiaError as error:
-            return _error_result(error)
+            return _error_result(error, unused)
         except ToolError as error:
             match error.__cause__:
                 case NefiaError() as cause:
-                    return _error_result(cause)
+                    return _error_result(cause, unused)
                 case ValidationError() as cause:
                     return _error_result(_invalid_arguments(cause))
             raise
@@ -55,7 +67,8 @@ class Server(MCPServer[Any]):
 def _no_such_tool(name: str) -> NefiaError:
     if any(name == tool_name(tool.name, names) for tool in TOOLS for names in get_args(ToolNames)):
         return Permission(
-            f"{name} is not available: this server is read-only, or uses other tool names",
+            f"{name} is not available: this server runs with --read-only or --no-membership, or "
+            "uses other tool names",
             hint="list the tools, and ask the operator for anything that they cannot do",
         )
     return UnknownAction(f"there is no tool {name!r}", hint="list the tools")
@@ -68,14 +81,22 @@ def _invalid_arguments(error: ValidationError) -> InvalidArgument:
     return InvalidArgument("; ".join(mistakes), hint="see the tool's input schema")
 
 
-def _error_result(error: NefiaError) -> CallToolResult:
-    return CallToolResult(content=[TextContent(text=error_text(error))], is_error=True)
+def _error_result(error: NefiaError, unused: Container[str] = ()) -> CallToolResult:
+    """`unused` has the tool's parameters that the call has not set."""
+    text = error_text(error)
+    if error.code == NotLeader.code and "forward" in unused:
+        text += ", or repeat it here with forward=true"
+    if error.code == NoLeader.code and "local" in unused:
+        text += ". With local=true, this node answers from its own copy, which may be stale"
+    return CallToolResult(content=[TextContent(text=text)], is_error=True)
 
 
-def build(admin: Admin, *, read_only: bool, names: ToolNames) -> Server:
-    """Build the server. With `read_only`, tools that change anything are hidden and refused."""
-    gateway = DaemonGateway(admin, read_only)
-    listed = [tool for tool in TOOLS if tool.annotations.read_only_hint or not read_only]
+def build(
+    admin: Admin, *, read_only: bool, names: ToolNames, no_membership: bool = False
+) -> Server:
+    """Build the server. The tools that the options forbid are hidden and refused."""
+    gateway = DaemonGateway(admin, read_only, no_membership)
+    listed = [tool for tool in TOOLS if not gateway.forbidding_option(tool.declared)]
     server = Server(
         "nefia",
         title="nefia cluster",
@@ -84,7 +105,7 @@ def build(admin: Admin, *, read_only: bool, names: ToolNames) -> Server:
         log_level="WARNING",
         tools=[_registered(tool, gateway, tool_name(tool.name, names)) for tool in listed],
     )
-    _add_resource_and_prompt(server, gateway, lambda name: tool_name(f"cluster.{name}", names))
+    _add_resource_and_prompt(server, gateway, partial(tool_name, names=names))
     return server
 
 
@@ -110,7 +131,7 @@ def _add_resource_and_prompt(
     @server.resource(
         "nefia://status",
         title="Cluster status",
-        description="Status and members as this node sees them, in one JSON object.",
+        description="The verdict, and status and members as this node sees them, as one object.",
         mime_type="application/json",
     )
     async def nefia_status() -> str:
@@ -119,7 +140,9 @@ def _add_resource_and_prompt(
             members = (await gateway.ask(GetMembers())).json if status.result.cluster_id else None
         except NefiaError as error:
             raise ResourceError(error_text(error)) from None
-        return _ClusterView(status=status.json, members=members).model_dump_json(indent=2)
+        verdict = to_builtins(await gateway.verdict(status.result))
+        view = _ClusterView(verdict=verdict, status=status.json, members=members)
+        return view.model_dump_json(indent=2)
 
     @server.prompt(
         "nefia_runbook",
@@ -127,10 +150,13 @@ def _add_resource_and_prompt(
         description="How to diagnose a nefia cluster, and what to do about each problem.",
     )
     def nefia_runbook(symptom: str = "") -> str:
-        return runbook(symptom, named, read_only=gateway.read_only)
+        return runbook(
+            symptom, named, read_only=gateway.read_only, no_membership=gateway.no_membership
+        )
 
 
 class _ClusterView(Answer):
+    verdict: Verdict
     status: dict[str, Any]
     members: dict[str, Any] | None
 
@@ -148,8 +174,8 @@ def error_text(error: NefiaError) -> str:
     return "\n".join(without_controls(line).replace("\n", " ") for line in lines)
 
 
-def serve(admin: Admin, *, read_only: bool, names: ToolNames) -> None:
+def serve(server: Server) -> None:
     """Serve MCP on stdin and stdout until the client closes them."""
     # A thread that reads stdin cannot be interrupted, and nothing here needs cleaning up.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    trio.run(build(admin, read_only=read_only, names=names).run_stdio_async)
+    trio.run(server.run_stdio_async)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from inspect import Parameter, Signature
 from typing import Annotated, Any, Literal, Protocol, TypeAlias, TypeVar, Unpack
@@ -11,12 +10,14 @@ from typing import Annotated, Any, Literal, Protocol, TypeAlias, TypeVar, Unpack
 import trio
 from attrs import define, field, frozen
 from mcp_types import ToolAnnotations
+from msgspec import to_builtins
 from pydantic import BaseModel, Field
 
 from nefia.admin.client import Answer, CallOptions
-from nefia.admin.why import explain, needs_leader_services
-from nefia.api import cluster, queue, sessions
+from nefia.admin.verdict import Verdict, ask_verdict
+from nefia.api import cluster, conditions, queue, sessions
 from nefia.api.action import Access, Request
+from nefia.api.status import Status
 from nefia.base.errors import NefiaError, Permission
 from nefia.cli.mcp import models
 
@@ -25,9 +26,8 @@ MAX_CALLS_AT_ONCE = 8
 DEFAULT_PAGE_RECORDS = 20
 """The default number of records in a result."""
 READ_SECONDS = 5.0
-LEADER_SECONDS = 1.0
 CHANGE_SECONDS = 30.0
-MEMBERSHIP_SECONDS = 150.0
+SLOW_SECONDS = 150.0
 """Longer than the most that the leader takes to add a node and let it catch up."""
 
 R = TypeVar("R")
@@ -59,26 +59,39 @@ DESTROYS = ToolAnnotations(
 
 @define
 class DaemonGateway:
-    """All tools reach the daemon through this. With `read_only`, changes raise Permission."""
+    """All tools reach the daemon through this. A forbidden action raises Permission."""
 
     admin: Admin
     read_only: bool
+    no_membership: bool = False
     _slots: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(MAX_CALLS_AT_ONCE))
 
     async def ask(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
-        self._require(request)
-        options.setdefault("timeout", MEMBERSHIP_SECONDS if request.is_slow else READ_SECONDS)
+        self.require(type(request))
+        seconds = READ_SECONDS if request.reads_only else CHANGE_SECONDS
+        options.setdefault("timeout", SLOW_SECONDS if request.is_slow else seconds)
         return await self._in_thread(partial(self.admin.answer, request, **options))
 
+    async def verdict(self, status: Status) -> Verdict:
+        return await self._in_thread(partial(ask_verdict, self.admin, status))
+
     async def initialize(self) -> str:
-        self._require(cluster.Init())
+        self.require(cluster.Init)
         return await self._in_thread(partial(self.admin.initialize, CHANGE_SECONDS))
 
-    def _require(self, request: Request[Any]) -> None:
-        if self.read_only and not request.reads_only:
+    def forbidding_option(self, action: type[Request[Any]]) -> str:
+        """Return the option of `nefia mcp serve` that forbids the action, or "" if none does."""
+        if self.read_only and not action.reads_only:
+            return "--read-only"
+        if self.no_membership and (action.access is Access.MEMBERS or action is cluster.Init):
+            return "--no-membership"
+        return ""
+
+    def require(self, action: type[Request[Any]]) -> None:
+        if option := self.forbidding_option(action):
             raise Permission(
-                f"{request.action} changes the cluster, but this MCP server is read-only",
-                hint="ask the operator, or start nefia mcp serve without --read-only",
+                f"{action.action} is not available, because this MCP server runs with {option}",
+                hint="ask the operator to make this change",
             )
 
     async def _in_thread(self, call: Callable[[], R]) -> R:
@@ -97,12 +110,9 @@ async def _init(gateway: DaemonGateway) -> models.NewCluster:
 
 async def _status(gateway: DaemonGateway) -> Any:
     status = await gateway.ask(cluster.GetStatus())
-    leader_services = None
-    if needs_leader_services(status.result):
-        with suppress(NefiaError):  # `why` then says that the leader did not report them.
-            listed = await gateway.ask(cluster.ServiceList(), timeout=LEADER_SECONDS)
-            leader_services = listed.result.services
-    return models.Status(**status.json, why=explain(status.result, leader_services))
+    verdict = await gateway.verdict(status.result)
+    why = [each.text for each in verdict.explanation]
+    return models.Status(**status.json, verdict=to_builtins(verdict), why=why)
 
 
 _Limit: TypeAlias = Annotated[
@@ -135,9 +145,10 @@ class Tool:
             if self.perform:
                 return await self.perform(gateway)
             request = self.declared(**{k: v for k, v in given.items() if v is not None})
-            consistency = "local" if local else None
-            answer = await gateway.ask(request, forward=forward, consistency=consistency)
-            return self.result(**answer.json)
+            options: CallOptions = {"consistency": "local" if local else None}
+            if forward:  # A follower forwards every other change by itself.
+                options["forward"] = True
+            return self.result(**(await gateway.ask(request, **options)).json)
 
         known = models.fields_of(self.declared) | models.fields_of(self.declared.options)
         known |= {"limit": (_Limit, DEFAULT_PAGE_RECORDS), "local": (_Local, False)}
@@ -166,8 +177,10 @@ TOOLS = (
     ),
     Tool(
         "cluster.status",
-        "Status of this node",
-        "Show this node's state, the leader, term and commit index. `why` explains any problem.",
+        "Status of the cluster",
+        "Start here. `verdict` says who is affected, what is wrong on any member, and what to do "
+        "next. It needs no leader. The other fields are this node's state, the leader, the term "
+        "and the commit index. `healthy` says only that there is a leader and all voters answer.",
         cluster.GetStatus,
         models.Status,
         perform=_status,
@@ -193,13 +206,33 @@ TOOLS = (
     Tool(
         "cluster.remove_peer",
         "Remove a node",
-        "Remove a member from the cluster. If it is the leader, another node takes over.\n\nThe "
-        "call is refused if the cluster would lose its quorum. Use dry_run first, and ask the "
-        "operator before you use force.",
+        "Remove a member from the cluster. If it is the leader, another node takes over.\n\nOnly a "
+        "removal that would stop the cluster at once is always refused. Without force, a cluster "
+        "whose members all answer can be reduced to one node, which has no failover. So use "
+        "dry_run first, read its `warning`, and ask the operator.",
         cluster.RemovePeer,
         models.Removed,
         ("id", "force", "dry_run", "forward", "reason"),
         DESTROYS,
+    ),
+    Tool(
+        "cluster.transfer_leader",
+        "Switch over",
+        "Move the leadership and the services to another node.\n\nThe services stop on this leader "
+        "before they start on the next, so clients are briefly not served. Running jobs finish "
+        "first, which can outlast the call.",
+        cluster.TransferLeader,
+        models.Transferred,
+        ("to", "reason"),
+        DESTROYS,
+    ),
+    Tool(
+        "cluster.conditions",
+        "Recorded faults and warnings",
+        "List what the leader has recorded as wrong on any member, with its code, its beginning "
+        "and its remedy. A condition appears once it has lasted, usually for 10 s.",
+        conditions.GetConditions,
+        models.Conditions,
     ),
     Tool(
         "cluster.history",
@@ -215,6 +248,16 @@ TOOLS = (
         "List the leader's services with their state, its age, and their last error.",
         cluster.ServiceList,
         models.Services,
+    ),
+    Tool(
+        "service.restart",
+        "Restart a service",
+        "Stop and start a service on the leader, which interrupts its clients.\n\nThe answer does "
+        "not wait for the restart, so list the services afterwards.",
+        cluster.ServiceRestart,
+        models.Answer,
+        ("name",),
+        DESTROYS,
     ),
     Tool(
         "queue.stats",
@@ -240,6 +283,15 @@ TOOLS = (
         queue.QueueGet,
         models.OneTask,
         ("id",),
+    ),
+    Tool(
+        "queue.retry",
+        "Retry a task",
+        "Requeue a dead or cancelled task, so that a worker runs it again.",
+        queue.QueueRetry,
+        models.OneTask,
+        ("id",),
+        DESTROYS,
     ),
     Tool(
         "session.list",

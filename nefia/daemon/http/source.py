@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import TypeVar
 
 import trio
@@ -12,9 +13,11 @@ from msgspec.structs import asdict
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AnswerLine
 from nefia.admin.redaction import redacted
-from nefia.admin.why import Sentence, degradations, explanation, services_in
+from nefia.admin.verdict import LEADER_SECONDS, Verdict, consistencies_to_try, verdict_of
+from nefia.admin.why import LeaderServices, Sentence, degradations, services_in
 from nefia.api.action import Read, Request
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
+from nefia.api.conditions import Condition, GetConditions
 from nefia.api.history import HistoryEvent
 from nefia.api.members import Member
 from nefia.api.queue import MAX_PAGE_QUEUES, QueueCounts, QueueStats
@@ -41,8 +44,9 @@ class Overview(Struct):
 
     status: Status | None = None
     """None if even this node does not answer."""
+    verdict: Verdict | None = None
     why: list[str] = []
-    """The sentences of `nefia cluster why`."""
+    """The sentences of the verdict."""
     explanation: list[Sentence] = []
     """The same, with their levels and codes."""
     degraded: list[str] = []
@@ -67,10 +71,12 @@ class Source:
         self._overview = Overview()
         self._fetched_at = -CACHE_SECONDS
 
-    async def ask(self, request: Request[R]) -> R:
-        """Return the result, redacted. A read is of this node's own state. Raises NefiaError."""
-        local = {"consistency": "local"} if isinstance(request, Read) else {}
-        line = json_bytes({"action": request.action} | request.params() | local)
+    async def ask(self, request: Request[R], consistency: str = "local") -> R:
+        """Return the result, redacted. `consistency` is for a read. Raises NefiaError."""
+        options: dict[str, object] = {}
+        if isinstance(request, Read):
+            options = {"consistency": consistency, "forward": consistency != "local"}
+        line = json_bytes({"action": request.action} | request.params() | options)
         with trio.move_on_after(ANSWER_SECONDS):
             answer = json.loads(await self._answer(line))
             if answer["ok"]:
@@ -106,11 +112,12 @@ class Source:
             problems.append(f'the queues after "{page.cursor}" are not shown')
         history = await part(GetHistory(limit=SHOWN_EVENTS))
         leader_services = services_in(view, status)
-        sentences = explanation(status, leader_services)
+        verdict = verdict_of(status, leader_services, await self._recorded(leader_services))
         return Overview(
             status=status,
-            why=[each.text for each in sentences],
-            explanation=sentences,
+            verdict=verdict,
+            why=[each.text for each in verdict.explanation],
+            explanation=verdict.explanation,
             degraded=degradations(status, leader_services),
             queues=page.queues if page else {},
             members=view.members if view else [],
@@ -122,3 +129,9 @@ class Source:
             ],
             problems=problems,
         )
+
+    async def _recorded(self, leader_services: LeaderServices) -> list[Condition]:
+        for consistency in consistencies_to_try(leader_services):
+            with suppress(NefiaError), trio.move_on_after(LEADER_SECONDS):
+                return (await self.ask(GetConditions(), consistency)).conditions
+        return []

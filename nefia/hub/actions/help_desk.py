@@ -7,21 +7,20 @@ from typing import Any
 
 from nefia.admin.actions.action import performs
 from nefia.admin.redaction import redacted
+from nefia.admin.verdict import Verdict
 from nefia.admin.why import degradations, silent_voters
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
-from nefia.api.faults import faults_of
-from nefia.api.legacy.status import remarks_of
 from nefia.api.people import LOST
 from nefia.api.portal import refusal
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import NoStandbyReady
-from nefia.api.status import Status
 from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import new_secret
+from nefia.hub.actions.machines import public_verdict
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.visit import check, check_settings
 from nefia.hub.hubs import connected_keys, hub_of
@@ -70,7 +69,7 @@ class HelpDesk:
                 voters=len(status.evidence.voters),
                 down=tuple(silent_voters(status)),
                 problems=tuple(degradations(public_status)),
-                unplanned_problems=_unplanned_problems(public_status, drained),
+                unplanned_problems=_unplanned_problems(public_verdict(self._node), drained),
                 drained=tuple(sorted(drained)),
             )
 
@@ -215,16 +214,12 @@ class HelpDesk:
             return await self._grants.revoke(RevokeGrants(composed(request.who), by=grant.hash))
 
 
-def _unplanned_problems(status: Status, drained: Container[str]) -> tuple[str, ...]:
+def _unplanned_problems(verdict: Verdict, drained: Container[str]) -> tuple[str, ...]:
     """Leave out what maintenance causes. The page's headline says what the services survive."""
-    faults = [
-        str(each)
-        for each in faults_of(status)
-        if not (isinstance(each, MemberUnreachable) and each.node in drained)
-    ]
-    warnings = [
-        each.message
-        for each in remarks_of(status)
-        if each.level == "warning" and each.code != NoStandbyReady.code()
-    ]
-    return (*faults, *warnings)
+    problems = []
+    for each in verdict.conditions:
+        is_planned = each.code == MemberUnreachable.code() and each.node_id in drained
+        if each.is_problem and not is_planned and each.code != NoStandbyReady.code():
+            where = "" if each.node_id in each.message else f"{each.node_id}: "
+            problems.append(where + each.message)
+    return tuple(problems)

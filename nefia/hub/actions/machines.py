@@ -11,25 +11,34 @@ from itertools import islice
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
+from nefia.admin.actions.cluster import recorded_conditions
+from nefia.admin.redaction import redacted
+from nefia.admin.verdict import Verdict, verdict_of
 from nefia.api import machines as api
 from nefia.api.conditions import Condition
 from nefia.api.history import Failover, HistoryEvent
 from nefia.api.members import Changed, Member
 from nefia.api.portal import Reason, refusal
 from nefia.api.public import public, public_data
-from nefia.api.remarks import Cause, Coded
+from nefia.api.remarks import Cause
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable, AlertRefused
 from nefia.api.remarks.causes import IsDrained, Requested
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions.gate import Gate
-from nefia.state.cluster.conditions import open_conditions
+from nefia.node.node import Node
 from nefia.state.cluster.events import shown, what_happened
 from nefia.state.cluster.placement import BY_PORTAL
 from nefia.state.records import Event
 
 ALERT_FAULTS = {AlertChannelFails.code(), AlertChannelsUnreadable.code(), AlertRefused.code()}
+
+
+def public_verdict(leader: Node) -> Verdict:
+    """Return the verdict without anything that a program has printed."""
+    recorded = redacted(recorded_conditions(leader, leader.machine))
+    return verdict_of(redacted(leader.status()), recorded=recorded.conditions)
 
 
 class MachineActions:
@@ -47,14 +56,14 @@ class MachineActions:
             portal, _ = self._gate.grants.portal()
             obstacles = node.takeover.obstacles()
             events = node.machine.history_after(0)
-            gone = node.survey_conditions().gone
-            present = (each for each in open_conditions(events) if each.key not in gone)
-            conditions = [_public(each.shown()) for each in present]
+            verdict = public_verdict(node)
+            conditions = [*map(_reworded_condition, verdict.conditions)]
             return api.Machines(
                 machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
                 allows_maintenance=portal.maintenance,
                 are_conditions_complete=node.replica.feature_level >= CONDITIONS_LEVEL,
                 service_tolerance=node.takeover.tolerance(),
+                summary=verdict.summary,
                 conditions=[each for each in conditions if each.level != "ignored"],
                 failovers=_last_failovers(events),
                 alert_channels=alert_channels,
@@ -130,13 +139,13 @@ def _reworded(text: str) -> str:
     return text.replace(str(IsDrained()), "it is in maintenance")
 
 
-def _public(condition: Condition) -> Condition:
-    """Return the condition without the details that the portal must not see."""
-    coded = public(Coded(condition.code, condition.level, condition.message, condition.data))
-    if coded.code == MemberUnreachable.code() and (fault := coded.read(MemberUnreachable)):
-        # Leave out what was true only in the first seconds. `since` says how long it has lasted.
-        coded = replace(fault, silent_ms=None, is_connected=False).coded()
-    return replace(condition, message=_reworded(coded.message), data=coded.data)
+def _reworded_condition(condition: Condition) -> Condition:
+    fault = condition.read(MemberUnreachable)
+    if fault is None:
+        return replace(condition, message=_reworded(condition.message))
+    # Leave out what was true only in the first seconds. `since` says how long it has lasted.
+    coded = replace(fault, silent_ms=None, is_connected=False).coded()
+    return replace(condition, message=coded.message, data=coded.data)
 
 
 def _last_failovers(events: list[Event]) -> list[HistoryEvent]:

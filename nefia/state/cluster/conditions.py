@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from attrs import frozen
-from msgspec.structs import asdict
+from msgspec.structs import replace
 
 from nefia.api import history
 from nefia.api.conditions import Condition
@@ -58,14 +58,9 @@ class OpenCondition(LocatedCondition):
     """The cluster time of that event."""
 
     def shown(self, *, is_gone: bool = False) -> Condition:
-        return Condition(
-            node_id=self.node_id if self.node_id in self.subject else "",
-            since=format_instant(self.since_utc_ms),
-            **asdict(self.condition),
-            remedy=self.kind.remedy,
-            is_outage=self.kind.is_outage,
-            is_gone=is_gone,
-        )
+        node_id = self.node_id if self.node_id in self.subject else ""
+        shown = Condition.of(self.condition, node_id, format_instant(self.since_utc_ms))
+        return replace(shown, is_gone=is_gone)
 
 
 class OpenConditions:

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from nefia.cli.mcp.tools import TOOLS
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 
@@ -55,7 +56,7 @@ def inspect(daemon: Daemon, method: str, *options: str, serve: tuple[str, ...] =
 
 def test_a_session(daemon: Daemon) -> None:
     tools = inspect(daemon, "tools/list")["tools"]
-    assert len(tools) == 11
+    assert len(tools) == len(TOOLS)
 
     made = inspect(daemon, "tools/call", "--tool-name", "nefia.cluster.init")
     assert made["isError"] is False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 import pytest
@@ -10,10 +11,12 @@ from attrs import define, field
 from mcp.client import Client
 from mcp.shared.exceptions import MCPError
 from mcp_types import CallToolResult, TextContent, Tool
+from msgspec import to_builtins
 
 from nefia.admin.client import Answer
-from nefia.admin.why import explain
+from nefia.admin.verdict import verdict_of
 from nefia.api.cluster import Init
+from nefia.api.conditions import Condition
 from nefia.base.errors import (
     Internal,
     NefiaError,
@@ -22,21 +25,22 @@ from nefia.base.errors import (
     NotLeader,
     OutcomeUnknown,
     Permission,
+    UnknownAction,
     WouldLoseQuorum,
 )
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
-from tests.admin.statuses import BOTH, FAILED, LEADING, sent, status
+from tests.admin.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
 from tests.cli.fake_daemon import TASK
-from tests.cli.mcp.tools import READING
+from tests.cli.mcp.tools import MEMBERSHIP, MENDING, READING
 
-CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
+CHANGING = MEMBERSHIP | MENDING
 ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_peer": {"id": "node-2", "addr": "10.99.0.2:9700"},
     "remove_peer": {"id": "node-2"},
 }
-STATUS = sent(status(BOTH, **LEADING)) | {"of_a_later_version": [1]}
+STATUS = sent(status([], **LEADING)) | {"of_a_later_version": [1]}
 SERVICE = sent(FAILED)
 MEMBER = {
     "id": "node-1",
@@ -63,7 +67,7 @@ class FakeAdmin:
         self.asked.append(
             (request.action, request.params() | {k: v for k, v in options.items() if v})
         )
-        answer = self.answers[request.action]
+        answer = self.answers.get(request.action, UnknownAction("an older daemon"))
         if isinstance(answer, NefiaError):
             raise answer
         return Answer(request.result_of(answer), answer)
@@ -107,7 +111,7 @@ async def test_the_tools_describe_themselves() -> None:
         for name, tool in tools.items()
         if tool.annotations and tool.annotations.destructive_hint
     }
-    assert destructive == {"nefia.cluster.remove_peer"}
+    assert destructive == {"nefia.cluster.remove_peer", *MENDING}
     assert tools["nefia.cluster.add_peer"].input_schema["required"] == ["id", "addr"]
 
 
@@ -145,8 +149,54 @@ async def test_the_status_in_words() -> None:
     )
     result = await call(server_of(admin), "status")
     assert result.structured_content is not None
-    assert result.structured_content["why"] == explain(status(BOTH), [FAILED])
+    sentences = verdict_of(status(BOTH), [FAILED]).explanation
+    assert result.structured_content["why"] == [each.text for each in sentences]
     assert result.structured_content["evidence"] == shown["evidence"]
+
+
+async def test_the_warning_of_another_member_is_in_the_verdict_and_the_conditions() -> None:
+    recorded = to_builtins(Condition.of(WARNING.coded(), "node-2", "NOON"))
+    server = server_of(FakeAdmin({"status": STATUS, "conditions": {"conditions": [recorded]}}))
+    shown = (await call(server, "status")).structured_content
+    listed = (await call(server, "conditions")).structured_content
+    assert shown["healthy"]
+    assert not shown["verdict"]["is_ok"]
+    for conditions in (shown["verdict"]["conditions"], listed["conditions"]):
+        [condition] = [each for each in conditions if each["code"] == "low_disk"]
+        assert (condition["node_id"], condition["remedy"]) == ("node-2", WARNING.remedy)
+        assert condition["untrusted"]["message"] == str(WARNING)
+
+
+@pytest.mark.parametrize(
+    ("tool", "action", "arguments", "answer"),
+    [
+        ("cluster.transfer_leader", "transfer_leader", {"to": "b"}, {"leader_id": "b", "term": 2}),
+        ("service.restart", "service_restart", {"name": "vpn"}, {}),
+        ("queue.retry", "queue_retry", {"id": "12"}, {"task": TASK}),
+    ],
+)
+async def test_a_repair_reaches_the_daemon(tool, action, arguments, answer) -> None:
+    admin = FakeAdmin({action: answer})
+    async with Client(server_of(admin)) as client:
+        result = await client.call_tool(f"nefia.{tool}", arguments)
+    assert result.structured_content.keys() >= {"notice", *answer}
+    assert admin.asked == [(action, arguments)]
+
+
+async def test_without_membership_every_other_tool_is_offered() -> None:
+    admin = FakeAdmin({})
+    server = build(admin, read_only=False, names="dotted", no_membership=True)
+    assert (await tools_of(server)).keys() == READING | MENDING
+    for name in ("init", "add_peer", "remove_peer"):
+        result = await call(server, name, **ARGUMENTS.get(name, {}))
+        assert text_of(result).startswith("permission: ")
+    assert admin.asked == []
+
+
+@pytest.mark.parametrize("local", [False, True])
+async def test_without_a_leader_a_read_offers_local(local: bool) -> None:
+    server = server_of(FakeAdmin({"conditions": NoLeader("no leader is known")}))
+    assert ("local=true" in text_of(await call(server, "conditions", local=local))) == (not local)
 
 
 async def test_members_keep_their_states() -> None:
@@ -164,6 +214,7 @@ async def test_arguments_reach_the_daemon() -> None:
         "changed": True,
         "before": None,
         "after": None,
+        "warning": None,
     }
     expected = {"id": "node-2", "force": True, "reason": "old"}
     assert admin.asked == [("remove_peer", expected)]
@@ -195,7 +246,7 @@ async def test_init_says_whether_the_node_runs() -> None:
                 "changed: false",
                 "leader_id: node-1",
                 "leader_addr: 10.99.0.1:9700",
-                "next: make the call on the leader's machine",
+                "next: make the call on the leader's machine, or repeat it here with forward=true",
             ],
         ),
         (
@@ -219,7 +270,7 @@ async def test_init_says_whether_the_node_runs() -> None:
             [
                 "timeout: no majority has confirmed it",
                 "changed: unknown",
-                "next: list the members before repeating it: it may have happened",
+                "next: it may have happened, so look at the result before you repeat it",
             ],
         ),
         (
@@ -277,7 +328,7 @@ class TestReadOnly:
         admin = FakeAdmin({name: {"changed": True, "cluster_id": "c1"}})
         gateway = DaemonGateway(admin, read_only=True)
         [tool] = [each.function(gateway) for each in TOOLS if each.name == f"cluster.{name}"]
-        with pytest.raises(Permission, match="is read-only"):
+        with pytest.raises(Permission, match="--read-only"):
             await tool(**ARGUMENTS.get(name, {}))
         assert admin.asked == []
 
@@ -305,6 +356,7 @@ class TestTexts:
         async with Client(server_of(admin)) as client:
             [content] = (await client.read_resource("nefia://status")).contents
         shown = json.loads(getattr(content, "text", ""))
+        assert shown.pop("verdict")["is_ok"]
         assert shown == {"notice": NOTICE, "status": STATUS, "members": {"members": [MEMBER]}}
 
     async def test_the_resource_without_a_daemon(self) -> None:
@@ -314,13 +366,18 @@ class TestTexts:
                 await client.read_resource("nefia://status")
 
     @pytest.mark.parametrize("read_only", [False, True])
-    async def test_the_runbook_names_the_tools_there_are(self, read_only: bool) -> None:
-        server = server_of(FakeAdmin({}), read_only=read_only, names="underscore")
+    @pytest.mark.parametrize("no_membership", [False, True])
+    async def test_the_runbook_names_the_tools_there_are(self, read_only, no_membership) -> None:
+        options = {"read_only": read_only, "no_membership": no_membership}
+        server = build(FakeAdmin({}), names="underscore", **options)
         async with Client(server) as client:
             prompt = await client.get_prompt("nefia_runbook", {"symptom": "the VPN is down"})
         [message] = prompt.messages
         text = getattr(message.content, "text", "")
         assert "the VPN is down" in text
-        assert "nefia_cluster_status" in text
-        assert ("nefia_cluster_remove_peer" in text) == (not read_only)
+        named = set(re.findall(r"nefia_\w+", text))
+        offered = (await tools_of(server)).keys()
+        changing = {name.replace(".", "_") for name in CHANGING - {"nefia.cluster.init"}}
+        assert named <= offered
+        assert named >= {"nefia_cluster_status"} | (changing & offered)
         assert "nefia.cluster." not in text

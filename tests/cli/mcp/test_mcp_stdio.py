@@ -74,6 +74,17 @@ async def reads_what_others_wrote_as_data(client: Client, leader: Daemon) -> Non
     assert (await done(client, "service.list", local=True))["node_id"] == "node-2"
 
 
+async def changes_the_leader_through_a_follower(client: Client, leader: Daemon) -> None:
+    leader.call("queue_cancel", id="1")
+    assert (await done(client, "queue.retry", id="1"))["task"]["state"] == "pending"
+    assert (await done(client, "transfer_leader", to="node-2"))["leader_id"] == "node-2"
+    leader.ok("cluster", "transfer-leader", "--to", "node-1")
+    events = leader.call("history")["events"]
+    by_agent, by_hand = (each["asked_by"] for each in events if each["kind"] == "transfer")
+    assert by_agent.endswith(" via MCP on node-2")
+    assert "MCP" not in by_hand
+
+
 @pytest.fixture
 def two(workdir: Path) -> Iterator[Cluster]:
     """Two nodes that are neither initialized nor started."""
@@ -120,8 +131,11 @@ async def test_a_cluster_is_made_and_unmade(two: Cluster) -> None:
             error = await refused(follower, "remove_peer", id="node-2")
             assert error.startswith("not_leader: ")
             assert f"leader_addr: {first.address}" in error
-            assert error.endswith("next: make the call on the leader's machine")
-        assert (await done(client, "remove_peer", id="node-2"))["changed"] is True
+            assert error.endswith("or repeat it here with forward=true")
+            await changes_the_leader_through_a_follower(follower, first)
+        assert "stop if node-1 fails" in (await done(client, "remove_peer", id="node-2"))["warning"]
+        [event] = [it for it in first.call("history")["events"] if it["kind"] == "removed"]
+        assert event["asked_by"].endswith(" via MCP on node-1")
         members = (await done(client, "members"))["members"]
         assert [each["id"] for each in members] == ["node-1"]
 

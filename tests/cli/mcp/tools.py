@@ -5,6 +5,7 @@ from __future__ import annotations
 READING = {
     "nefia.cluster.status",
     "nefia.cluster.members",
+    "nefia.cluster.conditions",
     "nefia.cluster.history",
     "nefia.service.list",
     "nefia.queue.stats",
@@ -12,3 +13,5 @@ READING = {
     "nefia.queue.show",
     "nefia.session.list",
 }
+MENDING = {"nefia.cluster.transfer_leader", "nefia.service.restart", "nefia.queue.retry"}
+MEMBERSHIP = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}

@@ -13,6 +13,7 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.api.cluster import History
+from nefia.api.conditions import Conditions
 from nefia.api.members import Members
 from nefia.api.queue import QueuePage
 from nefia.base.errors import NefiaError
@@ -31,6 +32,7 @@ WELL: Answers = {
     "members": Members(members=MEMBERS, services=[RUNNING], source="node-2"),
     "queue_stats": QUEUES,
     "history": History([]),
+    "conditions": Conditions([]),
 }
 
 

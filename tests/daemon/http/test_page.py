@@ -13,6 +13,7 @@ import pytest
 from msgspec import to_builtins
 from msgspec.structs import replace
 
+from nefia.admin.verdict import verdict_of
 from nefia.admin.why import Sentence, degradations, explanation
 from nefia.api.history import LastFailover
 from nefia.api.services import ServiceDetail, Traffic
@@ -65,6 +66,7 @@ top.document.title = JSON.stringify({selected, told, drawn,
 def overview(last_contact_ms: int, **changes: Any) -> str:
     shown = Overview(
         status=status(BOTH, **LEADING),
+        verdict=verdict_of(status([], **LEADING)),
         explanation=[Sentence(f"node-2 was heard {last_contact_ms}ms ago.")],
         queues={LONG: QUEUE},
         members=[member("node-2", last_contact_ms=last_contact_ms)],
@@ -111,11 +113,13 @@ def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
     term = 1_798_000_000_123
     shown = status([peer("node-2"), gone("node-3")], WARNING, term=term, healthy=False)
     services = [TUNNEL, FAILED]
+    verdict = verdict_of(shown, services)
     sentences = explanation(shown, services)
     event = DescribedEvent(**EVENT, description="x" * 200)
     now = overview(
         12,
         status=shown,
+        verdict=verdict,
         why=[each.text for each in sentences],
         explanation=sentences,
         degraded=degradations(shown, services),

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from nefia.admin.redaction import redacted
 from nefia.api import history
 from nefia.api.cluster import History
+from nefia.api.conditions import Condition, Conditions
 from nefia.api.history import Happening, HistoryEvent, LastFailover
 from nefia.api.legacy.history import released_detail
 from nefia.api.members import Members
@@ -95,6 +96,7 @@ async def test_no_route_shows_output_from_any_place_or_version() -> None:
         "status": leader,
         "members": Members(members=members, services=[*services, old], source="node-2"),
         "history": History(events),
+        "conditions": Conditions([Condition.of(each, "node-3", "") for each in leader.remarks]),
     }
     async with listening(Canned(WELL | answers)) as port:
         bodies = {path: (await get(port, path)).body.decode() for path in PATHS}

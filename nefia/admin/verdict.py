@@ -1,0 +1,222 @@
+"""The cluster's verdict: who is affected, what is wrong on any member, and what to do next.
+
+`status`, `why`, `cluster watch`, MCP, the status page and the portal all show what `verdict_of`
+returns, and judge nothing themselves.
+
+A node's status has only what that node sees. For example, only node-2 sees that its disk is nearly
+full. But the leader records every member's conditions in the history, so the verdict on any node
+has that warning. The command line works out the verdict itself, so it needs neither a leader nor a
+daemon of its own version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Literal, Protocol, TypeAlias, TypeVar, Unpack
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from nefia.admin import why
+from nefia.admin.client import Answer, CallOptions
+from nefia.admin.why import STEP, LeaderServices, Sentence
+from nefia.api.action import Request
+from nefia.api.cluster import ServiceList
+from nefia.api.conditions import Condition, GetConditions, concerned_node, subject_of
+from nefia.api.remarks import Coded, declaration_of
+from nefia.api.remarks.faults import ServiceDown, ServiceMissing
+from nefia.api.remarks.node import DisksStalled
+from nefia.api.status import Status
+from nefia.base.errors import NefiaError
+
+R = TypeVar("R")
+
+LEADER_SECONDS = 1.0
+"""How long each request for a part of the verdict may take."""
+LEVELS = ("fault", "warning", "notice", "ignored")
+"""The most urgent first."""
+
+Affected: TypeAlias = Literal["nobody", "clients", "unknown"]
+
+
+class Verdict(Struct, kw_only=True):
+    """The state of the whole cluster, as far as one node can know it."""
+
+    is_ok: bool
+    """No member is known to have a fault or a warning, and nobody is affected."""
+    affected: Affected
+    """Whether a fault hits clients. It is `unknown` if it may, or if this node cannot tell."""
+    summary: str
+    """The same as a sentence, which names the services."""
+    next_step: str
+    """What to do first. Empty if there is nothing to do."""
+    conditions: list[Condition]
+    """The faults, warnings and notices of all members, the most urgent first."""
+    explanation: list[Sentence]
+    """All of that in sentences, with who leads and why."""
+
+
+def verdict_of(
+    status: Status, leader_services: LeaderServices = None, recorded: Iterable[Condition] = ()
+) -> Verdict:
+    """Judge the cluster from one node's status, and from what the leader has told that node."""
+    if not _is_member(status):
+        recorded = ()  # A removed node's history has stopped at its removal.
+    services = status.services if status.is_leader else leader_services
+    still_open = [each for each in recorded if not _is_over(each, services)]
+    conditions = _merged(status, why.own_conditions(status, leader_services), still_open)
+    affected, summary = _who_is_affected(status, leader_services, conditions)
+    is_ok = affected == "nobody" and not any(each.is_problem for each in conditions)
+
+    explanation = [] if is_ok else [Sentence(summary)]
+    explanation += why.explanation(status, leader_services)
+    explanation += (_recorded_sentence(each) for each in conditions if not each.is_seen_here)
+    next_step = "\n".join(each.text for each in explanation if each.level == STEP)
+    if not next_step and (next_step := _first_remedy(conditions)):
+        explanation.append(Sentence(next_step, STEP))
+    return Verdict(
+        is_ok=is_ok,
+        affected=affected,
+        summary=summary,
+        next_step=next_step,
+        conditions=conditions,
+        explanation=explanation,
+    )
+
+
+# Asking for the parts.
+
+
+class Daemon(Protocol):
+    """A node's admin socket, on which a follower forwards a read unless that is `local`."""
+
+    def answer(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]: ...
+
+
+def ask_verdict(daemon: Daemon, status: Status) -> Verdict:
+    """Ask for what a node's status lacks, and return the verdict. A silent leader is no error."""
+    leader_services = None
+    if why.needs_leader_services(status):
+        with suppress(NefiaError):
+            leader_services = daemon.answer(ServiceList(), timeout=LEADER_SECONDS).result.services
+    return verdict_of(status, leader_services, ask_recorded(daemon, leader_services))
+
+
+def ask_recorded(daemon: Daemon, leader_services: LeaderServices) -> list[Condition]:
+    """Return the recorded conditions, or none if the daemon is before 0.6.0 or has no state."""
+    for consistency in consistencies_to_try(leader_services):
+        with suppress(NefiaError):
+            answer = daemon.answer(GetConditions(), consistency=consistency, timeout=LEADER_SECONDS)
+            return answer.result.conditions
+    return []
+
+
+def consistencies_to_try(leader_services: LeaderServices) -> tuple[str, ...]:
+    """Only the leader knows which recorded conditions are gone, so ask it if it has answered."""
+    return ("local",) if leader_services is None else ("linearizable", "local")
+
+
+# The conditions.
+
+
+def _is_member(status: Status) -> bool:
+    return status.state not in ("Uninitialized", "Removed")
+
+
+def _is_over(recorded: Condition, services: LeaderServices) -> bool:
+    """The history lags on purpose. Return whether newer news says that a condition has ended."""
+    if recorded.is_gone:
+        return True
+    if recorded.code in (ServiceDown.code(), ServiceMissing.code()):
+        name = recorded.data.get("service")
+        named = (each for each in services or () if each.name == name)
+        return any(each.state == "running" or not each.wanted for each in named)
+    return False
+
+
+def _merged(status: Status, own: list[Coded], recorded: list[Condition]) -> list[Condition]:
+    """Return each condition once. This node's wording wins, since its figures are current."""
+    node = status.node_id
+    others = {(it.code, *subject_of(it, it.node_id)): it for it in recorded}
+    conditions = []
+    for each in own:
+        known = others.pop((each.code, *subject_of(each, node)), None)
+        condition = Condition.of(each, concerned_node(each, node), known.since if known else "")
+        conditions.append(replace(condition, is_seen_here=True))
+    for other in others.values():
+        if declaration_of(other).scope == "node" and other.node_id == node:
+            continue  # This node no longer sees it, so it is over.
+        conditions.append(replace(other, is_seen_here=False))
+    return sorted(conditions, key=lambda each: _urgency(each, status))
+
+
+def _urgency(condition: Condition, status: Status) -> tuple[bool, int]:
+    level = condition.level if condition.level in LEVELS else "notice"
+    return not _hits_clients(condition, status), LEVELS.index(level)
+
+
+def _recorded_sentence(condition: Condition) -> Sentence:
+    text = f"Recorded {condition.where_and_when}: {condition.level}: {condition.message}"
+    return Sentence(text.removesuffix(".") + ".", condition.level, condition.code)
+
+
+# Who is affected.
+
+
+def _hits_clients(condition: Condition, status: Status) -> bool:
+    """Only the leader serves clients, so a standby's conditions never hit them."""
+    is_on_leader = condition.node_id in ("", status.leader_id)
+    return condition.is_outage and condition.is_problem and is_on_leader
+
+
+def _who_is_affected(
+    status: Status, leader_services: LeaderServices, conditions: Sequence[Condition]
+) -> tuple[Affected, str]:
+    node = status.node_id
+    if not _is_member(status):
+        return "unknown", f"{node} is not a member, so it cannot tell whether clients are served."
+    if status.leader_id is None:
+        return "unknown", (
+            f"All clients are affected, unless only {node} is cut off: "
+            "without a leader, no service runs and nothing can be changed."
+        )
+    outages = [each for each in conditions if _hits_clients(each, status)]
+    certain = [each for each in outages if declaration_of(each).is_certain]
+    if whole := [each for each in certain if not declaration_of(each).is_partial]:
+        return "clients", f"Clients{_of_services(whole)} are affected."
+    if certain:
+        return "clients", f"Some clients{_of_services(certain)} are affected."
+    stalls = (each.read(DisksStalled) for each in conditions)
+    if any(each and each.changes_fail for each in stalls):
+        return "clients", "Clients that make changes are affected."
+    if outages:
+        return "unknown", f"Clients{_of_services(outages)} may be affected."
+    if status.services and leader_services is None and not status.is_leader:
+        return "unknown", f"{node} cannot tell whether clients are served."
+    if any(each.is_problem for each in conditions):
+        return "nobody", "No client is known to be affected, but the cluster needs attention."
+    return "nobody", "No member is known to have a fault or a warning."
+
+
+def _of_services(conditions: Iterable[Condition]) -> str:
+    names = dict.fromkeys(str(it.data["service"]) for it in conditions if it.data.get("service"))
+    return f" of {', '.join(names)}" if names else ""
+
+
+# What to do.
+
+
+def _first_remedy(conditions: Sequence[Condition]) -> str:
+    """Return the remedy of the most urgent condition. A cause comes before its consequences."""
+    pressing = [
+        each
+        for each in conditions
+        if each.remedy and each.level != "ignored" and declaration_of(each).alerts
+    ]
+    codes = {each.code for each in pressing}
+    for each in pressing:
+        if codes.isdisjoint(declaration_of(each).follows_from):
+            where = f" on {each.node_id}" if each.node_id else ""
+            return f"What to do about {each.code}{where}: {each.remedy}"
+    return ""

@@ -1,0 +1,136 @@
+"""The verdict: who is affected, which conditions it has, and what comes first."""
+
+import pytest
+from msgspec.structs import replace
+
+from nefia.admin.verdict import verdict_of
+from nefia.admin.why import degradations
+from nefia.api.conditions import Condition
+from nefia.api.remarks import Coded
+from nefia.api.remarks.answers import NetworkSilent
+from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
+from nefia.api.remarks.fencing import FencingFailed
+from nefia.api.remarks.gateways import GatewayWithoutNat
+from nefia.api.remarks.node import DisksStalled, MemberNotFenced
+from nefia.api.remarks.ports import PortDiverted
+from nefia.api.remarks.roles import RoleContested
+from tests.admin.statuses import (
+    BOTH,
+    FAILED,
+    NONE,
+    NOTICE,
+    RUNNING,
+    WARNING,
+    failed,
+    gone,
+    ignoring,
+    peer,
+    status,
+)
+from tests.node.conditions import example
+
+FOLLOWER = status(BOTH, services=[failed(state="stopped", error=None)])
+"""node-1, which follows node-2."""
+
+
+def recorded(remark, node_id=""):
+    return Condition.of(remark.coded(), node_id, "NOON")
+
+
+def listed(verdict):
+    return [(each.code, each.node_id, each.is_seen_here) for each in verdict.conditions]
+
+
+def test_notices_and_ignored_warnings_are_no_problem():
+    verdict = verdict_of(ignoring(status(BOTH, WARNING, NOTICE), WARNING))
+    assert verdict.is_ok
+    assert verdict.next_step == ""
+    assert [each.level for each in verdict.conditions] == ["notice", "ignored"]
+
+
+def test_the_full_disk_of_another_member():
+    verdict = verdict_of(FOLLOWER, [RUNNING], [recorded(WARNING, "node-3")])
+    assert not verdict.is_ok
+    assert verdict.affected == "nobody"
+    assert verdict.next_step == f"What to do about low_disk on node-3: {WARNING.remedy}"
+
+
+@pytest.mark.parametrize(
+    ("condition", "affected", "summary"),
+    [
+        (recorded(GatewayWithoutNat("wg0", ""), "node-2"), "clients", "Clients of wg0 are"),
+        (recorded(GatewayWithoutNat("wg0", ""), "node-3"), "nobody", "No client is"),
+        (recorded(NetworkSilent("wg0", "10.1.0.0/24", "")), "clients", "Some clients of wg0 are"),
+        (recorded(RoleContested("db", ("a", "b"), "a")), "unknown", "Clients of db may be"),
+        (recorded(DisksStalled(("node-2",), True)), "clients", "Clients that make changes"),
+        (recorded(DisksStalled(("node-3",), False)), "nobody", "No client is"),
+        (recorded(replace(example(PortDiverted), protocol="UDP")), "clients", "Clients of n1"),
+    ],
+    ids=lambda each: getattr(each, "code", ""),
+)
+def test_who_is_affected(condition, affected, summary):
+    verdict = verdict_of(FOLLOWER, [RUNNING], [condition])
+    assert verdict.affected == affected
+    assert verdict.summary.startswith(summary)
+    assert verdict.explanation[0].text == verdict.summary
+
+
+def test_a_silent_leader_is_no_all_clear():
+    verdict = verdict_of(FOLLOWER, leader_services=None)
+    assert (verdict.is_ok, verdict.affected) == (False, "unknown")
+
+
+def test_without_a_majority_the_next_step_is_to_restore_it():
+    verdict = verdict_of(status([gone("node-2"), gone("node-3")], WARNING, **NONE))
+    assert verdict.conditions[0].code == "no_leader"
+    assert verdict.next_step.startswith("Start the daemons that are down")
+    assert [each.text for each in verdict.explanation].count(verdict.next_step) == 1
+
+
+def test_what_this_node_sees_too_is_listed_once_with_its_beginning():
+    shown = status([peer("node-2"), gone("node-3")], WARNING)
+    history = [recorded(MemberUnreachable("node-3"), "node-3"), recorded(WARNING, "node-3")]
+    verdict = verdict_of(shown, [], history)
+    assert listed(verdict) == [
+        ("member_unreachable", "node-3", True),
+        ("low_disk", "node-1", True),
+        ("low_disk", "node-3", False),
+    ]
+    assert [each.since for each in verdict.conditions] == ["NOON", "", "NOON"]
+
+
+@pytest.mark.parametrize(
+    "over",
+    [
+        replace(recorded(WARNING, "node-3"), is_gone=True),
+        recorded(WARNING, "node-1"),
+        recorded(ServiceDown("vpn", "waiting", "node-2")),
+    ],
+    ids=["the leader knows", "this node knows", "the service runs"],
+)
+def test_a_recorded_condition_that_is_over_is_left_out(over):
+    assert verdict_of(FOLLOWER, [RUNNING], [over]).conditions == []
+
+
+def test_a_removed_node_knows_nothing_of_the_cluster():
+    removed = status([gone("node-2")], **NONE, state="Removed")
+    verdict = verdict_of(removed, None, [recorded(WARNING, "node-3")])
+    assert listed(verdict) == [("not_a_voter", "node-1", True)]
+    assert verdict.affected == "unknown"
+    assert verdict.next_step.startswith("Stop its daemon.")
+
+
+def test_an_outage_comes_first():
+    verdict = verdict_of(status([peer("node-2"), gone("node-3")]), [FAILED])
+    assert verdict.next_step.startswith("What to do about service_down: ")
+
+
+def test_a_cause_comes_before_its_consequence():
+    history = [recorded(example(MemberNotFenced)), recorded(example(FencingFailed), "node-3")]
+    assert "fencing_failed on node-3" in verdict_of(FOLLOWER, [RUNNING], history).next_step
+
+
+def test_a_fault_that_only_a_later_daemon_knows_fails_the_check():
+    shown = status(BOTH, faults=[Coded("of_a_later_version", "fault", "the roof leaks")])
+    assert degradations(shown) == ["the roof leaks"]
+    assert "The roof leaks." in [each.text for each in verdict_of(shown).explanation]
