@@ -58,6 +58,7 @@ FEATURES = {
     "cluster": Feature("nefia.cli", ("cluster", "cert", "config", "service", "watch")),
     "backups": Feature("nefia.cli", ("backup", "restore", "snapshot")),
     "queue": Feature("nefia.cli", ("queue", "session", "event")),
+    "kv": Feature("nefia.cli", ("kv",)),
     "alerts": Feature("nefia.cli", ("alerts",)),
     "tools": Feature("nefia.cli", ("bench", "drill", "mcp")),
     "hub": Feature(

@@ -12,9 +12,10 @@ from typing import Any, Literal, TypeVar
 
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
+from nefia.admin.kv_client import KvClient, socket_of_service
 from nefia.api import queue as api
 from nefia.api import sessions
-from nefia.api.action import Request
+from nefia.api.action import Consistency, Request
 from nefia.api.queue import State
 from nefia.api.queue import Task as Task
 from nefia.api.sessions import Session as Session
@@ -65,6 +66,12 @@ class Client:
             raise InvalidArgument(f"timeout must be above 0 seconds, not {timeout}")
         self.socket = _default_socket() if socket is None else Path(socket)
         self.timeout = timeout
+        self._is_socket_given = socket is not None
+
+    @property
+    def kv(self) -> KvClient:
+        """The key-value store. In a service, it is that of the service's own daemon."""
+        return KvClient(self._ask_store)
 
     def call(self, action: str, /, **params: Any) -> dict[str, Any]:
         """Send any action of the admin API once, exactly as given, and return its result."""
@@ -255,14 +262,33 @@ class Client:
     def _change(self, request: Request[R], request_id: str | None, wait: float = 0) -> R:
         return self._retried(request, request_id or uuid.uuid4().hex, wait)
 
-    def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
+    def _ask_store(
+        self, request: Request[R], request_id: str | None, consistency: Consistency | None
+    ) -> R:
+        own = None if self._is_socket_given else socket_of_service(os.environ)
+        client = self if own is None else Client(own, timeout=self.timeout)
+        return client._retried(request, request_id, consistency=consistency)
+
+    def _retried(
+        self,
+        request: Request[R],
+        request_id: str | None = None,
+        wait: float = 0,
+        consistency: Consistency | None = None,
+    ) -> R:
         seconds = self.timeout + wait
         deadline = time.monotonic() + seconds
         may_have_happened = False
         while True:
             try:
                 with AdminClient(self.socket) as client:
-                    return client.ask(request, timeout=seconds, request_id=request_id, forward=True)
+                    return client.ask(
+                        request,
+                        timeout=seconds,
+                        request_id=request_id,
+                        forward=True,
+                        consistency=consistency,
+                    )
             except (*TRANSIENT, Overloaded) as error:
                 if error.changed is not False and not request.reads_only:  # True or "unknown"
                     may_have_happened = True
@@ -270,7 +296,7 @@ class Client:
                 if seconds < RETRY_SECONDS or isinstance(error, Overloaded):
                     # The last attempt may have changed nothing though an earlier one has.
                     if may_have_happened:
-                        raise _unknown(request.action, request_id, error) from error
+                        raise unknown_outcome(request.action, request_id, error) from error
                     raise
             time.sleep(RETRY_SECONDS)
 
@@ -294,7 +320,7 @@ def _duration(name: str, seconds: object) -> Duration:
         raise InvalidArgument(f'"{name}": {error}') from None
 
 
-def _unknown(action: str, request_id: str | None, last: NefiaError) -> OutcomeUnknown:
+def unknown_outcome(action: str, request_id: str | None, last: NefiaError) -> OutcomeUnknown:
     return OutcomeUnknown(
         f"{action} may or may not have happened; the last attempt ended with: {last.message}",
         hint="repeat the call" + (f" with request_id={request_id!r}" if request_id else ""),

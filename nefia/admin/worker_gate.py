@@ -1,7 +1,8 @@
 """Decides what the workers' socket serves (docs/guides/worker-socket.md).
 
 Its clients run on other machines and in containers, and are not trusted. Only the actions in
-`SERVED` pass, and only for the granted queues, so a new action is refused until it is added here.
+`SERVED` pass, and only for the granted queues and keys, so a new action is refused until it is
+added here.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from attrs import frozen
 
 from nefia.admin.parameters import json_bytes, shown
 from nefia.admin.protocol import AdminRequest, AnswerLine, Handler, Reply
+from nefia.api import kv
 from nefia.api import queue as api
 from nefia.base.errors import NefiaError, Permission
 from nefia.state.queue.senders import is_key_of_a_sender
@@ -27,6 +29,10 @@ SERVED = frozenset(
         api.QueueAck,
         api.QueueFail,
         api.QueueGet,
+        kv.KvGet,
+        kv.KvPut,
+        kv.KvDelete,
+        kv.KvList,
     )
 )
 
@@ -47,6 +53,8 @@ class WorkerGate:
     local_queue_of: LocalQueueOf
     claim: Collection[str]
     push: Collection[str]
+    prefixes: tuple[str, ...] = ()
+    """The beginnings of the granted keys."""
 
     def __call__(self, request: AdminRequest, reply: Reply) -> Callable[[], Awaitable[None]]:
         return partial(self._perform, request, reply)
@@ -82,6 +90,10 @@ class WorkerGate:
                 _require(queue, self.claim, "claim")
             case api.QueueGet(id=task_id):  # Whoever has pushed a task may wait for its result.
                 await self._require_task(task_id, {*self.claim, *self.push})
+            case kv.KvGet(key=key) | kv.KvPut(key=key) | kv.KvDelete(key=key):
+                self._require_prefix(key, f"the key {shown(key)}")
+            case kv.KvList(prefix=prefix):
+                self._require_prefix(prefix, f"all keys that begin with {shown(prefix)}")
             case extend_ack_or_fail:
                 await self._require_task(extend_ack_or_fail.id, self.claim)
 
@@ -91,6 +103,14 @@ class WorkerGate:
             raise Permission(
                 f"the key {shown(key)} has a form that is reserved for the Reactor",
                 hint="choose a key that does not begin with beacon:",
+            )
+
+    def _require_prefix(self, text: str, what: str) -> None:
+        if not text.startswith(self.prefixes):
+            granted = ", ".join(sorted(self.prefixes)) or "none"
+            raise Permission(
+                f"the workers' socket does not grant {what}",
+                hint=f"its prefixes are: {granted}; see worker_socket.kv in nefia.yaml",
             )
 
     async def _require_task(self, task_id: str, granted: Collection[str]) -> None:

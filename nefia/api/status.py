@@ -144,7 +144,7 @@ class StateSize(Struct, kw_only=True):
     limit_bytes: int | None
     """The limit in force, or null if none was ever set."""
     used_bytes: int
-    """The sum of the four parts."""
+    """The sum of the parts."""
     ratio: float
     """How full the state is. It is 1 at the limit, or at a fixed bound if that is nearer."""
     tasks_bytes: int
@@ -155,6 +155,8 @@ class StateSize(Struct, kw_only=True):
     """The part of the remembered answers."""
     tunnels_bytes: int
     """The part of the tunnels' peers."""
+    kv_bytes: int = 0
+    """The part of the key-value store."""
     memory_bytes: int | None
     """The memory that this node may use, if it is known."""
 

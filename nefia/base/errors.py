@@ -250,7 +250,7 @@ class NotFound(NefiaError):
 
 
 class LeaseLost(NefiaError):
-    """The worker's lease on the task has expired, or the task has been claimed again."""
+    """The worker's lease on the task is over, or the term of a write to the key-value store is."""
 
     code = "lease_lost"
 

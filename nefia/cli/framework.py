@@ -16,7 +16,6 @@ import click
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import AdminClient, Answer, CallOptions
 from nefia.api.action import Access, Request
-from nefia.api.cluster import Identify, Init, Via
 from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -35,6 +34,7 @@ from nefia.base.errors import (
 from nefia.cli import output
 
 if TYPE_CHECKING:
+    from nefia.api.cluster import Via
     from nefia.config import Config
 
 
@@ -96,13 +96,17 @@ class Setup:
     forward: bool = False
     via: Via | None = None
     """The program that the history names beside the user."""
+    socket: Path | None = None
+    """The socket that a command has chosen by itself."""
 
     def socket_path(self) -> Path:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
-        from nefia.config import state_dir_for_client
-
+        if self.socket:
+            return self.socket
         if not (self.state_dir or self.config) and (named := os.environ.get(SOCKET_VARIABLE)):
             return Path(named)
+        from nefia.config import state_dir_for_client
+
         directory = state_dir_for_client(
             state_dir=self.state_dir,
             config=self.config,
@@ -152,6 +156,8 @@ class Setup:
         try:
             with AdminClient(self.socket_path()) as client:
                 if self.via and not request.reads_only:
+                    from nefia.api.cluster import Identify
+
                     with suppress(UnknownAction):  # The daemon is older than 0.8.0.
                         client.ask(Identify(self.via), timeout=options["timeout"])
                 return client.answer(request, **options)
@@ -168,6 +174,8 @@ class Setup:
 
         A running daemon does the work. Without one, this process writes the data directory itself.
         """
+        from nefia.api.cluster import Init
+
         try:
             return self.call(Init(force), timeout=timeout).cluster_id
         except NoDaemon:

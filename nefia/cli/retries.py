@@ -8,15 +8,23 @@ from typing import TypeVar
 from nefia.admin.client import Answer
 from nefia.admin.typed_client import TRANSIENT
 from nefia.api.action import Change
-from nefia.base.errors import OutcomeUnknown
+from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.cli.framework import Setup, new_request_id, with_retries
 from nefia.cli.output import note
 
 T = TypeVar("T")
 
 
-def through_failover(setup: Setup, request: Change[T], request_id: str = "") -> Answer[T]:
-    """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once."""
+def through_failover(
+    setup: Setup,
+    request: Change[T],
+    request_id: str = "",
+    decisive: tuple[type[NefiaError], ...] = (),
+) -> Answer[T]:
+    """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once.
+
+    For `decisive`, see `with_retries`.
+    """
     request_id = request_id or setup.request_id or new_request_id()
     must_explain = sys.stderr.isatty()
 
@@ -31,7 +39,7 @@ def through_failover(setup: Setup, request: Change[T], request_id: str = "") -> 
             raise
 
     try:
-        return with_retries(attempt, setup.timeout, transient=TRANSIENT)
+        return with_retries(attempt, setup.timeout, transient=TRANSIENT, decisive=decisive)
     except OutcomeUnknown as error:
         if setup.request_id:
             error.details["request_id"] = setup.request_id

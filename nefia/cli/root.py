@@ -19,7 +19,7 @@ HEADINGS = {
     "See what is going on": ("status", "why", "members", "watch"),
     "Manage the VPN": ("tunnel", "person", "portal"),
     "Manage the cluster": ("cluster", "service", "config", "cert", "alerts"),
-    "Run work": ("queue", "session", "event"),
+    "Run work": ("queue", "kv", "session", "event"),
     "Back up and test": ("backup", "restore", "snapshot", "drill", "bench"),
     "Other commands": ("mcp", "completion", "version"),
 }

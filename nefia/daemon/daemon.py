@@ -84,7 +84,7 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.daemon.startup import take_deferred_reload
-from nefia.daemon.worker_socket import WorkerSocket
+from nefia.daemon.worker_socket import WorkerSocket, variables_for_services
 from nefia.net.congestion import why_no_bbr
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
@@ -394,7 +394,9 @@ class Daemon:
     async def _serve_workers(
         self, listener: trio.SocketListener, config: WorkerSocketConfig
     ) -> None:
-        gate = WorkerGate(self.handle, self.answer, self._queue_of, config.claim, config.push)
+        gate = WorkerGate(
+            self.handle, self.answer, self._queue_of, config.claim, config.push, config.kv
+        )
         await serve_workers(
             listener, gate, unread=self._requeuer.add, state_limit=self._state_limit
         )
@@ -527,6 +529,7 @@ class Daemon:
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
                     raft_addresses=self._addresses,
                     extensions=[each.extension for each in self._features.parts],
+                    sockets=lambda: variables_for_services(self._config),
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)

@@ -33,6 +33,7 @@ from nefia.base.text import format_duration
 from nefia.config import Config
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.daemon.daemon import Daemon
+from nefia.daemon.embedded_kv import EmbeddedKv, serve_fenced
 from nefia.daemon.logs import configure_for_program
 from nefia.daemon.runtime import require_assertions
 from nefia.services.interface import Tenure
@@ -65,6 +66,8 @@ class EmbeddedNode(Generic[M]):
         self._calls: set[trio.CancelScope] = set()
         self._over = False
         self._daemon: Daemon
+        self.kv = EmbeddedKv(self.ask, lambda: self._over)
+        """The replicated key-value store."""
 
     async def apply(self, command: bytes, *, request_id: str = "", forward: bool = False) -> bytes:
         """Commit `command` on a majority's disks, and return the state machine's answer.
@@ -206,7 +209,8 @@ async def open_node(
     if serve is not None:
         _check_stop_budget(config)
     node: EmbeddedNode[Any] = EmbeddedNode(_name_of(machine()) if machine else "")
-    daemon = node._daemon = Daemon(config, machine, partial(serve, node) if serve else None)
+    service = partial(serve_fenced, partial(serve, node)) if serve else None
+    daemon = node._daemon = Daemon(config, machine, service)
     failure: BaseException | None = None
     try:
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Serves the workers' socket for as long as `worker_socket` grants a queue.
+"""Serves the workers' socket for as long as `worker_socket` grants anything.
 
 The socket has a directory of its own, which is never removed or replaced. A container that mounts
 the directory therefore finds the new socket after the daemon's restart.
@@ -15,12 +15,13 @@ from pathlib import Path
 import structlog
 import trio
 
-from nefia.admin import WORKER_SOCKET_NAME
+from nefia.admin import SOCKET_NAME, WORKER_SOCKET_NAME
 from nefia.admin.socket_file import group_id_of, listening
 from nefia.api.remarks.daemon import WorkerSocketFailed
 from nefia.base.errors import NefiaError, Permission
 from nefia.base.threads import in_thread
-from nefia.config.schema.top_level import WorkerSocketConfig
+from nefia.config.schema.top_level import Config, WorkerSocketConfig
+from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET
 
 DIRECTORY_MODE = 0o755
 """The socket's own mode decides who may connect, so a change of its group needs none here."""
@@ -52,7 +53,7 @@ class WorkerSocket:
         self._scope = trio.CancelScope()
         self._config = config
         self.warning = None
-        if not (config.claim or config.push):
+        if not config.grants_anything:
             return
         try:
             await nursery.start(self._run, config, self._scope)
@@ -74,6 +75,15 @@ class WorkerSocket:
             task_status.started()
             with scope:
                 await self._serve(listener, config)
+
+
+def variables_for_services(config: Config) -> dict[str, str]:
+    """Return the variables by which `kv` in a service finds this daemon (`admin.kv_client`)."""
+    variables = {OWN_SOCKET: str(config.state_dir.absolute() / SOCKET_NAME)}
+    if config.worker_socket.kv:
+        workers = config.worker_socket.directory.absolute() / WORKER_SOCKET_NAME
+        variables[OWN_WORKER_SOCKET] = str(workers)
+    return variables
 
 
 def _make_directory(directory: Path) -> None:

@@ -23,6 +23,11 @@ from __future__ import annotations
 # The environment variables that every command of a service gets.
 NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"
+OWN_SOCKET = "NEFIA_OWN_SOCKET"
+"""The admin socket of the daemon that has started the service. Only `kv` goes by it, since a
+service's other commands may be meant for another daemon on the machine."""
+OWN_WORKER_SOCKET = "NEFIA_OWN_WORKER_SOCKET"
+"""The same for the workers' socket. It is set only if that socket grants keys."""
 STOP_TIMEOUT = "NEFIA_STOP_TIMEOUT"
 """Only `nefia queue work` gets this one, so that it returns its tasks before it is killed."""
 STATE_DIR = "NEFIA_STATE_DIR"

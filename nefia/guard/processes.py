@@ -27,7 +27,7 @@ from nefia.base.accounts import become
 from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask
 from nefia.config.schema.service_base import SET_BY_NEFIA
-from nefia.guard import STATE_DIR, STOP_TIMEOUT
+from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
@@ -35,7 +35,7 @@ from nefia.linux import cgroups
 from nefia.linux.cgroups import ServiceGroups
 from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
 
-OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR})
+OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR, OWN_SOCKET, OWN_WORKER_SOCKET})
 """The variables that nefia gives to services. They hold no secrets."""
 MARK = "NEFIA_SERVICE_RUN"
 """Every command has this variable, with the value `<guard_mark>/<run>`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Protocol, TypeAlias
 
@@ -83,6 +83,7 @@ class ServiceFactory:
         is_installing: Callable[[], bool] = lambda: False,
         raft_addresses: Callable[[], Iterable[str]] = tuple,
         extensions: Iterable[MakeExtension] = (),
+        sockets: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self._node = node
         self._guard = guard
@@ -106,6 +107,7 @@ class ServiceFactory:
             set_deadline=self._set_deadline,
             health=self._health,
             before_services=self.flows.serve,
+            sockets=sockets,
         )
         stop_budget = node.options.stop_budget
         self._eligibility = EligibilityCheck(

@@ -54,6 +54,8 @@ class Tenure:
     """The reason why this node leads."""
     memory: Mapping[str, str] = field(factory=dict)
     """The values that this service stored in earlier tenures."""
+    sockets: Callable[[], Mapping[str, str]] = field(default=dict, eq=False, repr=False)
+    """Returns the variables that name this daemon's sockets. A reload may change them."""
 
     def environment(self, role: str) -> dict[str, str]:
         """Return the variables that every command of a service gets."""
@@ -63,6 +65,7 @@ class Tenure:
             ROLE: role,
             TERM: str(self.term),
             REASON: self.reason,
+            **self.sockets(),
         }
 
 

@@ -32,7 +32,7 @@ docs/design/fencing.md explains why this is safe.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 
 import structlog
@@ -131,7 +131,9 @@ class TenureManager(LeaderServices):
         set_deadline: SetDeadline = lambda gone_by: None,
         health: HealthSource | None = None,
         before_services: TenureTask | None = None,
+        sockets: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
+        self._sockets = sockets
         self._before_services = before_services
         self._guard = guard
         self._node = node
@@ -231,7 +233,7 @@ class TenureManager(LeaderServices):
         """Take one tenure through all its phases. Even a cancelled call stops the services."""
         raft = self._replica.raft
         reason = str(raft.campaign_cause or "it was elected")
-        tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
+        tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason, sockets=self._sockets)
         self._state.begin()
         self._deadlines.reset_inner_stop()
         self._node.member_health.notify()  # The cluster records which node serves.

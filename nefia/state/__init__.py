@@ -2,8 +2,8 @@
 
 * `machine` applies log entries and answers reads. Start there.
 * `commands` are the changes that entries carry; `records` are the values that the state holds.
-* `queue`, `sessions`, `tunnels` and `cluster` are the parts of the state. `application` hosts the
-  state machine of a program that embeds nefia.
+* `queue`, `sessions`, `kv`, `tunnels` and `cluster` are the parts of the state. `application` hosts
+  the state machine of a program that embeds nefia.
 * `deduplication` remembers request ids, and `watch_events` describes changes to watchers.
 * `memory_limit` enforces `state_limit`, with the sizes in `footprint`. `limits` has the fixed
   bounds, and `validation` checks single values against them.

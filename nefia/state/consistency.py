@@ -14,6 +14,7 @@ from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
 from nefia.state.records import (
     Counters,
     Event,
+    KeyValue,
     Period,
     Record,
     Request,
@@ -26,13 +27,14 @@ from nefia.state.tunnels.peers import find_conflict
 
 
 class Consistency:
-    """Checks the sessions and tasks of one state. The arguments are from its `Counters`."""
+    """Checks the records of one state. The arguments are from its `Counters`."""
 
     def __init__(self, time_ms: int, last_task: int, last_token: int) -> None:
         self._time_ms = time_ms
         self._last_task = last_task
         self._last_token = last_token
         self._newest_task = 0
+        self._last_expiry_ms = 0
         self._sessions: set[str] = set()
         self._tokens: set[int] = set()
         """The tokens of the leased tasks."""
@@ -60,6 +62,16 @@ class Consistency:
         """
         if not self._newest_task < period.number <= self._last_task:
             raise InvalidArgument(f"The period of task {period.number} is out of place.")
+
+    def check_key_value(self, pair: KeyValue) -> None:
+        if pair.version > self._last_token:
+            raise InvalidArgument(f'The key "{pair.key}" was changed after the snapshot.')
+
+    def check_request(self, request: Request) -> None:
+        """Check the next remembered request. They must come in the order of their expiry."""
+        if request.expires_ms < self._last_expiry_ms:
+            raise InvalidArgument(f'Request "{request.id}" comes too late.')
+        self._last_expiry_ms = request.expires_ms
 
     def _check_task(self, task: Task) -> None:
         number = task.number
@@ -103,7 +115,6 @@ def _checked(
     check_unique(counters, keys[Counters])  # So that a second `Counters` is refused below.
     peers: list[TunnelPeer] = []
     newest_event = 0
-    last_expiry_ms = 0
     for kind, record in records:
         record.check()
         # Tasks must come in ascending order, which rules out duplicates without a huge set.
@@ -116,11 +127,10 @@ def _checked(
                 consistency.check_period(record)
             case Session():
                 consistency.check((record,), ())
+            case KeyValue():
+                consistency.check_key_value(record)
             case Request():
-                # The remembered requests must be sorted by their expiry.
-                if record.expires_ms < last_expiry_ms:
-                    raise InvalidArgument(f'Request "{record.id}" comes too late.')
-                last_expiry_ms = record.expires_ms
+                consistency.check_request(record)
             case Event():
                 if newest_event and record.number != newest_event + 1:
                     raise InvalidArgument(f"Event {record.number} follows event {newest_event}.")

@@ -3,9 +3,10 @@
 Two requests are the same if the caller asked for the same thing. Fields that the leader fills in (a
 new session's id and lifetimes) may differ in a retry, and so may a claim's wait and delivery.
 
-Refusals are remembered like other outcomes. Two answers are not final and are not remembered:
-`overloaded`, so that a retry is really executed, and the empty answer to a claim that keeps
-waiting.
+Refusals are remembered like other outcomes. Three answers are not final and are not remembered:
+`overloaded`, so that a retry is really executed; the empty answer to a claim that keeps waiting;
+and `lease_lost` from the key-value store, which must not reach the next leader's service if that
+repeats the request.
 
 An outcome shares its payloads with the tasks, so it keeps them in memory after the tasks are
 removed. They count against the state limit until the last such outcome expires. Under a state
@@ -40,6 +41,7 @@ from nefia.state.records import (
     SEVERAL,
     UNNAMED,
     Denial,
+    KvRefusal,
     Outcome,
     Refusal,
     Request,
@@ -255,6 +257,8 @@ def _with_payloads(outcome: Outcome, push: PushTasks) -> Outcome:
 
 def _is_final(command: Command, outcome: Outcome) -> bool:
     if type(outcome) is Denial:  # Older snapshot formats could not hold it.
+        return False
+    if isinstance(outcome, KvRefusal) and outcome.code == "lease_lost":
         return False
     if isinstance(outcome, Refusal):
         return outcome.code != "overloaded"

@@ -12,11 +12,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from nefia.api.plain_settings import plain_settings
-from nefia.state.commands import NewTask, OpenSession
+from nefia.state.commands import NewTask, OpenSession, PutValue
 from nefia.state.records import (
     ApplicationOutcome,
     Grant,
     Identity,
+    KeyValue,
     LoggedConnection,
     Outcome,
     PeerProfile,
@@ -41,6 +42,7 @@ PERIOD_BYTES = 1536
 """A `Period`, with the longest name of a schedule."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
+KEY_VALUE_BYTES = 512
 NETWORK_BYTES = 3 * 1024
 """One network of a tunnel's peer, with the peer itself."""
 PROFILE_BYTES = 1024
@@ -96,6 +98,11 @@ def of_session(session: Session | OpenSession) -> int:
     texts = session.host, session.root, session.cwd, session.user, session.shell
     text_bytes = sum(map(of_text, (*texts, *session.labels, *session.labels.values())))
     return SESSION_BYTES + LABEL_BYTES * len(session.labels) + weighted(text_bytes)
+
+
+def of_key_value(pair: KeyValue | PutValue) -> int:
+    # After an overwrite, the table and the record each hold a copy of the key.
+    return KEY_VALUE_BYTES + weighted(2 * of_text(pair.key) + of_text(pair.value))
 
 
 def of_profile(profile: PeerProfile) -> int:

@@ -33,6 +33,8 @@ MAX_NAME_BYTES = 128
 """The size of the name of a queue, user, worker or label."""
 MAX_HOST_BYTES = 255
 MAX_KEY_BYTES = 256
+MAX_VALUE_BYTES = 64 * 1024
+"""The size of a value in the key-value store. Escaped as JSON, it still fits into a page."""
 MAX_PATH_BYTES = 4096
 MAX_LABELS = 64
 MAX_LABEL_BYTES = 1024
@@ -92,6 +94,9 @@ RESERVED_MEMORIES = 1_024
 MAX_SESSIONS = 100_000
 MAX_SESSIONS_BYTES = 1024**3
 """The sum of `Session.size_bytes`: 100,000 sessions with a kilobyte of text each."""
+MAX_KV_KEYS = 250_000
+MAX_KV_BYTES = 1024**3
+"""What the key-value store may count (`footprint.of_key_value`)."""
 MAX_TASKS_BYTES = 4 * 1024**3
 """The sum of `Task.size_bytes`, including finished tasks: two million small ones."""
 MAX_GROWN_TASKS_BYTES = 2 * MAX_TASKS_BYTES

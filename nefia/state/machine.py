@@ -1,4 +1,4 @@
-"""The replicated state machine: sessions, tasks, tunnel peers and request ids on one clock.
+"""The replicated state machine: sessions, tasks, keys, tunnel peers and request ids on one clock.
 
 It also hosts the state machine of a program that embeds nefia (`application`).
 
@@ -33,6 +33,7 @@ from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
 from nefia.state.format3 import Format3Change
+from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.schedules import Job, scheduled_jobs
@@ -43,6 +44,7 @@ from nefia.state.records import (
     ApplicationState,
     Counters,
     Event,
+    KeyValue,
     Memory,
     Outcome,
     Period,
@@ -79,7 +81,7 @@ from nefia.state.watch_events import WatchEvent, session_event, task_event
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 
 _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
-    Restore.REPLACE: (Session, Task, Period),
+    Restore.REPLACE: (Session, Task, Period, KeyValue),
     Restore.KEEP: (Counters, StateLimit, Event, Memory, ApplicationState, ApplicationPart),
     Restore.LOCAL: (Statement,),
     Restore.VOID: (Request,),
@@ -133,6 +135,7 @@ class Machine:
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(of[Session])
         self._queue = Queue(of[Task], counters, of[Period])
+        self.kv = KvStore(of[KeyValue], self._queue)
         self._requests = RequestCache(of[Request], self._queue.table.get)
         self._history = History(of[Event])
         self.service_lease = ServiceLease(counters, of[Memory])
@@ -153,7 +156,9 @@ class Machine:
         """Connect the parts of the state, at the start and whenever some were replaced."""
         self._queue.removed = self._requests.task_removed
         self._queue.is_payload_remembered = self._requests.holds_payload
-        self.budget = Budget(limit, self._sessions, self._queue, self._requests, self.tunnels)
+        self.budget = Budget(
+            limit, self._sessions, self._queue, self._requests, self.tunnels, self.kv
+        )
         self._handlers = self._bound_handlers()
 
     def retire(self) -> None:
@@ -168,6 +173,8 @@ class Machine:
             commands.UpdateSession: self._sessions.update,
             commands.CloseSession: self._sessions.close,
             **self._handlers_of_tasks(),
+            commands.PutValue: self.kv.put,
+            commands.DeleteValue: self.kv.delete,
             commands.AdvanceTime: _weakly(self._advance_time),
             commands.RecordEvent: _weakly(self._record_event),
             commands.SetRetention: _weakly(self._set_retention),
@@ -265,9 +272,11 @@ class Machine:
     # Changes.
 
     def apply(
-        self, index: int, changes: Sequence[Change], failing: int | None = None
+        self, index: int, changes: Sequence[Change], failing: int | None = None, *, term: int = 0
     ) -> list[Outcome]:
         """Apply the changes of entry `index`, which must follow `applied_index`.
+
+        `term` is the entry's term, by which the key-value store fences its writers.
 
         A command that is not allowed is answered with a `Refusal`, and changes only the time. If a
         change raises an exception because of the state and the command alone, this raises
@@ -278,6 +287,7 @@ class Machine:
         `ENVIRONMENT_ERRORS` propagate unchanged. The state must be discarded after them too.
         """
         self.skip(index)
+        self.kv.entry_term = term
         outcomes: list[Outcome] = []
         is_format3 = changes and type(changes[0]) is Format3Change
         perform = self._perform_format3 if is_format3 else self._perform
@@ -460,6 +470,8 @@ class Machine:
         new.queue.retention_ms = old.retention_ms
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
+        new.kv.entry_term = self.kv.entry_term
+        self.kv = new.kv
         self._sessions = new.sessions
         self._queue = new.queue
         self._requests = RequestCache(())
@@ -502,6 +514,7 @@ class Machine:
             + self._sessions.table.digest()
             + self._queue.table.digest()
             + self._queue.index.periods.digest()
+            + self.kv.table.digest()
             + self._requests.table.digest()
             + self._history.table.digest()
             + self.tunnels.digest()
@@ -671,7 +684,7 @@ class Machine:
         """Return the whole current state as (kind, record) pairs, in the same order on all nodes.
 
         The call only takes references to blocks of records, which costs a millisecond for a million
-        records. The iterator is lazy, and later changes do not affect it.
+        tasks, and to each key. The iterator is lazy, and later changes do not affect it.
         """
         tasks = self._queue.table.snapshot()
         requests = self._requests.table.snapshot()
@@ -686,6 +699,7 @@ class Machine:
             map(sessions.__getitem__, session_ids),
             map(periods.__getitem__, sorted(periods)),
             tasks,
+            self.kv.table.snapshot(),
             (without_texts(request, tasks.get) for request in requests),
             map(events.__getitem__, event_numbers),
             [memory for _, memory in self.service_lease.in_order()],

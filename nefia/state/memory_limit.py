@@ -1,11 +1,11 @@
 """Admission control for `state_limit`. docs/operate/memory.md describes it for operators.
 
-Sessions, tasks, request ids and tunnel peers count against the limit (see `footprint`). A change is
-admitted if the state stays below the ceiling of the change's class:
+Sessions, tasks, keys, request ids and tunnel peers count against the limit (see `footprint`). A
+change is admitted if the state stays below the ceiling of the change's class:
 
 | class        | commands                                           | ceiling                    |
 |--------------|----------------------------------------------------|----------------------------|
-| new work     | push, retry, open, update, embedded commands       | the limit                  |
+| new work     | push, retry, open, update, put, embedded commands  | the limit                  |
 | ongoing work | claim, extend, ack, fail, touch                    | a quarter more             |
 | essential    | deletions, tunnel changes, cluster operations      | none; their request ids    |
 |              |                                                    | have a sixteenth more      |
@@ -36,9 +36,10 @@ from attrs import frozen
 
 from nefia.base.text import format_size
 from nefia.state import commands, footprint, limits
-from nefia.state.commands import Command, NewTask, PushTasks
+from nefia.state.commands import Command, NewTask, PushTasks, PutValue
 from nefia.state.deduplication import RequestCache, without_payloads
 from nefia.state.footprint import MAX_NEW_TASK_BYTES
+from nefia.state.kv import KvStore
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import Outcome, Refusal, Session, StateLimit, TaskState, TimeOutcome
 from nefia.state.sessions import Sessions, updated
@@ -58,6 +59,12 @@ _FREE_RESULT_BYTES = (footprint.UNFINISHED_BYTES - _ANSWER_BYTES) // 3
 
 FINISHING_BYTES = 12 * 1024
 """What three attempts of a task add with short errors, including their request ids."""
+
+_REMOVE_TASKS = (
+    "find the large queues with nefia queue stats and run nefia queue remove --queue NAME "
+    "--state done"
+)
+_DELETE_KEYS = "put values less often, remove keys with nefia kv delete"
 
 _LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
 _ONGOING_WORK = frozenset(
@@ -84,6 +91,7 @@ _NEW_WORK = frozenset(
         commands.OpenSession,
         commands.UpdateSession,
         commands.ApplicationCommand,
+        PutValue,
     }
 )
 
@@ -101,6 +109,7 @@ class Usage:
     sessions_bytes: int
     request_ids_bytes: int
     tunnels_bytes: int
+    kv_bytes: int
 
     @property
     def parts(self) -> str:
@@ -110,6 +119,7 @@ class Usage:
             "sessions": self.sessions_bytes,
             "request ids": self.request_ids_bytes,
             "tunnel peers": self.tunnels_bytes,
+            "kv": self.kv_bytes,
         }
         names = sorted(filter(sizes.get, sizes), key=sizes.__getitem__, reverse=True)
         return ", ".join([f"{name} {format_size(sizes[name])}" for name in names]) or "empty"
@@ -125,17 +135,19 @@ class Budget:
         queue: Queue,
         requests: RequestCache,
         tunnels: Tunnels,
+        kv: KvStore,
     ) -> None:
         self.limit = limit
         self.spare_bytes = 0
-        """If positive, a lower bound of the room below the limit. Pushes and ongoing work spend it
-        without measuring the state. Any other change that may grow the state resets it to 0."""
+        """If positive, a lower bound of the room below the limit. Pushes, puts and ongoing work
+        spend it without measuring the state. Any other change that may grow the state resets it."""
         self.was_full = False
         """True if the last push for which the state was measured was refused."""
         self._sessions = sessions
         self._queue = queue
         self._requests = requests
         self._tunnels = tunnels
+        self._kv = kv
 
     @property
     def limit_bytes(self) -> int | None:
@@ -149,6 +161,7 @@ class Budget:
             + self._sessions.footprint_bytes
             + self._requests.footprint_bytes
             + self._tunnels.footprint_bytes
+            + self._kv.footprint_bytes
         )
 
     def usage(self) -> Usage:
@@ -160,6 +173,8 @@ class Budget:
             len(self._sessions.ids) / limits.MAX_SESSIONS,
             self._requests.size_bytes / limits.MAX_REQUESTS_BYTES,
             len(self._requests.table) / limits.MAX_REQUESTS,
+            self._kv.footprint_bytes / limits.MAX_KV_BYTES,
+            len(self._kv.table.records) / limits.MAX_KV_KEYS,
         )
         return Usage(
             limit_bytes=self.limit_bytes,
@@ -169,6 +184,7 @@ class Budget:
             sessions_bytes=self._sessions.footprint_bytes,
             request_ids_bytes=self._requests.footprint_bytes,
             tunnels_bytes=self._tunnels.footprint_bytes,
+            kv_bytes=self._kv.footprint_bytes,
         )
 
     # The limit.
@@ -207,6 +223,8 @@ class Budget:
             return self._requests.refusal() if has_id else None
         if type(command) is PushTasks:
             most_bytes = _most_bytes(command.tasks)
+        elif type(command) is PutValue:
+            most_bytes = footprint.REQUEST_BYTES + footprint.of_key_value(command)
         elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
             most_bytes = 0
         elif type(command) in _ONGOING_WORK:
@@ -286,7 +304,8 @@ class Budget:
         fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
         if type(command) is PushTasks:
             self.was_full = not fits
-        if is_ongoing or type(command) is PushTasks:  # Other commands may add more than estimated.
+        # Other commands may add more than estimated.
+        if is_ongoing or type(command) in (PushTasks, PutValue):
             self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
         if fits:
             return None
@@ -296,13 +315,13 @@ class Budget:
         elif is_ongoing:
             more = ", and the reserve for claims, results and errors is used up"
         usage = self.usage()
+        step = _DELETE_KEYS if usage.kv_bytes > usage.tasks_bytes else _REMOVE_TASKS
         return Refusal(
             "overloaded",
             f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
             f"({usage.parts}) with a state_limit of {format_size(limit.limit_bytes)}{more}. "
             "Finished tasks count until task_retention ends, and request ids for an hour. "
-            "To make room, find the large queues with nefia queue stats and run nefia queue "
-            "remove --queue NAME --state done, or raise state_limit.",
+            f"To make room, {step}, or raise state_limit.",
         )
 
     def _growth_bytes(self, command: Command, has_id: bool, now: int) -> int:
@@ -322,6 +341,10 @@ class Budget:
             if growth_bytes and type(command) is commands.PushPeriod:
                 growth_bytes += footprint.PERIOD_BYTES * len(tasks)
             return id_bytes + growth_bytes
+        if type(command) is PutValue:
+            if self._kv.refusal(command):  # A deposed writer must learn that, even in a full state.
+                return 0
+            return (footprint.REQUEST_BYTES if has_id else 0) + self._kv.growth_bytes(command)
         if type(command) is commands.OpenSession:
             return id_bytes + copies * footprint.of_session(command)
         if type(command) is commands.UpdateSession:

@@ -27,6 +27,7 @@ from nefia.state.commands import (
     RestoreTunnelPeersV4,
 )
 from nefia.state.consistency import Consistency, check_unique, checked
+from nefia.state.kv import KvStore
 from nefia.state.levels import packer, trimmed
 from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
 from nefia.state.queue.tasks import Queue
@@ -35,6 +36,7 @@ from nefia.state.records import (
     RECORD_OVERHEAD_BYTES,
     Counters,
     DisabledKey,
+    KeyValue,
     PeerProfile,
     Period,
     Record,
@@ -97,7 +99,7 @@ def steps(
     level: int = 2,
     rights: Sequence[Rights] = (),
 ) -> Iterator[Step]:
-    """Yield the steps that restore the sessions, tasks and peers of a snapshot taken in `term`.
+    """Yield the steps that restore the sessions, tasks, keys and peers of a snapshot of `term`.
 
     Its history is left out, because it belongs to another time or cluster. So are its request ids,
     whose changes may not have happened here. `level` is the cluster's feature level, and `rights`
@@ -117,7 +119,8 @@ def steps(
     )
     number = 0
     saved: list[TunnelRecord] = []
-    for sessions, tasks, periods in _parts(source, saved):
+    pairs: list[KeyValue] = []
+    for sessions, tasks, periods in _parts(source, saved, pairs):
         packed = packer(Session)(tuple(sessions)), packer(Task)(tuple(tasks))
         yield RestorePart(restore_id, number, *packed, tuple(periods))
         number += 1
@@ -147,8 +150,9 @@ def steps(
         access = tuple([each for each in part if isinstance(each, TunnelAccess)])
         yield RestoreTunnelPeersV4(restore_id, number, (), (), profiles, defaults, access)
         number += 1
+    others: list[Record] = [*merged, *pairs]
     for kind in filter(RestoreRecords.carries, KINDS.values()):
-        for part in filter(None, _by_size(each for each in merged if type(each) is kind)):
+        for part in filter(None, _by_size(each for each in others if type(each) is kind)):
             yield RestoreRecords(restore_id, number, kind.stored.kind, _pack(trimmed(tuple(part))))
             number += 1
     yield EndRestore(restore_id, number, max(term, counters.last_token))
@@ -174,9 +178,9 @@ def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
 
 
 def _parts(
-    records: Iterable[tuple[str, Record]], of_tunnels: list[TunnelRecord]
+    records: Iterable[tuple[str, Record]], of_tunnels: list[TunnelRecord], pairs: list[KeyValue]
 ) -> Iterator[tuple[list[Session], list[Task], list[Period]]]:
-    """Yield the sessions, tasks and periods of each part. Tunnel records go to `of_tunnels`."""
+    """Yield the sessions, tasks and periods of each part. Other records go to the two lists."""
     sessions: list[Session] = []
     tasks: list[Task] = []
     periods: list[Period] = []
@@ -194,6 +198,8 @@ def _parts(
                 size_bytes += len(record.schedule)
             case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
+            case KeyValue():
+                pairs.append(record)
             case _:
                 continue
         if size_bytes >= PART_BYTES or len(tasks) + len(periods) >= MAX_PART_TASKS:
@@ -224,6 +230,7 @@ class PendingRestore:
         )
         self.sessions = Sessions(())
         self.queue = Queue((), counters)
+        self.kv = KvStore((), self.queue)
         self.peers: dict[tuple[str, str], TunnelPeer] = {}
         self.disabled: set[DisabledKey] = set()
         self._profiles: list[PeerProfile] = []
@@ -286,12 +293,24 @@ class PendingRestore:
 
     def _add_others(self, part: RestoreRecords) -> None:
         part.check()
-        self._size_bytes += len(part.encoded)
+        if part.kind != KeyValue.stored.kind:  # The store has bounds of its own.
+            self._size_bytes += len(part.encoded)
         for record in part.records():
-            check_unique(record, self._keys[part.kind])
-            self._others.append(record)
+            if isinstance(record, KeyValue):
+                self._add_key_value(record)
+            else:
+                check_unique(record, self._keys[part.kind])
+                self._others.append(record)
         if len(self._keys[part.kind]) > MAX_ALL_KEYS or self._size_bytes > MAX_RESTORED_BYTES:
             raise InvalidArgument("The tunnels have more records than those of any state.")
+
+    def _add_key_value(self, pair: KeyValue) -> None:
+        self._consistency.check_key_value(pair)
+        if pair.key in self.kv.table.records:
+            raise InvalidArgument(f'The key "{pair.key}" is there twice.')
+        if not self.kv.has_room_for(pair):
+            raise InvalidArgument("The key-value store is larger than that of any state.")
+        self.kv.store(pair)
 
     def tunnel_records(self) -> list[TunnelRecord]:
         settings: list[TunnelRecord] = [*self._profiles, *self._defaults, *self._access]

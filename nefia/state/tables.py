@@ -6,7 +6,7 @@ records. The digest detects nodes that diverged by mistake. It does not resist a
 crafts records to match it.
 
 `Table` takes any key. `NumberedTable` is compact, fast and ordered, for the numerous records whose
-keys are numbers.
+keys are numbers. `SortedTable` is ordered by text, and its changes cost the same at any size.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 import attrs
 import msgspec
 from msgspec import Struct
+from sortedcontainers import SortedList
 
 from nefia.base.errors import InvalidArgument
 from nefia.state.levels import packer
@@ -116,7 +117,7 @@ def hash_sum(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
 
 
 class DigestedTable(Generic[K, R]):
-    """The base of both tables: it maintains the sum of the records' hashes."""
+    """The base of all tables: it maintains the sum of the records' hashes."""
 
     def __init__(self) -> None:
         self.observe: Callable[[R | None, R | None], object] | None = None
@@ -184,6 +185,43 @@ class KeyedTable(Table[Any, T]):
 
     def store(self, record: T) -> None:
         self.put(record.stored.key_of(record), record)
+
+
+class SortedTable(DigestedTable[str, R]):
+    """A table in a plain dict, with its keys in order.
+
+    A change of a `Table` copies a part of it, which grows with the table. Here a change copies
+    nothing, and a snapshot copies the references instead.
+    """
+
+    def __init__(self, records: Iterable[tuple[str, R]] = ()) -> None:
+        super().__init__()
+        self.records = dict(records)
+        self.keys: SortedList[str] = SortedList(self.records)
+        self._sum = hash_sum(self.records.values())
+
+    def get_many(self, keys: Iterable[str]) -> Iterable[R | None]:
+        return map(self.records.get, keys)
+
+    def put(self, key: str, record: R) -> None:
+        before = self.records.get(key)
+        self._unhashed.setdefault(key, before)
+        self.records[key] = record
+        if before is None:
+            self.keys.add(key)
+        if len(self._unhashed) > MAX_UNHASHED_RECORDS:
+            self.digest()
+
+    def remove(self, key: str) -> None:
+        """Remove the record of `key`, which must exist."""
+        self._unhashed.setdefault(key, self.records.pop(key))
+        self.keys.remove(key)
+        if len(self._unhashed) > MAX_UNHASHED_RECORDS:
+            self.digest()
+
+    def snapshot(self) -> Iterator[R]:
+        """Return the current records in order. Later changes do not affect the iterator."""
+        return map(self.records.copy().__getitem__, list(self.keys))
 
 
 BLOCK_SHIFT = 8

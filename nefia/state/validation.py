@@ -43,6 +43,7 @@ from nefia.state.limits import (
     MAX_TASK_ID_DIGITS,
     MAX_TIME_MS,
     MAX_UTC_MS,
+    MAX_VALUE_BYTES,
     MIN_SESSION_ID_DIGITS,
     MIN_STATE_LIMIT_BYTES,
     SECOND_MS,
@@ -203,6 +204,14 @@ def remembered_value(service: str, key: str, value: str) -> None:
     not_empty("service", service)
     text_bytes("key", key, MAX_KEY_BYTES)
     text_bytes("value", value, MAX_MEMORY_BYTES)
+
+
+def kv_key(key: str) -> None:
+    not_empty("key", key, MAX_KEY_BYTES)
+
+
+def kv_value(value: str) -> None:
+    text_bytes("value", value, MAX_VALUE_BYTES)
 
 
 class EventFields(Protocol):

@@ -126,3 +126,27 @@ async def test_a_task_of_an_unknown_queue_is_not_served():
 async def test_claims_and_pushes_are_granted_by_queue(action, params, passes):
     result = await through_gate(parsed(action, **params))
     assert result == "passed" if passes else isinstance(result, Permission)
+
+
+@pytest.mark.parametrize(
+    ("action", "params"),
+    [
+        ("kv_get", lambda text: {"key": text}),
+        ("kv_put", lambda text: {"key": text, "value": "1"}),
+        ("kv_delete", lambda text: {"key": text}),
+        ("kv_list", lambda text: {"prefix": text}),
+    ],
+)
+async def test_keys_are_granted_by_prefix(action, params):
+    prefixes = ("importer/", "shared")
+    for text in ("importer/", "importer/cursor", "shared-2"):
+        request = parsed(action, **params(text))
+        assert await through_gate(request, prefixes=prefixes) == "passed"
+        assert isinstance(await through_gate(request), Permission), "none is granted by default"
+    for text in ("importer", "importers/cursor", "payroll/importer/", "s"):
+        result = await through_gate(parsed(action, **params(text)), prefixes=prefixes)
+        assert isinstance(result, Permission), text
+
+
+async def test_a_list_of_all_keys_is_never_granted():
+    assert isinstance(await through_gate(parsed("kv_list"), prefixes=("importer/",)), Permission)

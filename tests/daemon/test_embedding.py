@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import contextvars
 import json
 import math
 import shutil
@@ -415,3 +416,39 @@ def test_names_are_there_and_typed() -> None:
 def test_they_cost_nothing_until_they_are_asked_for() -> None:
     program = "import nefia, sys; assert 'trio' not in sys.modules; nefia.open_node; import trio"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
+
+
+def test_the_writes_of_serve_are_fenced_by_its_term(workdir: Path) -> None:
+    config = config_of(workdir)
+    served = trio.Event()
+    stragglers = []
+
+    async def serve(node: nefia.EmbeddedNode[Words], tenure: nefia.Tenure) -> None:
+        runs = await node.kv.get("runs", default="0")
+        await node.kv.put(runs.key, str(int(runs.value) + 1), if_version=runs.version)
+        stragglers.append(contextvars.copy_context())
+        served.set()
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await node.kv.put("stopped", "as planned")
+
+    async def write_late(node: nefia.EmbeddedNode[Words]) -> None:
+        with pytest.raises(nefia.LeaseLost):
+            await node.kv.put("runs", "stale")
+        await node.kv.delete("stopped", fenced=False)
+
+    async def main() -> None:
+        async with nefia.open_node(config, machine=Words, serve=serve):
+            await served.wait()
+        async with nefia.open_node(config, machine=Words) as node:
+            listed = [(each.key, each.value) async for each in node.kv.list()]
+            assert listed == [("runs", "1"), ("stopped", "as planned")]
+            async with trio.open_nursery() as nursery:
+                stragglers[0].run(nursery.start_soon, write_late, node)
+            assert [each.value async for each in node.kv.list(local=True)] == ["1"]
+        with pytest.raises(ShuttingDown):
+            await node.kv.get("runs")
+
+    run(main)

@@ -6,7 +6,6 @@ import grp
 import json
 import os
 import stat
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,25 +15,12 @@ import nefia
 from nefia.base.errors import InvalidConfiguration, NotFound, Permission
 from nefia.cli.framework import Setup
 from nefia.config import load
+from tests.daemon.clients import call, grant
 from tests.daemon.commands import alone
-from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import error_of, tls_cluster
 
 simulated = pytest.mark.simulated
 GROUP = grp.getgrgid(os.getegid()).gr_name
-
-
-def grant(member, **section):
-    """Write the member's `worker_socket`, and return a client of that socket."""
-    member.configure()
-    path = Path(member.setup.config)
-    section = {"directory": "workers"} | section
-    path.write_text(json.dumps(json.loads(path.read_text()) | {"worker_socket": section}))
-    return nefia.Client(member.directory / "workers" / "workers.sock")
-
-
-def call(function, *arguments, **options):
-    return run_blocking(partial(function, *arguments, **options))
 
 
 def mode_of(path):

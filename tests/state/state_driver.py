@@ -43,6 +43,7 @@ class Driver:
     machine: Machine = field(factory=Machine)
     now_ms: int = 1_000_000
     host: Host | None = None
+    term: int = 1
 
     @classmethod
     def of(cls, host: Host) -> Driver:
@@ -50,7 +51,9 @@ class Driver:
 
     def do(self, command: Command, request_id: str = "") -> Outcome:
         index = self.machine.applied_index + 1
-        return self.machine.apply(index, [Change(self.now_ms, request_id, command)])[0]
+        return self.machine.apply(
+            index, [Change(self.now_ms, request_id, command)], term=self.term
+        )[0]
 
     def refused(self, command: Command, request_id: str = "") -> str:
         outcome = self.do(command, request_id)

@@ -179,6 +179,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RecordLifetime(wire_records.LIFETIME),
     c.SetAccess("wg0", wire_records.POLICY, wire_records.POLICY.digest, "2e", "1f"),
     c.SetTunnelDns("wg0", wire_records.DNS),
+    c.PutValue("a/b", "1042", 7, 3),
+    c.DeleteValue("a/b", 7, 3),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -79,6 +79,8 @@ SHAPES = {
     "sessions": lambda n: session(n, host=f"h{n}"),
     "labels": lambda n: session(n, labels={f"l{i}": f"{n}" for i in range(20)}),
     "paths": lambda n: session(n, cwd=long(n, 4096)),
+    "keys": lambda n: [c.PutValue(f"key-{n}", "1")],
+    "values": lambda n: [c.PutValue(long(n, 256), long(n, 4000))],
     "peers": peer,
     "profiles": lambda n: peer_with_profile(n, 0),
     "routes": lambda n: peer_with_profile(n, 100),

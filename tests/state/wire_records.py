@@ -22,6 +22,9 @@ from nefia.state.records import (
     Identity,
     Inclusion,
     IssuedFile,
+    KeyValue,
+    KvOutcome,
+    KvRefusal,
     LoggedConnection,
     LogRetention,
     Memory,
@@ -128,6 +131,8 @@ OUTCOMES: tuple[Outcome, ...] = (
     ApplicationOutcome(b"\x00\xff"),
     TunnelOutcome(PEER, True),
     Denial("used"),
+    KvOutcome(7),
+    KvRefusal("not_found", 'There is no key "a/b".'),
 )
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
@@ -167,5 +172,6 @@ RECORDS: tuple[Record, ...] = (
     TunnelAccess.of("wg1", POLICY),
     UnusedNames("wg2", POLICY.names),
     DNS,
+    KeyValue("a/b", "1042", 7),
     IssuedFile("wg1", "A" * 43 + "=", b"1234", "", ("10.77.0.1",)),
 )

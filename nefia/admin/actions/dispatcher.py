@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeAlias
 from weakref import WeakKeyDictionary
 
-from nefia.admin.actions import backups, cluster, queue, service, session
+from nefia.admin.actions import backups, cluster, kv, queue, service, session
 from nefia.admin.actions.action import Action, actions_of
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
@@ -70,6 +70,7 @@ class Dispatcher:
             self._cluster,
             self._queue,
             self.sessions,
+            kv.KvActions(context),
             service.ServiceActions(context),
             backups.BackupActions(context),
         ]
@@ -192,7 +193,7 @@ class Dispatcher:
             request = requests[position]
             if isinstance(outcome, NefiaError):
                 answers.append((request, outcome))
-            elif type(outcome) is Refusal:
+            elif isinstance(outcome, Refusal):
                 answers.append((request, outcome.to_error()))
             else:
                 view = COMMANDS[request.action].view

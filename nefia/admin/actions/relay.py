@@ -30,6 +30,7 @@ from nefia.admin.protocol import (
     encode_answers,
 )
 from nefia.admin.server import is_one_command
+from nefia.api.kv import KvDelete, KvPut
 from nefia.api.queue import QueueClaim, QueuePush
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, Permission
@@ -42,7 +43,9 @@ from nefia.node.replication.forwarding import (
 )
 
 LARGE_LINES = MAX_BATCH_LINES * MAX_LINE_BYTES // MAX_BATCH_ANSWER_BYTES
-"""Any change but a push counts as this many lines of a batch, because its answer can be large."""
+"""A change whose answer can be large counts as this many lines of a batch."""
+_SMALL_ANSWERS = (QueuePush.action, KvPut.action, KvDelete.action)
+"""The changes whose answer is no larger than their request, but for a few fields."""
 
 
 def new_request_id(request: AdminRequest) -> dict[str, str]:
@@ -82,7 +85,7 @@ def forward_all(
         batch.append(request)
         lines.append(line)
         request_ids.append(added.get("request_id", request.request_id))
-        weight += 1 if request.action == QueuePush.action else LARGE_LINES
+        weight += 1 if request.action in _SMALL_ANSWERS else LARGE_LINES
         if weight >= MAX_BATCH_LINES or number == len(requests):
             answer = partial(_answer, batch, reply, queue.requeue)
             forwarder.forward_changes(Forwarded(user, lines), request_ids, client, answer)

@@ -13,7 +13,7 @@ from pathlib import Path
 from attrs import field, frozen
 
 from nefia.api.remarks import Notice, StatusWarning, declared
-from nefia.base.text import InvalidValue
+from nefia.base.text import InvalidValue, is_printable
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     BOOLEAN,
@@ -45,6 +45,7 @@ MAX_SERVICES = 128
 MAX_PEERS = 100
 MAX_HOST_NAMES = 100
 MAX_GRANTED_QUEUES = 100
+MAX_GRANTED_PREFIXES = 100
 SHORTEST = "10ms"
 """With shorter timeouts, an ordinary machine's scheduling delays would cause elections."""
 LONGEST_ELECTION = "1m"
@@ -273,9 +274,18 @@ class HttpConfig:
 _QUEUES = Texts(Kind("queue name", queue_name), MAX_GRANTED_QUEUES)
 
 
+def _key_prefix(raw: Scalar) -> str:
+    if not isinstance(raw, str) or not raw or not is_printable(raw) or raw.endswith("*"):
+        raise InvalidValue(
+            f"{shown(raw)} cannot be a prefix of keys; write their beginning, such as importer/, "
+            "without a wildcard"
+        )
+    return raw
+
+
 @frozen(kw_only=True)
 class WorkerSocketConfig:
-    """The `worker_socket:` section. The socket exists only while it grants a queue."""
+    """The `worker_socket:` section. The socket exists only while it grants a queue or keys."""
 
     claim: tuple[str, ...] = field(
         default=(),
@@ -289,6 +299,14 @@ class WorkerSocketConfig:
             _QUEUES, "", "The queues to which a client may push, and whose tasks it may read."
         ),
     )
+    kv: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            Texts(Kind("key prefix", _key_prefix), MAX_GRANTED_PREFIXES),
+            "",
+            "A client may read, write and list the keys that begin with one of these texts.",
+        ),
+    )
     group: str | None = setting(
         optional(TEXT, absent=None),
         "",
@@ -300,6 +318,10 @@ class WorkerSocketConfig:
         "The directory of `workers.sock`. The daemon creates it and never removes it, so a "
         "container can mount it.",
     )
+
+    @property
+    def grants_anything(self) -> bool:
+        return bool(self.claim or self.push or self.kv)
 
 
 def _warning_code(raw: Scalar) -> str:

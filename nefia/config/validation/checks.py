@@ -61,7 +61,7 @@ def check_socket_groups(config: Config) -> Iterator[Finding]:
 
 def check_worker_directory(config: Config) -> Iterator[Finding]:
     socket = config.worker_socket
-    if not (socket.claim or socket.push):
+    if not socket.grants_anything:
         return
     if config.state_dir.resolve().is_relative_to(socket.directory.resolve()):
         yield Finding(

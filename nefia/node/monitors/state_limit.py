@@ -207,7 +207,7 @@ class StateLimiter:
         limit = usage.limit_bytes
         is_at_limit = limit and usage.used_bytes >= WARNING_RATIO * limit
         full = StateNearlyFull(usage.ratio, limit if is_at_limit else None, usage.parts)
-        others = usage.sessions_bytes, usage.request_ids_bytes, usage.tunnels_bytes
+        others = usage.sessions_bytes, usage.request_ids_bytes, usage.tunnels_bytes, usage.kv_bytes
         largest = self._replica.applier.machine.largest_queue()
         if largest is not None and usage.tasks_bytes >= max(others):
             full.queue = largest[0]

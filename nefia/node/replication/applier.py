@@ -140,7 +140,8 @@ class Applier:
         if isinstance(entry.payload, bytes):
             # The leader does not decode what it has encoded itself.
             changes = own.changes if own else self.decoder.changes(entry.index, entry.payload)
-            outcomes = machine.apply(entry.index, changes, self._failing.get(entry.index))
+            failing = self._failing.get(entry.index)
+            outcomes = machine.apply(entry.index, changes, failing, term=entry.term)
         elif entry.payload is None:
             machine.skip(entry.index)
         else:

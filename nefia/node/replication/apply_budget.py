@@ -61,6 +61,8 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.RestorePart: lambda part, _: (
         1 + len(part.periods) + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
     ),
+    commands.PutValue: lambda _, task_effort: 1,
+    commands.DeleteValue: lambda _, task_effort: 1,
     commands.TouchSession: lambda _, task_effort: SESSION_EFFORT,
     commands.UpdateSession: lambda _, task_effort: SESSION_EFFORT,
     commands.CloseSession: lambda _, task_effort: SESSION_EFFORT,

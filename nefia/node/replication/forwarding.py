@@ -35,6 +35,7 @@ OLD_LEADER_GRACE_SECONDS = 0.5
 """How long to wait for the old leader's answer after a new leader is known. The old leader of a
 transfer has yet to report its result."""
 _UNREADABLE = "the leader's answer is malformed"
+_FINISH_UPGRADE = "finish the upgrade; see docs/operate/upgrading.md"
 
 RELAY_SECONDS = 1.0
 """What forwarding may add to the time that the leader has for a change."""
@@ -263,9 +264,7 @@ def _decode_with_upgrade_hint(
     try:
         return result_of(line, request_id)
     except NefiaError as error:
-        raise needing_upgrade(
-            error, who, "finish the upgrade; see docs/operate/upgrading.md"
-        ) from None
+        raise needing_upgrade(error, who, _FINISH_UPGRADE) from None
 
 
 def _deposed(leader_id: str) -> OutcomeUnknown:
@@ -278,7 +277,7 @@ def _for_client(error: NefiaError, leader_id: str, request_id: str | None) -> Ne
         return OutcomeUnknown(error.message, hint=error.hint, request_id=request_id or None)
     if isinstance(error, PeerUnreachable | UnknownCall):
         return NoLeader(f"the leader {leader_id} does not answer: {error.message}")
-    return error
+    return needing_upgrade(error, f"the leader {leader_id}", _FINISH_UPGRADE)
 
 
 class _Success(msgspec.Struct, gc=False):

@@ -235,10 +235,7 @@ class Replica:
     def _require_possible(self, command: Command, request_id: str) -> None:
         self.require_leader()
         if command.needed_level > max(1, self.feature_level):
-            raise NewerFormat(
-                f"a member runs a version of nefia that does not know {command.action}",
-                hint="upgrade all members first; nefia cluster members -o json has their levels",
-            )
+            raise unknown_to_a_member(command.action)
         if self.applier.machine.budget.was_full or type(command) is PushBeaconEvent:
             self._require_room(command, request_id)
 
@@ -655,6 +652,14 @@ class Replica:
                 self._store.record_loss(notice.loss)
             case _:
                 assert_never(notice)
+
+
+def unknown_to_a_member(action: str) -> NewerFormat:
+    """Return the error for an action whose feature level is not in force yet."""
+    return NewerFormat(
+        f"a member runs a version of nefia that does not know {action}",
+        hint="upgrade all members first; nefia cluster members -o json has their levels",
+    )
 
 
 def _validate_for_older(command: Command, request_id: str = "") -> None:

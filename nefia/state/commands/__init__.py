@@ -24,6 +24,7 @@ from nefia.state.commands.command import validate as validate
 from nefia.state.commands.connection_log import *  # noqa: F403
 from nefia.state.commands.dns import *  # noqa: F403
 from nefia.state.commands.grants import *  # noqa: F403
+from nefia.state.commands.kv import *  # noqa: F403
 from nefia.state.commands.passkeys import *  # noqa: F403
 from nefia.state.commands.people import *  # noqa: F403
 from nefia.state.commands.secrets import *  # noqa: F403

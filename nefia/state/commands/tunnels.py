@@ -24,6 +24,7 @@ from nefia.state.records import (
     ClientSettings,
     DisabledKey,
     IssuedFile,
+    KeyValue,
     PeerProfile,
     PeerSighting,
     Record,
@@ -302,7 +303,7 @@ class RestoreRecords(Command, frozen=True, tag=75):
     def carries(cls, kind: type[Record]) -> bool:
         return kind.stored.level >= cls.level and kind.stored.restore.takes_saved
 
-    def records(self) -> list[TunnelRecord]:
+    def records(self) -> list[TunnelRecord | KeyValue]:
         """Decode the records. Raises InvalidArgument."""
         kind: Any = KINDS.get(self.kind)
         try:

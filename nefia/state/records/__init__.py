@@ -16,6 +16,7 @@ from nefia.state.records.connection_log import *  # noqa: F403
 from nefia.state.records.dns import *  # noqa: F403
 from nefia.state.records.grants import *  # noqa: F403
 from nefia.state.records.issued_files import *  # noqa: F403
+from nefia.state.records.kv import *  # noqa: F403
 from nefia.state.records.outcomes import *  # noqa: F403
 from nefia.state.records.passkeys import *  # noqa: F403
 from nefia.state.records.people import *  # noqa: F403

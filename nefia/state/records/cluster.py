@@ -28,7 +28,7 @@ class Counters(Record):
     last_task: int
     """The newest task number; 0 at first."""
     last_token: int
-    """The newest fencing token; 0 at first."""
+    """The newest fencing token of a task, or version of a key; 0 at first."""
     ready_before_ms: int
     """A pending task is ready if (`run_at_ms`, `number`) is less than (`ready_before_ms`,
     `ready_before_task`). That pair never decreases."""

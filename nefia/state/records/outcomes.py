@@ -5,11 +5,12 @@ Each outcome is encoded with its tag first, and a tag is never reused.
 
 from __future__ import annotations
 
-from typing import TypeAlias, TypeVar
+from typing import ClassVar, TypeAlias, TypeVar
 
 from nefia.api.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
 from nefia.state import limits, validation
+from nefia.state.records.kv import KeyValue
 from nefia.state.records.record import (
     RECORD_OVERHEAD_BYTES,
     Record,
@@ -64,6 +65,8 @@ HINTS = {
 class Refusal(Value, frozen=True, tag=4):
     """The outcome of a change that was refused and had no effect."""
 
+    hints: ClassVar[dict[str, str]] = HINTS
+
     code: str
     """An error code of `nefia.base.errors`."""
     message: str
@@ -71,7 +74,25 @@ class Refusal(Value, frozen=True, tag=4):
     be the same in all versions. Refusals with the code `overloaded` are never remembered."""
 
     def to_error(self) -> NefiaError:
-        return BY_CODE[self.code](self.message, changed=False, hint=HINTS.get(self.code, ""))
+        hint = self.hints.get(self.code, "")
+        return BY_CODE[self.code](self.message, changed=False, hint=hint)
+
+
+class KvRefusal(Refusal, frozen=True, tag=21):
+    """A refusal by the key-value store, whose codes call for other steps than the queue's."""
+
+    hints: ClassVar[dict[str, str]] = {
+        "lease_lost": "Stop this work, which another run of the service has taken over. Repeating "
+        "the write cannot help.",
+        "conflict": "Read the key again, since somebody else has changed it.",
+        "overloaded": "Delete keys that are no longer needed; nefia kv list shows them.",
+    }
+
+
+class KvOutcome(Value, frozen=True, tag=20):
+    """The version that a put has stored, or that a delete has removed."""
+
+    version: int
 
 
 def unless_refused(result: _T | Refusal) -> _T:
@@ -109,6 +130,8 @@ Outcome: TypeAlias = (
     | ApplicationOutcome
     | TunnelOutcome
     | Denial
+    | KvOutcome
+    | KvRefusal
 )
 
 
@@ -150,6 +173,8 @@ class Request(Value, Record, frozen=True):
     def level_of_values(self) -> int:
         if isinstance(self.outcome, TunnelOutcome):
             return self.outcome.peer.level_of_values()
+        if isinstance(self.outcome, KvOutcome | KvRefusal):
+            return KeyValue.stored.level
         return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
 
     @property

@@ -1,0 +1,150 @@
+"""`nefia.Client().kv`, and what all clients of the key-value store take from a service's variables.
+
+`nefia kv` imports this module, so it imports nothing heavy.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from nefia.admin import SOCKET_VARIABLE
+from nefia.api import kv as api
+from nefia.api.action import Consistency, Request
+from nefia.api.kv import KeyValue as KeyValue
+from nefia.base.errors import InvalidArgument, NotFound, Permission
+from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, TERM
+
+R = TypeVar("R")
+
+REQUEST_ID_BYTES = 16
+MAX_TERM_DIGITS = 19
+
+
+class Ask(Protocol):
+    """Returns the result of a request, which it repeats through failovers."""
+
+    def __call__(
+        self, request: Request[R], request_id: str | None, consistency: Consistency | None
+    ) -> R: ...
+
+
+class KvClient:
+    """The key-value store. See docs/guides/kv.md.
+
+    A write carries `term`, or else `$NEFIA_TERM`, and raises LeaseLost once that term is over.
+    `fenced=False` drops the variable's term. With `if_version`, a write raises Conflict unless the
+    key has that version, where 0 means that it is absent. A read with `local` asks no leader, and
+    may be stale.
+    """
+
+    def __init__(self, ask: Ask) -> None:
+        self._ask = ask
+
+    def get(self, key: str, *, default: str | None = None, local: bool = False) -> KeyValue:
+        """Return a key with its value and version.
+
+        If it is missing, this raises NotFound, or returns `default` with the version 0.
+        """
+        try:
+            found = self._ask(api.KvGet(key), None, consistency_of(local))
+        except NotFound:
+            if default is None:
+                raise
+            return KeyValue(key, default, 0)
+        return KeyValue(key, found.value, found.version)
+
+    def put(
+        self,
+        key: str,
+        value: str,
+        *,
+        if_version: int | None = None,
+        term: int | None = None,
+        fenced: bool = True,
+        request_id: str | None = None,
+    ) -> KeyValue:
+        """Store `value`, and return it with its new version."""
+        put = api.KvPut(key, value, if_version, term_of_write(term, fenced, os.environ))
+        return KeyValue(key, value, self._ask(put, request_id or new_id(), None).version)
+
+    def delete(
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        missing_ok: bool = False,
+        term: int | None = None,
+        fenced: bool = True,
+        request_id: str | None = None,
+    ) -> None:
+        """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
+        delete = api.KvDelete(key, if_version, term_of_write(term, fenced, os.environ))
+        try:
+            self._ask(delete, request_id or new_id(), None)
+        except NotFound:
+            if not missing_ok:
+                raise
+
+    def list(self, prefix: str = "", *, local: bool = False) -> Iterator[KeyValue]:
+        """Yield the keys that begin with `prefix`, in order. They are fetched page by page."""
+        cursor: str | None = ""
+        while cursor is not None:
+            page = self._ask(api.KvList(prefix, cursor=cursor), None, consistency_of(local))
+            yield from page.entries
+            cursor = page.cursor
+
+
+def new_id() -> str:
+    return os.urandom(REQUEST_ID_BYTES).hex()
+
+
+def consistency_of(local: bool) -> Consistency | None:
+    return "local" if local else None
+
+
+def term_of_write(term: int | None, fenced: bool, environ: Mapping[str, str]) -> int | None:
+    """Return the term that a write carries, or None if it is unfenced. Raises InvalidArgument."""
+    if not fenced:
+        if term is not None:
+            raise InvalidArgument("a write cannot both have a term and be unfenced")
+        return None
+    text = environ.get(TERM)
+    if term is not None or not text:
+        return term
+    if not (text.isascii() and text.isdigit() and len(text) <= MAX_TERM_DIGITS):
+        raise InvalidArgument(
+            f"${TERM} is not a term, so the write cannot be fenced",
+            hint="pass the variable on as nefia has set it",
+        )
+    return int(text)
+
+
+def socket_of_service(environ: Mapping[str, str]) -> Path | None:
+    """Return the socket on which a service reaches the daemon that has started it.
+
+    Return None outside a service, or if its variables name a daemon. Raises Permission.
+    """
+    admin = environ.get(OWN_SOCKET)
+    if not admin or any(map(environ.get, (SOCKET_VARIABLE, STATE_DIR, "NEFIA_CONFIG"))):
+        return None
+    if not _is_denied(admin):
+        return Path(admin)
+    if workers := environ.get(OWN_WORKER_SOCKET):
+        return Path(workers)
+    raise Permission(
+        f"this service's user may not use the admin socket {admin}, and the workers' socket "
+        "granted no keys when the service started",
+        hint="set worker_socket.kv and worker_socket.group in nefia.yaml, reload the daemon, and "
+        "restart the service",
+    )
+
+
+def _is_denied(socket: str) -> bool:
+    try:
+        os.stat(socket)
+    except OSError as error:  # A missing socket is that of a daemon which is restarting.
+        return isinstance(error, PermissionError)
+    return not os.access(socket, os.W_OK, effective_ids=True)

@@ -1,0 +1,85 @@
+"""The actions on the key-value store.
+
+A service keeps its progress there for the next leader. A write with a `term` is *fenced*: once that
+term is over, it is refused with `lease_lost`.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+from nefia.api.action import Change, Read, ReadResult
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, NextCursor, PageLimit
+
+Key: TypeAlias = Annotated[Name, Meta(description="The key: printable text of up to 256 bytes.")]
+Counted: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+
+class KeyValue(Struct, frozen=True):
+    """A key with its value."""
+
+    key: str
+    value: str
+    version: int
+    """It grows with each put, though not by one, and never repeats."""
+
+
+class OneKeyValue(ReadResult):
+    key: str
+    value: str
+    version: int
+    """It grows with each put, though not by one, and never repeats."""
+
+
+class KeyValuePage(ReadResult):
+    entries: list[KeyValue]
+    cursor: NextCursor
+
+
+class KeyVersion(Struct):
+    key: str
+    version: int
+    """The new version after a put, and the last version after a delete."""
+
+
+class KvPut(Change[KeyVersion]):
+    """Store a value under a key."""
+
+    action = "kv_put"
+    key: Key
+    value: str
+    """Any text of up to 64 KiB."""
+    if_version: Counted | None = None
+    """Fail with `conflict` unless the key has this version. 0 means that it must be absent."""
+    term: Counted | None = None
+    """Fail with `lease_lost` unless this term still lasts. A service passes its `NEFIA_TERM`."""
+
+
+class KvDelete(Change[KeyVersion]):
+    """Delete a key. A missing key is `not_found`."""
+
+    action = "kv_delete"
+    key: Key
+    if_version: Counted | None = None
+    """Fail with `conflict` unless the key has this version."""
+    term: Counted | None = None
+    """Fail with `lease_lost` unless this term still lasts. A service passes its `NEFIA_TERM`."""
+
+
+class KvGet(Read[OneKeyValue]):
+    """Return the value and the version of a key. A missing key is `not_found`."""
+
+    action = "kv_get"
+    key: Key
+
+
+class KvList(Read[KeyValuePage]):
+    """List keys with their values, in the order of their code points."""
+
+    action = "kv_list"
+    prefix: str = ""
+    """Only the keys that begin with this text."""
+    limit: PageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
