@@ -40,6 +40,7 @@ MISTAKES = {
     28: "a push, a CA rotation or an invitation leaves the wrong files or members",
     29: "a peer reaches more than the access rules allow",
     30: "a worker loses work, or goes on without its lease",
+    31: "a stored value is overwritten by a writer that has no right to it",
 }
 
 

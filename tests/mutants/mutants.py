@@ -14,6 +14,7 @@ from tests.mutants.dns_mutants import DNS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.kept_mutants import KEPT_MUTANTS
+from tests.mutants.kv_mutants import KV_MUTANTS
 from tests.mutants.lapse_mutants import LAPSE_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.pause_mutants import PAUSE_MUTANTS
@@ -536,6 +537,7 @@ MUTANTS = (
     *STATE_MUTANTS,
     *HOSTILE_MUTANTS,
     *QUEUE_MUTANTS,
+    *KV_MUTANTS,
     *WORKER_MUTANTS,
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,

@@ -125,6 +125,7 @@ SIMULATIONS = (
     Stage(
         "seeds-jobs", [f"{SIMULATE} jobs --seconds 40 --seeds {{4|200|2000}} --hash-seeds {{1|4}}"]
     ),
+    Stage("seeds-kv", [f"{SIMULATE} kv --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|4}}"]),
     Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{1|20|300}}"]),
     Stage(
         "seeds-hostile",

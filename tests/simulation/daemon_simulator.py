@@ -54,6 +54,8 @@ S = TypeVar("S", bound=Hashable)
 class Simulation:
     """One seed. `report` is complete when `run` returns."""
 
+    client_class = Client
+
     def __init__(self, scenario: Scenario, report: Report, journal: Journal) -> None:
         self.scenario = scenario
         self.report = report
@@ -85,7 +87,7 @@ class Simulation:
     async def _phases(self, world: World) -> None:
         await self._form(world)
         shared: dict[str, list[str]] = {"tasks": [], "sessions": []}
-        clients = [Client(world, number) for number in range(self.scenario.clients)]
+        clients = [self.client_class(world, number) for number in range(self.scenario.clients)]
         workers = [Worker(world, number) for number in range(self.scenario.workers)]
         async with trio.open_nursery() as calling:
             for worker in workers:

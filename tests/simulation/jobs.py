@@ -9,7 +9,7 @@ from pathlib import Path
 from attrs import frozen
 
 from tests.hash_seeds import printed_under_hash_seeds
-from tests.simulation import core_simulator, daemon_simulator, hostile, provisioning
+from tests.simulation import core_simulator, daemon_simulator, hostile, kv, provisioning
 from tests.simulation.availability.schedule import Availability
 from tests.simulation.history import to_lines
 from tests.simulation.hostile_client import HostileSimulation
@@ -23,6 +23,7 @@ SIMULATORS: dict[str, Callable[..., Report]] = {
     "daemon": daemon_simulator.simulate,
     "availability": partial(daemon_simulator.simulate, of=Availability),
     "jobs": partial(daemon_simulator.simulate, of=LongJobs),
+    "kv": kv.simulate,
     "provisioning": provisioning.simulate,
     "hostile-clients": partial(daemon_simulator.simulate, of=HostileSimulation),
     "hostile-member": partial(daemon_simulator.simulate, of=LyingMember),

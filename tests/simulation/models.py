@@ -28,7 +28,7 @@ DEFAULT_LEASE = "30s"
 REFUSALS = ("not_found", "conflict", "lease_lost")
 """The errors that depend on the state. Any other error means that nothing was done."""
 
-READS = ("session_get", "queue_get")
+READS = ("session_get", "queue_get", "kv_get")
 NOT_MODELLED = ("queue_cancel", "queue_retry")
 SEVERAL = frozenset({"tasks", "limit"})
 NOT_CONTENT = ("request_id", "forward", "consistency", "wait")
@@ -64,7 +64,7 @@ def judged(history: Iterable[Operation], actions: Collection[str]) -> list[Opera
 
 
 @frozen
-class _Model(Generic[S]):
+class SequentialModel(Generic[S]):
     """A model that answers a repeated request like its first attempt. `knowing` sets `repeated`."""
 
     repeated: frozenset[str] = frozenset()
@@ -144,7 +144,7 @@ class SessionState(ModelState):
 
 
 @frozen
-class SessionModel(_Model[SessionState]):
+class SessionModel(SequentialModel[SessionState]):
     """Models `session_open`, `_get`, `_touch`, `_update` and `_close`, with full ids and no
     times.
     """
@@ -337,7 +337,7 @@ def _with_age(task: Task, operation: Operation) -> Iterator[Task]:
 
 
 @frozen
-class QueueModel(_Model[QueueState]):
+class QueueModel(SequentialModel[QueueState]):
     """Models `queue_push`, `_claim`, `_extend`, `_ack`, `_fail` and `_get` on single tasks.
 
     The effect of a pending operation need not be guessed if any answer in the history shows it:

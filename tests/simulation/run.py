@@ -6,6 +6,7 @@ seeds and seconds. `hostile` is the core with a member that lies, `hostile-membe
 one, and `hostile-clients` the daemon with clients that send arbitrary requests. `availability`
 checks that the daemon's services move when another node would do better, and only then.
 `jobs` lets services fail while planned stops wait for the workers' jobs.
+`kv` is the daemon with clients of the key-value store.
 `provisioning` is the daemon with mTLS, pushes, renewals, CA rotations and invitations.
 
 A seed with a violation prints the command that replays it. `--seed S --transcript` prints one line
