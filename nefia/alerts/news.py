@@ -13,14 +13,6 @@ from nefia.state.cluster.conditions import LocatedCondition, change_of
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
-_PLANNED = (
-    causes.Requested,
-    causes.DaemonStopping,
-    causes.IsDrained,
-    causes.HigherPriority,
-    causes.LacksRole,
-)
-"""The causes of the switchovers that an operator has asked for, or has configured."""
 PLANNED_PAUSE_MS = 60_000
 """A switchover that has kept the services down for longer has not gone as planned."""
 SECOND_RETURN_MS = 3600_000
@@ -95,7 +87,7 @@ def is_alerting(line: Event) -> bool:
 
 
 def _is_planned(cause: Cause) -> bool:
-    return isinstance(cause, causes.BySwitchover) and isinstance(cause.cause, _PLANNED)
+    return isinstance(cause, causes.BySwitchover) and isinstance(cause.cause, causes.PLANNED)
 
 
 def may_wait(unread: Sequence[Event], history: Sequence[Event], now_ms: int) -> bool:

@@ -198,6 +198,16 @@ class TransferLeader(Change[Transferred]):
     reason: Reason = ""
 
 
+class CancelTransfer(Change[Changed]):
+    """Call off a `transfer_leader` that waits for running jobs. That request then fails with
+    `conflict`. So does this one if the services are already stopping, or move for another reason.
+    If no switchover is under way, nothing changes."""
+
+    action = "cancel_transfer"
+    needs_cluster = True
+    reason: Reason = ""
+
+
 class Drain(Change[Changed]):
     """Keep the services off a member until `resume`, across failovers and restarts. A drained
     member leads only while no other node can."""

@@ -111,6 +111,8 @@ class Transferred(Struct):
     """How long each step took: `record_ms`, `stop_ms`, `catch_up_ms` and `election_ms`. If workers
     ran, `jobs_ms` comes first, during which the other services still served. It is empty if the
     target was the leader already."""
+    cut_short_by: str = ""
+    """The failure for which running jobs were interrupted, or ""."""
 
 
 class SnapshotTaken(Struct):

@@ -14,6 +14,7 @@ returning_members   members that a leader hears late in its term
 history             records events in the cluster's history
 housekeeping        the leader's periodic changes: cluster time and retention
 job_wait            the wait for the workers' jobs before a planned stop
+switchover_lock     lets only one switchover run at a time
 claim_waiters       claims that wait for a task
 watchers            clients that watch events
 settings            the part of the configuration that a node needs

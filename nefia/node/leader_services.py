@@ -21,9 +21,6 @@ from nefia.state.commands import AdvanceTime
 class LeaderServices:
     """The node's interface to the services. This base class is for a node without services."""
 
-    handovers = 0
-    """How many blocks of `services_stopped` are open."""
-
     @cached_property
     def job_wait(self) -> JobWait:
         return JobWait(Workers())
@@ -152,15 +149,9 @@ async def services_stopped(
     raft = replica.raft
 
     def has_successor() -> bool:
-        """A resignation would tell a second node to campaign, which might beat the chosen one.
-
-        An operator's switchover may also meet an automatic one. Only the last to fail resigns.
-        """
-        if services.handovers > 1:
-            return True
+        """A resignation would tell a second node to campaign, which might beat the chosen one."""
         return raft.leader is not None and raft.leader.transfer_sent
 
-    services.handovers += 1
     try:
         were_stopped = await services.stand_down(reason)
         yield
@@ -177,8 +168,6 @@ async def services_stopped(
             outcome = _fencing_failure(replica, services) or outcome
             error.hint = "; ".join(filter(None, (outcome, error.hint)))
         raise
-    finally:
-        services.handovers -= 1
     require_fenced(replica, services)
 
 

@@ -94,6 +94,7 @@ from nefia.node.snapshot.installer import Installer
 from nefia.node.snapshot.repair import SnapshotRepair
 from nefia.node.snapshot.sender import SnapshotSender
 from nefia.node.snapshot.snapshotter import Snapshotter
+from nefia.node.switchover_lock import SwitchoverLock
 from nefia.node.watchers import Watchers
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
@@ -296,6 +297,7 @@ class Node:
         self.bootstrapper = Bootstrapper(replica, self._store, clock, settings, prober, _utc_ms)
         self.duplicates = DuplicateClusterResolver(replica, clock, prober, lambda: self.services)
         self._split_brain = SplitBrainDetector(self._raft, clock, prober)
+        self._switchover_lock = SwitchoverLock()
         self.membership = Membership(
             replica=replica,
             clock=clock,
@@ -305,6 +307,7 @@ class Node:
             shown_by=mesh.shown_by,
             utc_ms=_utc_ms,
             services=lambda: self.services,
+            switchover_lock=self._switchover_lock,
         )
         self.invitations = InvitationRecorder(self.history, mesh.calls, mesh.met)
         self._reconciler = MemberReconciler(
@@ -342,11 +345,18 @@ class Node:
         )
         self._survey = ReachSurvey(findings, self.member_health, self._store, mesh, clock)
         self._resignations = Resignations(self.history, self.calls, findings.why_no_commit)
+        records = PlacementRecords(replica, self.member_health, clock, lambda: self.services)
         self._transfers = LeadershipTransfer(
-            replica, clock, self.history, lambda: self.services, self._resignations.note, findings
+            replica,
+            clock,
+            self.history,
+            lambda: self.services,
+            self._resignations.note,
+            findings,
+            self._switchover_lock,
+            records.own_failure,
         )
         detours = Detours(self.member_health, clock, mesh.calls, self.options)
-        records = PlacementRecords(replica, self.member_health, clock, lambda: self.services)
         self.placement = LeaderPlacement(self._transfers, records, self._survey, detours)
         self.placement_requests = PlacementRequests(self.placement, self._transfers)
         self.fence_proofs = FenceProofs(replica, clock, self.udp_port)
@@ -454,17 +464,16 @@ class Node:
 
         Cancel `run` afterwards.
         """
-        cause = DaemonStopping()
         self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
             try:
-                await self._transfers.transfer(None, cause, leaves=True)
+                await self._transfers.leave()
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
             else:
                 self.leaves_working_successor = self.takeover.is_majority_without(self.node_id)
         if self.leads:
-            await self.services.stand_down(str(cause))
+            await self.services.stand_down(str(DaemonStopping()))
         await self._mesh.goodbye()
 
     async def renew_connections(self) -> None:

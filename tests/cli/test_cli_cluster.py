@@ -92,6 +92,33 @@ def test_a_transfer_to_the_leader_says_so(tmp_path: Path) -> None:
     assert result.stdout == "node-2 is already the leader, in term 5; nothing was changed.\n"
 
 
+@pytest.mark.parametrize(
+    ("changed", "says"), [(True, "called off"), (False, "nothing was changed")]
+)
+def test_a_transfer_is_cancelled(tmp_path, changed, says):
+    arguments = ("cluster", "transfer-leader", "--cancel", "--reason", "wrong day")
+    result, request = ask(tmp_path, "cancel_transfer", {"changed": changed}, *arguments)
+    assert says in result.stdout
+    assert sent(request) == {"reason": "wrong day"}
+
+
+def test_a_cancellation_names_no_target():
+    result = run("cluster", "transfer-leader", "--cancel", "--to", "node-2")
+    assert result.exit_code == 2
+    assert "--cancel takes no --to" in result.stderr
+
+
+def test_a_transfer_tells_of_the_jobs_that_a_failure_has_interrupted(tmp_path):
+    answer = {
+        "leader_id": "n2",
+        "term": 5,
+        "phases": {"jobs_ms": 9},
+        "cut_short_by": "eth0 is down",
+    }
+    result, _ = ask(tmp_path, "transfer_leader", answer, "cluster", "transfer-leader")
+    assert "running jobs were interrupted, since eth0 is down" in result.stderr
+
+
 def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path, monkeypatch):
     def transfer_after_a_job(request):
         time.sleep(0.3)

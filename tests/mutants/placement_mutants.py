@@ -94,7 +94,7 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "roles: losing the role is recorded as a strike",
         "node/placement/member_health.py",
-        "self._failure_in(report) is not None",
+        "self.failure_in(report) is not None",
         "bool(report.reason)",
         "node/test_roles.py::test_the_services_follow_at_once_and_nothing_is_reported",
     ),

@@ -8,6 +8,7 @@ from nefia.node.placement.detours import Detours, FetchedReport
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.requests import PlacementRequests
+from nefia.node.switchover_lock import SwitchoverLock
 from tests.node.staged import TERM, StagedNode
 
 
@@ -41,6 +42,8 @@ class SwitchingNode(StagedNode):
             lambda: self.services,
             self.reasons.append,
             self.findings,
+            SwitchoverLock(),
+            self.records.own_failure,
         )
         detours = Detours(self.health, self.clock, self.mesh.calls, self.raft.options)
         self.leader_placement = LeaderPlacement(self.transfers, self.records, self.survey, detours)

@@ -276,9 +276,9 @@ async def test_a_drained_leader_keeps_its_services_while_it_cannot_commit(nurser
 async def test_nothing_is_done_during_an_operators_switchover(nursery, drained):
     node = SwitchingNode(nursery)
     drain(node, drained)
-    node.leader_placement.switchovers = 1
-    await running(nursery, node)
-    await trio.sleep(10)
+    async with node.transfers.lock.held(causes.Requested()):
+        await running(nursery, node)
+        await trio.sleep(10)
     assert node.services.stops == []
 
 

@@ -55,10 +55,10 @@ async def test_a_switchover_that_fails_leaves_the_leader_its_priority_and_its_ow
     node.services.stop_seconds = 2
     node.play_out = node.abort
     during = []
-    node.after(1, lambda: during.append(node.leader_placement.switchovers))
+    node.after(1, lambda: during.append(node.transfers.lock.cause))
     with pytest.raises(PeerUnreachable):
         await node.requests.transfer("b", "")
-    assert (during, node.leader_placement.switchovers) == ([1], 0)
+    assert (during, node.transfers.lock.cause) == ([causes.Requested()], None)
     assert node.placement.passed_over == frozenset()
 
 

@@ -2,7 +2,6 @@
 
 import math
 from contextlib import suppress
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -12,13 +11,14 @@ from nefia.api.members import Transferred
 from nefia.api.remarks import causes
 from nefia.base.errors import (
     CannotServe,
+    ChangeInProgress,
+    Conflict,
     NoQuorum,
     NotLeader,
     NotMember,
     OutcomeUnknown,
     PeerUnreachable,
 )
-from nefia.node.leader_services import LeaderServices, services_stopped
 from nefia.node.placement.leadership_transfer import allowance
 from tests.node.staged import LOG_END, TERM
 from tests.node.staged_switchover import SwitchingNode
@@ -37,11 +37,18 @@ async def refusal(node, kind, to, **options):
     return raised.value.message, raised.value.hint
 
 
+async def switch_over(node, *, leaves=False, **options):
+    """Switch over to `b`. A daemon that leaves chooses `b` too, if the voters are equal."""
+    return await (
+        node.transfers.leave() if leaves else node.transfers.transfer("b", CAUSE, **options)
+    )
+
+
 async def failure(node, kind, **options):
     """Return the error of a switchover to `b` that fails after the stop."""
     with pytest.raises(kind) as raised:
-        await node.transfers.transfer("b", CAUSE, **options)
-    assert node.services.stops == ["new kernel"]
+        await switch_over(node, **options)
+    assert len(node.services.stops) == 1
     return raised.value
 
 
@@ -199,13 +206,13 @@ async def test_a_disk_that_stalls_with_the_switchovers_own_entry_is_noticed(nurs
     assert trio.current_time() == pytest.approx(0.25 + 4.2)
 
 
-@pytest.mark.parametrize(("is_serving", "leaves"), [(False, False), (True, True)])
-async def test_one_check_is_enough_if_no_service_could_stop_in_vain(nursery, is_serving, leaves):
+@pytest.mark.parametrize("leaves", [False, True])
+async def test_one_check_is_enough_if_no_service_could_stop_in_vain(nursery, leaves):
     node = SwitchingNode(nursery)
-    node.services.is_serving = is_serving
+    node.services.is_serving = leaves
     node.history.seconds = 0.25
-    node.after(0.1, node.lag, "b")
-    assert await successor(node, "b", leaves=leaves) == "b"
+    node.after(0.1, node.lag, "bc")
+    assert (await switch_over(node, leaves=leaves)).leader_id == "b"
 
 
 async def test_a_target_that_becomes_unfit_meanwhile_is_refused(nursery):
@@ -239,8 +246,8 @@ async def test_an_unfit_target_is_refused_while_some_node_is_eligible(nursery):
 @pytest.mark.parametrize("why", ["leaves", "is_detour"])
 async def test_a_witness_may_take_over_from_a_node_that_leaves_or_in_a_detour(nursery, why):
     node = SwitchingNode(nursery)
-    node.report("b", may_lead=False)
-    assert await successor(node, "b", **{why: True}) == "b"
+    node.report("bc", may_lead=False)
+    assert (await switch_over(node, **{why: True})).leader_id == "b"
 
 
 async def test_a_target_with_drift_is_refused_while_a_voter_without_it_answers(nursery):
@@ -315,23 +322,75 @@ async def test_a_node_that_is_elected_again_reports_the_failure(nursery):
     assert error.hint == STOPPED + "run nefia cluster members to see whether b answers"
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
-async def test_of_two_switchovers_only_the_last_to_fail_resigns(is_cancelled):
-    replica = Mock()
-    replica.raft.leader.transfer_sent = False
-    replica.raft.options.stop_budget = 1
-    services = LeaderServices()
-    services.stand_down = AsyncMock(return_value=True)
-    services.resign_when_stopped = replica.resign
+# One at a time.
 
-    async def fail_after(seconds):
-        with suppress(PeerUnreachable), trio.move_on_after(seconds if is_cancelled else math.inf):
-            async with services_stopped(replica, services, "a switchover"):
-                await trio.sleep(seconds + 0.1)
-                raise PeerUnreachable("b does not answer")
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(fail_after, 2)
-        await fail_after(1)
-        replica.resign.assert_not_called()
-    replica.resign.assert_called_once()
+@pytest.mark.parametrize("seconds", [0.1, 1, 2.5, 3.5], ids=["record", "stop", "catch-up", "vote"])
+async def test_a_second_switchover_is_refused_and_does_not_disturb_the_first(nursery, seconds):
+    node = SwitchingNode(nursery)
+    node.history.seconds = 0.25
+    node.services.stop_seconds = 2
+    node.catch_up_seconds = node.election_seconds = 1
+    async with trio.open_nursery() as both:
+        both.start_soon(node.transfers.transfer, "b", causes.HigherPriority("b"))
+        await trio.sleep(seconds)
+        for to in ("a", "c", None):
+            with pytest.raises(ChangeInProgress):
+                await node.requests.transfer(to, "")
+    assert node.raft.leader_id == "b"
+    assert (len(node.services.stops), node.replica.resignations) == (1, [])
+    assert node.replica.committed == []
+
+
+@pytest.mark.parametrize("is_abandoned", [False, True])
+async def test_an_exit_waits_until_an_earlier_switchover_has_its_successor(nursery, is_abandoned):
+    node = SwitchingNode(nursery)
+    node.catch_up_seconds = node.election_seconds = 1
+
+    async def first():
+        with trio.move_on_after(0.75 if is_abandoned else math.inf):
+            await node.requests.transfer("c", "")
+
+    nursery.start_soon(first)
+    await trio.sleep(0.5)
+    assert (await node.transfers.leave()).leader_id == "c"
+    assert len(node.raft_transfers) == 1
+
+
+async def test_an_exit_makes_its_own_switchover_if_the_earlier_one_is_refused(nursery):
+    node = SwitchingNode(nursery)
+    node.lag("c")
+
+    async def first():
+        with suppress(PeerUnreachable):
+            await node.requests.transfer("c", "")
+
+    nursery.start_soon(first)
+    await trio.sleep(0.5)
+    assert (await node.transfers.leave()).leader_id == "b"
+
+
+async def test_an_exit_does_not_wait_for_the_slow_target_of_an_automatic_switchover(nursery):
+    node = SwitchingNode(nursery)
+    node.lag("c")
+
+    async def first():
+        with pytest.raises(Conflict, match="called off: the daemon is stopping"):
+            await node.transfers.transfer("c", causes.HigherPriority("c"), patience=10)
+
+    async with trio.open_nursery() as both:
+        both.start_soon(first)
+        await trio.sleep(0.5)
+        assert (await node.transfers.leave()).leader_id == "b"
+    assert trio.current_time() == 0.5
+
+
+async def test_it_is_too_late_to_cancel_once_the_services_stop(nursery):
+    node = SwitchingNode(nursery)
+    node.services.stop_seconds = 2
+    async with trio.open_nursery() as both:
+        both.start_soon(node.requests.transfer, "b", "")
+        await trio.sleep(1)
+        with pytest.raises(Conflict, match="already stopping"):
+            await node.requests.cancel_transfer("")
+    assert node.raft.leader_id == "b"

@@ -162,6 +162,11 @@ class ClusterActions:
         log_request(request)
         return await self._node.placement_requests.transfer(request.to, request.reason)
 
+    @performs(api.CancelTransfer)
+    async def cancel_transfer(self, request: api.CancelTransfer) -> Changed:
+        log_request(request)
+        return await self._node.placement_requests.cancel_transfer(request.reason)
+
     @performs(api.Drain)
     async def drain(self, request: api.Drain) -> Changed:
         log_request(request)

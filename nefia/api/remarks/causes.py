@@ -408,6 +408,9 @@ class ByResignation(Cause, tag="resignation"):
     cause: AnyCause
 
 
+PLANNED = (Requested, DaemonStopping, IsDrained, HigherPriority, LacksRole)
+"""The causes of the switchovers that an operator has asked for, or has configured."""
+
 CAUSES: dict[str, type[Cause]] = {kind.code(): kind for kind in Cause.__subclasses__()}
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from nefia.api.cluster import Drain, Resume, ServiceList, Services, TransferLeader
+from nefia.api.cluster import CancelTransfer, Drain, Resume, ServiceList, Services, TransferLeader
 from nefia.api.services import stop_seconds
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_duration
@@ -25,11 +25,34 @@ LOOK_SECONDS = 1.0
     help="The new leader. By default, the best eligible node that has caught up.",
     shell_complete=node_ids,
 )
+@click.option("--cancel", is_flag=True, help="Call off a switchover that waits for running jobs.")
 @reason_option
 @changing
 @pass_setup
-def transfer_leader(setup: Setup, to: str | None, reason: str) -> None:
-    """Switch over: move leadership and the services to another node."""
+def transfer_leader(setup: Setup, to: str | None, cancel: bool, reason: str) -> None:
+    """Switch over: move leadership and the services to another node.
+
+    Running jobs finish first, and ending this command meanwhile does not call the move off.
+    """
+    if cancel and to is not None:
+        raise click.UsageError("--cancel takes no --to, since only one switchover runs at a time.")
+    if cancel:
+        _cancel_transfer(setup, reason)
+    else:
+        _transfer(setup, to, reason)
+
+
+def _cancel_transfer(setup: Setup, reason: str) -> None:
+    answer = setup.answer(CancelTransfer(reason))
+    show(
+        answer,
+        "The switchover is called off, and has interrupted no job."
+        if answer.result.changed
+        else "No switchover is under way; nothing was changed.",
+    )
+
+
+def _transfer(setup: Setup, to: str | None, reason: str) -> None:
     listed = _leaders_services(setup)
     seconds = stop_seconds(listed.services) if listed else 0.0
     if seconds > LONG_STOP_SECONDS:
@@ -48,6 +71,8 @@ def transfer_leader(setup: Setup, to: str | None, reason: str) -> None:
         if phases
         else f"{leader} is already the leader, in term {term}; nothing was changed.",
     )
+    if failure := answer.result.cut_short_by:
+        note(f"warning: running jobs were interrupted, since {failure}. See nefia queue list.")
 
 
 @click.command(cls=NefiaCommand)

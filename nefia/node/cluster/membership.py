@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 from msgspec import UNSET, UnsetType
 
 from nefia.api.members import MemberAddress, PeerAdded, PeerRemoved, Quorum
+from nefia.api.remarks.causes import WasRemoved
 from nefia.base.caller import describe_caller
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
@@ -33,6 +34,7 @@ from nefia.node.cluster import followers, revocation
 from nefia.node.leader_services import LeaderServices, await_jobs, require_commit, services_stopped
 from nefia.node.replication.proposals import entry_replaced
 from nefia.node.replication.replica import Replica
+from nefia.node.switchover_lock import SwitchoverLock
 from nefia.raft.configuration import (
     ADDED,
     MET,
@@ -73,6 +75,7 @@ class Membership:
     shown_by: Callable[[str], PeerCertificate | None]
     utc_ms: Callable[[], int]
     services: Callable[[], LeaderServices]
+    switchover_lock: SwitchoverLock
 
     # Adding.
 
@@ -258,7 +261,8 @@ class Membership:
         if dry_run:
             return PeerRemoved(False, before=before, after=after, warning=warning)
         if node_id == raft.node_id:
-            is_removed = await self._remove_self(without_member, force=force)
+            async with self.switchover_lock.held(WasRemoved()):
+                is_removed = await self._remove_self(without_member, force=force)
         else:
             is_removed = await self._change(without_member)
         if not is_removed:

@@ -424,7 +424,7 @@ def _causes(events: Sequence[Event], old_term: int) -> tuple[Cause, ...]:
         elif isinstance(what, Elected) and at > term:
             if at in resignations:
                 found.append(causes.ByResignation(resignations[at]))
-            elif not is_planned:
+            elif not is_planned or isinstance(what.cause, causes.LeaderSilent | causes.LeaderEnded):
                 found.append(_unplanned(what.cause))
             term = at
             is_planned = False

@@ -58,8 +58,6 @@ class LeaderPlacement:
         detours: Detours,
     ) -> None:
         self.records = records
-        self.switchovers = 0
-        """The operators' switchovers in progress. `run` starts none of its own meanwhile."""
         self._nursery: trio.Nursery | None = None
         """The nursery of `run`, while this node leads."""
         self._transfers = transfers
@@ -186,7 +184,7 @@ class LeaderPlacement:
     @property
     def _is_stop_requested(self) -> bool:
         """True while an operator or the daemon's exit is about to stop the services."""
-        return bool(self.switchovers or self._job_wait.askers - {self})
+        return bool(self._transfers.lock.cause or self._job_wait.askers - {self})
 
     def _update_job_wait(self, move: Move | None) -> None:
         """Let the jobs finish for as long as the services should leave, unless one has failed."""

@@ -5,14 +5,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from functools import partial
 
 from attrs import frozen
 
 from nefia.api.history import Switchover
 from nefia.api.members import Transferred
-from nefia.api.remarks import Cause
+from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     CannotServe,
@@ -23,9 +24,11 @@ from nefia.base.errors import (
 )
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
+from nefia.node.job_wait import State
 from nefia.node.leader_services import LeaderServices, await_jobs, services_stopped
 from nefia.node.placement.findings import Findings
 from nefia.node.replication.replica import Replica
+from nefia.node.switchover_lock import SwitchoverLock
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
 from nefia.raft.quorum import majority
 from nefia.raft.timing import MAX_SYNC_SECONDS, SYNCS_PER_WRITE
@@ -54,49 +57,100 @@ class LeadershipTransfer:
     note_reason: Callable[[Cause], None]
     """Keeps the reason for the successor, in case its event is not committed."""
     findings: Findings
+    lock: SwitchoverLock
+    own_failure: Callable[[], Cause]
+    """Returns what fails on this node, once a failure has ended the wait for jobs."""
 
     async def transfer(
         self,
         to: str | None,
         cause: Cause,
         *,
-        leaves: bool = False,
         is_detour: bool = False,
         patience: float = 0.0,
+        on_chosen: Callable[[str], Awaitable[None]] | None = None,
     ) -> Transferred:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
         Running jobs finish first. If the successor is gone by then, the services stay here.
+        Otherwise `on_chosen` is called with it.
 
-        `leaves` means that this node is shutting down, so an ineligible successor is accepted too.
-        So it is with `is_detour` (`detours`). A slow successor gets `patience` more seconds to
-        catch up, before any service is stopped.
+        With `is_detour` (`detours`), an ineligible successor is accepted too. A slow successor gets
+        `patience` more seconds to catch up, before any service is stopped.
 
-        Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
+        Raises OutcomeUnknown, and like `SwitchoverLock`, `require_successor` and
         `services_stopped`.
         """
+        async with self.lock.held(cause):
+            check = partial(self.require_successor, to, able=not is_detour, patience=patience)
+            return await self._switch_over(to, cause, check, on_chosen=on_chosen)
+
+    async def leave(self) -> Transferred:
+        """Like `transfer`, for a daemon that is exiting. Any voter may succeed it.
+
+        If another switchover has come first, this waits for its outcome. The daemon would otherwise
+        exit before any successor is told to campaign, or has got its vote.
+        """
         raft = self.replica.raft
-        able = not (leaves or is_detour)
-        check = partial(self.require_successor, to, able=able, patience=patience)
-        check_began = self.clock.now()
-        target, enough = await check()
+        term = raft.term
+        cause = causes.DaemonStopping()
+
+        def is_settled() -> bool:
+            return not raft.leader.transferring if raft.leader else self._is_elected_after(term)
+
+        if not isinstance(self.lock.cause, causes.Requested):
+            # An automatic switchover may give a slow target more time than the exit has.
+            self.lock.call_off(str(cause))
         with self.services().job_wait.begun(str(cause)):
-            phases = {}
-            if self.services().job_wait.holds_up_stop():
-                wait_began = self.clock.now()
-                await await_jobs(self.replica, self.services())
-                self._require_answers(to)
+            async with self.lock.held(cause, waits=True):
+                await self.replica.until(is_settled, LEAVING_SECONDS)
+                if raft.leader is None and self._is_elected_after(term):
+                    return Transferred(raft.leader_id, raft.term)
+                check = partial(self.require_successor, None, able=False)
+                return await self._switch_over(None, cause, check, leaves=True)
+
+    async def _switch_over(
+        self,
+        to: str | None,
+        cause: Cause,
+        check: Callable[[], Awaitable[tuple[str, int]]],
+        *,
+        leaves: bool = False,
+        on_chosen: Callable[[str], Awaitable[None]] | None = None,
+    ) -> Transferred:
+        """The caller holds the lock. `check` is `require_successor`.
+
+        If a failure ends the wait for jobs, the move is no longer a planned one, and the history
+        gives that failure as its cause.
+        """
+        raft = self.replica.raft
+        job_wait = self.services().job_wait
+        phases = {}
+        with ExitStack() as stack:
+            with self.lock.preparation():
                 check_began = self.clock.now()
-                phases["jobs_ms"] = _milliseconds(check_began - wait_began)
                 target, enough = await check()
-            asked = self.clock.now()
-            with self.clock.deadline_scope(asked + RECORD_SECONDS):
-                await self.history.record(Switchover(raft.node_id, cause), to or "")
-            # A disk that has stalled while it was idle shows only with a new entry, such as that
-            # event. Checking again costs two syncs, so it is only for services that may yet stay.
-            if self.services().is_serving and not leaves:
-                check_began = asked
-                target, enough = await check()
+                stack.enter_context(job_wait.begun(str(cause)))
+                if job_wait.holds_up_stop():
+                    wait_began = self.clock.now()
+                    await await_jobs(self.replica, self.services())
+                    self._require_answers(to)
+                    check_began = self.clock.now()
+                    phases["jobs_ms"] = _milliseconds(check_began - wait_began)
+                    target, enough = await check()
+                failure = self.own_failure() if job_wait.state is State.CUT_SHORT else None
+                if failure and isinstance(cause, causes.PLANNED):
+                    cause = failure
+                if on_chosen:
+                    await on_chosen(target)
+                asked = self.clock.now()
+                with self.clock.deadline_scope(asked + RECORD_SECONDS):
+                    await self.history.record(Switchover(raft.node_id, cause), to or "")
+                # A disk that has stalled while it was idle shows only with a new entry, like that
+                # event. Checking again costs two syncs, so it is only for services that may stay.
+                if self.services().is_serving and not leaves:
+                    check_began = asked
+                    target, enough = await check()
             self.replica.require_leader()
             recorded = self.clock.now()
             phases["record_ms"] = _milliseconds(recorded - asked)
@@ -107,7 +161,7 @@ class LeadershipTransfer:
                 # The time for the last check stands for the target's sync, which is not known here.
                 extra_seconds = allowance(recorded - check_began)
                 phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
-        return Transferred(raft.leader_id, raft.term, phases)
+        return Transferred(raft.leader_id, raft.term, phases, cut_short_by=str(failure or ""))
 
     async def require_successor(
         self, to: str | None, *, able: bool, patience: float = 0.0
@@ -214,6 +268,10 @@ class LeadershipTransfer:
         near = voters - followers.late(self.replica.raft)
         return successor_among(dict.fromkeys(near or voters, 0), self.replica.raft.eligibility)
 
+    def _is_elected_after(self, term: int) -> bool:
+        """Return whether a leader of a later term is known."""
+        return self.replica.raft.term > term and self.replica.raft.leader_id is not None
+
     async def _run_transfer(
         self, target: str, extra_seconds: float, *, leaves: bool
     ) -> dict[str, int]:
@@ -224,21 +282,10 @@ class LeadershipTransfer:
         await self.replica.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
         self.replica.require_leader()
         term = raft.term
-
-        def begin(now: float) -> None:
-            # If another switchover has come first, an exiting daemon waits for that one. After a
-            # refusal it would exit before any successor is told to campaign.
-            is_under_way = raft.leader is not None and raft.leader.transferring
-            if not (leaves and is_under_way):
-                raft.transfer(now, target, extra_seconds)
-
-        await self.replica.ask(begin)
+        await self.replica.ask(lambda now: raft.transfer(now, target, extra_seconds))
 
         def decided() -> bool:
             return raft.leader is None or raft.leader.transfer_sent or not raft.leader.transferring
-
-        def elected() -> bool:
-            return raft.term > term and raft.leader_id is not None
 
         if not await self.replica.until(decided, seconds):
             raise OutcomeUnknown(
@@ -251,6 +298,7 @@ class LeadershipTransfer:
                 f"{target} did not catch up in time, so the transfer was aborted",
                 hint="see the lag in nefia cluster members -o wide",
             )
+        elected = partial(self._is_elected_after, term)
         if not await self.replica.until(elected, began + seconds - caught_up):
             raise OutcomeUnknown(
                 f"leadership was transferred to {target}, but no new leader is known yet",

@@ -305,7 +305,7 @@ class MemberHealth:
     def has_failed(self, node_id: str) -> bool:
         """Return whether the member itself reports a failure."""
         report = self.report_of(node_id)
-        return report is not None and self._failure_in(report) is not None
+        return report is not None and self.failure_in(report) is not None
 
     def cause_besides_role(self, node_id: str) -> Cause | None:
         """Return why the member would not be fit, even if it had the role."""
@@ -488,7 +488,7 @@ class MemberHealth:
             return Ability.WITNESS, causes.IsWitness()
         if node_id in placement.drained:
             return Ability.DRAINED, causes.IsDrained()
-        if failure := self._failure_in(report):
+        if failure := self.failure_in(report):
             return Ability.UNFIT, failure
         if missing:
             return Ability.UNFIT, causes.LacksServices(tuple(missing))
@@ -504,7 +504,7 @@ class MemberHealth:
             return Ability.SUSPECT, causes.FailedRecently()
         return Ability.FIT, None
 
-    def _failure_in(self, report: HealthReport) -> causes.ChecksFail | None:
+    def failure_in(self, report: HealthReport) -> causes.ChecksFail | None:
         """Return the failed checks that need a repair, which a role does not."""
         if report.lacked_role and self.replica.feature_level >= ROLES_LEVEL:
             others = tuple(each for each in report.failing if each.check != ROLE)

@@ -40,6 +40,7 @@ from nefia.node.placement.rule import fails_less
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, Ability, Eligibility
 from nefia.state.cluster.placement import (
+    AUTO_FAILURES,
     CALLED,
     NODE,
     PASSED_OVER,
@@ -131,6 +132,17 @@ class PlacementRecords:
         services = self.services()
         # Failures do not count while a push is installed, since that may be their remedy.
         return services.has_no_failure or services.is_held
+
+    def own_failure(self) -> Cause:
+        """Return the cause to give, if it is known that something fails on this node."""
+        report = self.health.own
+        if self.to_move:
+            return causes.GaveUpOnService(min(self.to_move), AUTO_FAILURES)
+        if failed_checks := self.health.failure_in(report):
+            return failed_checks
+        if report.lacked_role and self.services().has_no_failure:
+            return causes.LacksRole(report.lacked_role, report.reason)
+        return causes.ServiceNotWorking()
 
     def strikes_of(self, node_id: str) -> Strikes:
         """Return the node's strikes, including one that slow disks have not yet let commit."""

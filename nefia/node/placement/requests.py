@@ -12,7 +12,7 @@ from nefia.api.cluster import ServiceChanged
 from nefia.api.history import Drained, Happening, ServiceSwitched, Undrained
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
-from nefia.base.errors import ChangeInProgress, NefiaError, NotMember
+from nefia.base.errors import Conflict, NefiaError, NotMember
 from nefia.node.cluster import followers
 from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
@@ -44,30 +44,51 @@ class PlacementRequests:
         Raises like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
         """
         self._replica.require_leader()
-        if self._placement.switchovers and self._transfers.services().are_jobs_finishing:
-            raise ChangeInProgress(
-                "another switchover is waiting for the running jobs",
-                hint="wait for it, or end the jobs with nefia queue list and nefia queue cancel",
-            )
-        if to == self._replica.raft.node_id:
-            return Transferred(to, self._replica.raft.term)
-        target, _ = await self._transfers.require_successor(to, able=True)
         node_id = self._replica.raft.node_id
-        self._placement.switchovers += 1
-        try:
+        if to == node_id:
+            self._transfers.lock.require_free()  # Otherwise this node would not stay the leader.
+            return Transferred(to, self._replica.raft.term)
+        has_chosen = False
+
+        async def on_chosen(target: str) -> None:
+            """Until the jobs have ended, nothing is recorded that `cancel_transfer` must undo."""
+            nonlocal has_chosen
+            has_chosen = True
             await self._records.write(Remember(PASSED_OVER, node_id, YES))
             await self._forgive(target)
-            return await self._transfers.transfer(to, causes.Requested(reason))
+
+        try:
+            return await self._transfers.transfer(to, causes.Requested(reason), on_chosen=on_chosen)
         except NefiaError:
-            await self._records.write(Remember(PASSED_OVER, node_id, ""))
+            if has_chosen:
+                await self._records.write(Remember(PASSED_OVER, node_id, ""))
             raise
         except trio.Cancelled:
             if self._transfers.services().are_jobs_finishing:
                 self._placement.carry_on(partial(self._transfer_unattended, to, reason))
             raise
         finally:
-            self._placement.switchovers -= 1
             self._health.notify()
+
+    async def cancel_transfer(self, reason: str) -> Changed:
+        """Call off the switchover of `transfer`, if there is one.
+
+        Raises Conflict if the services move all the same.
+        """
+        self._replica.require_leader()
+        lock = self._transfers.lock
+        is_requested = isinstance(lock.cause, causes.Requested)
+        if is_requested and lock.call_off(reason or "an operator has cancelled it"):
+            await lock.until_released()
+            return Changed(True)
+        if lock.cause or self._transfers.services().job_wait.askers:
+            raise Conflict(
+                "the services are already stopping, or are about to move for another reason than "
+                "transfer-leader",
+                hint="nefia cluster why on the leader gives the reason; nefia cluster resume ends "
+                "a drain",
+            )
+        return Changed(False)
 
     async def _transfer_unattended(self, to: str | None, reason: str) -> None:
         """Go on with a switchover whose client has gone, as when a job outlasts its timeout."""

@@ -1,0 +1,104 @@
+"""A switchover that waits for a job can be called off, or be cut short by a failure."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.alerts.news import is_alerting
+from nefia.api.history import Failover
+from nefia.api.remarks import causes
+from nefia.base.errors import ChangeInProgress, Conflict
+from nefia.state.cluster.events import what_happened
+from tests.node.test_node_running_job import APP, IP, JOB_SECONDS, WORKER, Site, waiting
+from tests.tiers import mostly_for_release
+
+pytestmark = pytest.mark.slow
+
+
+def recorded_move(nodes):
+    events = nodes.up[nodes.leader].machine.history_after(0)
+    return [each for each in events if each.kind == Failover.kind()][-1]
+
+
+async def test_a_cancelled_switchover_leaves_everything_as_it_was(nodes, nursery):
+    site, call = await waiting(nodes, nursery)
+
+    answer = await nodes.ask("n3", "cancel_transfer", reason="wrong day", forward=True)
+
+    assert answer["changed"]
+    assert not (await nodes.ask("n1", "cancel_transfer"))["changed"]
+    await trio.sleep(JOB_SECONDS + 1)
+    assert call.error.message == "the switchover was called off: wrong day"
+    assert not call.error.changed
+    assert site.on_n1["job"].takes_tasks
+    assert not site.on_n1["job"].interruptions
+    assert len(site.on_n1["ip"].tenures) == 1
+    assert not nodes.up["n1"].node.member_health.placement.passed_over
+
+
+@pytest.mark.release
+async def test_a_switchover_whose_client_has_gone_is_cancelled_and_replaced(nodes, nursery):
+    site = await Site(nodes, nursery, IP, WORKER).form()
+    with trio.move_on_after(1):
+        await nodes.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(1)
+
+    assert (await nodes.ask("n1", "cancel_transfer"))["changed"]
+
+    answer = await nodes.ask("n1", "transfer_leader", to="n3")
+    assert (answer["leader_id"], answer["cut_short_by"]) == ("n3", "")
+    assert not site.on_n1["job"].interruptions
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("move", ["drain", "removal", "exit"])
+async def test_no_other_move_is_cancelled(nodes, nursery, move):
+    await waiting(nodes, nursery, move)
+    with pytest.raises(Conflict, match="another reason"):
+        await nodes.ask("n1", "cancel_transfer")
+    await trio.sleep(JOB_SECONDS + 2)
+    assert nodes.leader != "n1"
+
+
+@pytest.mark.release
+async def test_the_leader_is_not_removed_during_a_switchover(nodes, nursery):
+    await waiting(nodes, nursery)
+    with pytest.raises(ChangeInProgress):
+        await nodes.ask("n1", "remove_peer", id="n1")
+    assert await nodes.new_leader("n1") == "n2"
+
+
+@pytest.mark.parametrize("move", mostly_for_release(["switchover", "drain", "exit"], landing=1))
+async def test_the_failure_that_cuts_a_move_short_is_its_cause_and_alerts(nodes, nursery, move):
+    site, call = await waiting(nodes, nursery, move)
+
+    site.break_for_good("app")
+
+    await trio.sleep(3)
+    failure = causes.GaveUpOnService("app", 3)
+    assert what_happened(recorded_move(nodes)).causes == (causes.BySwitchover(failure),)
+    assert is_alerting(recorded_move(nodes))
+    if move == "switchover":
+        assert call.result["cut_short_by"] == str(failure)
+
+
+@pytest.mark.release
+async def test_a_pulled_cable_that_cuts_a_switchover_short_is_its_cause(nodes, nursery):
+    site, _ = await waiting(nodes, nursery)
+    site.services.links_down["n1"].set(True)
+    await trio.sleep(2)
+    assert "switchover (the interface eth0 is down)" in site.last_failover().detail
+
+
+async def test_a_crash_during_the_stop_is_recorded_and_alerts(nodes, nursery):
+    site = await Site(nodes, nursery, IP, evolve(APP, stop_timeout=60)).form()
+    site.on_n1["app"].stop_seconds = 30
+    nodes.begin("n1", "transfer_leader")
+    await trio.sleep(1)
+
+    nodes.isolate("n1")
+
+    await trio.sleep(5)
+    recorded = what_happened(recorded_move(nodes)).causes
+    assert recorded == (causes.BySwitchover(causes.Requested()), causes.NoHeartbeat())
+    assert is_alerting(recorded_move(nodes))
