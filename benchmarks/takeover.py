@@ -88,6 +88,17 @@ def ssh_pauses(hub: Hub, devices: Devices, fault: str) -> list[float]:
     return [each.pause for each in sessions.values()]
 
 
+def open_hub(
+    directory: Path, release: str | None, stack: ExitStack, *later_services: dict[str, object]
+) -> Hub:
+    site = stack.enter_context(Site(directory, namespaces(raft={}, release=release)))
+    hub = Hub(site)
+    site.form(*hub.services(), *later_services)
+    for rule in RULES:
+        site.serving().json("tunnel", "access", "allow", *rule.split())
+    return hub
+
+
 def set_up(
     release: str | None, options: argparse.Namespace, stack: ExitStack
 ) -> Callable[[str], list[float]]:
@@ -95,11 +106,7 @@ def set_up(
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
     provider = Provider(directory)
     later = [provider.service] if options.cloud else []
-    site = stack.enter_context(Site(directory, namespaces(raft={}, release=release)))
-    hub = Hub(site)
-    site.form(*hub.services(), *later)
-    for rule in RULES:
-        site.serving().json("tunnel", "access", "allow", *rule.split())
+    hub = open_hub(directory, release, stack, *later)
     link = Link(options.delay / 1000)
     devices = hub.connect(options.devices, link)
     link.loss = options.loss / 100

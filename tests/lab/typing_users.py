@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 
 from tests.lab.conversations import Conversation, forget_round_trips
-from tests.lab.devices import Devices
+from tests.lab.devices import Device, Devices
 from tests.lab.hub import Hub
 from tests.lab.ssh import ssh_from, start_sshd
 
@@ -21,14 +21,16 @@ def start_server(hub: Hub) -> None:
 
 
 @contextmanager
-def typing_users(hub: Hub, devices: Devices) -> Iterator[dict[str, Conversation]]:
+def typing_users(
+    hub: Hub, devices: Devices, only: Sequence[Device] | None = None
+) -> Iterator[dict[str, Conversation]]:
     """Yield the sessions by their device's address."""
     with ExitStack() as stack:
         keyboards = {
             each.address: stack.enter_context(
                 ssh_from(devices.host, hub.directory, "cat", "-b", each.address)
             )
-            for each in devices.all
+            for each in only or devices.all
         }
         sessions = {
             address: stack.enter_context(closing(Conversation(keyboard, keyboard, echo=True)))
