@@ -45,6 +45,7 @@ NO_GROUP = "(no group)"
 _NAME = rf"(?![0-9])[{PEER_NAME_LETTERS}][{PEER_NAME_LETTERS}_-]{{0,39}}"
 """A name has no dot, colon or leading digit, so that it cannot be taken for a host or an address.
 """
+_HOST_NAME = re.compile(r"(?:[\w-]+\.)*[0-9]*[a-z_-][\w-]*\.?", re.ASCII | re.IGNORECASE)
 _PORTS = re.compile(r"(?:([1-9][0-9]{0,4})(?:-([1-9][0-9]{0,4}))?/)?(tcp|udp)|(icmp)")
 ALL_PORTS = 0, 65_535
 
@@ -152,6 +153,11 @@ def checked_target(text: str) -> str:
     return _network(text, "target", hint)
 
 
+def checked_question(text: str) -> str:
+    """Like `checked_target`, but a name in DNS will do too."""
+    return text if _HOST_NAME.fullmatch(text) else checked_target(text)
+
+
 def checked_exception(text: str) -> str:
     if is_name(text):
         return text
@@ -230,6 +236,8 @@ class AccessRules(ReadResult):
     """Likely mistakes in the policy. After a change, `effect` has them instead."""
     is_editable: bool | UnsetType = UNSET
     """Present for the portal: whether its administrators may change the rules."""
+    published: dict[str, str] = {}  # noqa: RUF012
+    """The names in the hub's DNS that follow a name of the policy, each with that name."""
 
 
 class AccessResult(Struct):
@@ -259,7 +267,8 @@ class AccessWho(Read[Reachers]):
     action = "tunnel_access_who"
 
     to: Name
-    """An address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
+    """An address, a network, a name of the policy or of the hub's DNS, `hub`, `peers`,
+    `group:NAME`, `internet` or `any`."""
     ports: Targets = ()
     """Such as `443/tcp`. Reaching one of them counts. By default any port does."""
     service: Tunnel = ""
@@ -267,7 +276,7 @@ class AccessWho(Read[Reachers]):
     cursor: Cursor = ""
 
     def check(self) -> Self:
-        self.to = checked_target(self.to)
+        self.to = checked_question(self.to)
         self.ports = tuple(map(checked_ports, self.ports))
         return self
 
@@ -311,8 +320,8 @@ class AccessAllow(_OnRules):
 
 class AccessRevoke(_OnRules):
     """Remove a group's rules: those with these targets and ports, or else all, with the groups that
-    it includes. This also cuts open connections. It is refused if a target or port has no such
-    rule."""
+    it includes. This also stops what its peers send on open connections, but not what a server
+    sends to them. It is refused if a target or port has no such rule."""
 
     action = "tunnel_access_revoke"
 

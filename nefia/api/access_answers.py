@@ -172,3 +172,6 @@ class Reachers(ReadResult):
     devices: list[ReachingDevice]
     """The devices that reach it, sorted by name."""
     cursor: NextCursor
+    warnings: tuple[str, ...] = ()
+    """What the answer leaves out: another tunnel whose devices reach the target too, or another
+    address that the name has in DNS."""

@@ -33,7 +33,7 @@ class PortalAccessWho(WithSecret[Reachers]):
     reads_only = True
 
     to: Name
-    """An address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
+    """As for `tunnel_access_who`."""
     ports: Targets = ()
     """Such as `443/tcp`. Reaching one of them counts. By default any port does."""
     limit: SmallPageLimit = DEFAULT_PAGE_RECORDS

@@ -8,6 +8,7 @@ from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta, Struct, field
 
+from nefia.api.access import checked_name
 from nefia.api.action import Change, Read, ReadResult
 from nefia.api.tunnels import TunnelName
 from nefia.base.errors import InvalidArgument
@@ -76,6 +77,8 @@ class DnsSettings(Struct):
     """The domains that have upstreams of their own."""
     names: dict[str, tuple[str, ...]]
     """The addresses of the servers that were given a name."""
+    follows: dict[str, str] = {}
+    """For each of those that is published, the name in the access policy that it follows."""
 
 
 class HubDns(ReadResult):
@@ -154,12 +157,18 @@ class DnsName(Change[DnsResult]):
     name: str
     """A name without a dot is in the devices' domain."""
     addresses: Addresses = ()
-    """The server's addresses. Without any, the name is deleted."""
+    """The server's addresses. Without any, and without `follows`, the name is deleted."""
     service: TunnelName = ""
+    follows: str = ""
+    """Publish this name of the access policy: the server has its addresses, now and after each
+    change (feature level 9)."""
 
     def check(self) -> Self:
         self.name = parse_name(self.name)
         self.addresses = _parse_ips(self.addresses)
+        self.follows = self.follows and checked_name(self.follows)
+        if self.addresses and self.follows:
+            raise InvalidArgument("a name has its own addresses or follows the policy, not both")
         return self
 
 

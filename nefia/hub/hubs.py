@@ -65,6 +65,9 @@ class Hubs:
         self.removing = trio.Lock()
         """Each change may go through all peers, so hundreds at once would delay heartbeats. One
         addition and one removal or rotation run at a time, and neither waits for the other."""
+        self.changing_policy = trio.Lock()
+        """One change of the access rules, or of a name in DNS that may follow them, runs at a time,
+        from its checks to its commit."""
         self._threads = trio.CapacityLimiter(MAX_THREADS)
         self._directories: dict[str, PeerDirectory] = {}
         """The newest directory of each tunnel, by the tunnel's name."""

@@ -41,7 +41,7 @@ async def who(visit: Visit) -> Response:
     form = Form(to=visit.query("to"), ports=visit.query("ports"))
     with words.mistakes() as wrong:
         if form["to"]:
-            to = _value(form, "to", api.checked_target)
+            to = _value(form, "to", api.checked_question)
             ports = _values(form, "ports", api.checked_ports)
             asked = PortalAccessWho(visit.secret, to, ports, PAGE_ROWS, visit.query("cursor"))
             found = await visit.site.ask(asked)

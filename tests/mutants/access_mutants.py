@@ -115,6 +115,13 @@ ACCESS_MUTANTS = (
         "only forgets new groups", _SAFEGUARDS, "_FUTURE_GROUP, *flatten", "*flatten", _ACTIONS
     ),
     _policy("the portal has no limits", _IN_PORTAL, ", is_from_portal=True", "", _PAGES),
+    _policy(
+        "the portal redirects a published name",
+        "hub/actions/rule_admin.py",
+        "published_names.require_unchanged(survey.directory.dns, before, after)",
+        "pass",
+        "tests/hub/actions/test_published_names.py",
+    ),
     _policy("the portal always edits", _IN_PORTAL, "not visit.portal.edit_access", "False", _PAGES),
     _policy(
         "an old preview confirms",

@@ -145,3 +145,52 @@ class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
     service: Public[str]
     former: Public[str]
     """The tunnel that has the rules, but is not configured."""
+
+
+class NamesDiffer(StatusWarning, tag="access_name_differs_in_dns"):
+    """A name has other addresses in the hub's DNS than in the access rules. So the rules may guard
+    an address that the server has left."""
+
+    headline = "{service}: DNS and the access rules disagree on {name}"
+    remedy = (
+        "Give the name the server's addresses with `nefia tunnel access name NAME ADDRESS`. Then "
+        "run `nefia tunnel dns name NAME` without an address, so that DNS follows it."
+    )
+    scope = "cluster"
+    subject_fields = ("service", "name")
+    says = (
+        "{service}: {dns_name} is {in_dns}, but in the access rules {name} is {in_rules}; once "
+        "the rules have the server's addresses, let DNS follow them with nefia tunnel dns name "
+        "{name}"
+    )
+    service: Public[str]
+    name: Public[str]
+    """The name in the access rules."""
+    dns_name: Public[str]
+    """The full name in DNS."""
+    in_dns: Public[str]
+    """Its addresses."""
+    in_rules: Public[str]
+    """The first addresses and networks of `name`."""
+
+
+class PublishedNameUnanswered(StatusWarning, tag="access_published_name_unanswered"):
+    """A name in the hub's DNS follows a name of the access rules that is missing, or that DNS
+    cannot hold. A restore can cause that."""
+
+    headline = "{service}: {name} has no address"
+    remedy = (
+        "Give the name that it follows a server's addresses with `nefia tunnel access name`, or "
+        "delete it with `nefia tunnel dns unname`."
+    )
+    scope = "cluster"
+    subject_fields = ("service", "name")
+    says = (
+        "{service}: {name} has no address, since {why}; correct that with nefia tunnel access "
+        "name, or run nefia tunnel dns unname {name}"
+    )
+    service: Public[str]
+    name: Public[str]
+    """The full name in DNS."""
+    why: Public[str]
+    """What is wrong with the name that it follows."""

@@ -16,4 +16,6 @@ wording       puts those blocks into words
 edits         changes a policy as it is written, and `events` tells the history
 safeguards    refuses a change that breaks an expectation, or that the portal may not make
 advice        warns of likely mistakes
+
+published_names  keeps the names in the hub's DNS in step with the policy
 """

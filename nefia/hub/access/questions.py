@@ -6,10 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
-from nefia.api import access as api
 from nefia.api.access_answers import AccessDifference, Way
-from nefia.base.errors import NotFound
-from nefia.base.text import listed
 from nefia.hub.access import edits
 from nefia.hub.access.blocks import Block, ports_of, within, without
 from nefia.hub.access.spans import Spans
@@ -19,38 +16,34 @@ from nefia.state.records import AccessPolicy, AccessRule, FlatRule, flatten
 
 
 class Question:
-    """Who reaches some part of a target, on one of these ports. Raises NotFound."""
+    """Who reaches some part of these flat targets, on one of these ports."""
 
     def __init__(
-        self, terrain: Terrain, policy: AccessPolicy, to: str, ports: Sequence[str]
+        self, terrain: Terrain, policy: AccessPolicy, targets: Sequence[str], ports: Sequence[str]
     ) -> None:
-        if api.is_name(to) and to not in policy.networks_by_name:
-            names = listed([each.name for each in policy.names])
-            hint = f"the names are {names}" if names else "give an IP address or a network"
-            raise NotFound(f'"{to}" is neither an address nor a defined name', hint=hint)
-        addresses = terrain.addresses_in(policy, to)
-        if not addresses:
-            raise NotFound(f"{to} has no device", hint="check its spelling")
         self._terrain = terrain
         self._policy = policy
         self._flat = flatten(policy)
         self._wording = Wording(terrain, policy)
-        self._targets = policy.resolved(to)
-        self._wanted = Block(addresses, Spans.union(map(ports_of, ports or [""])))
+        self._targets = targets
+        self.wanted = Block(
+            addresses=Spans.union(map(terrain.addresses, targets)),
+            ports=Spans.union(map(ports_of, ports or [""])),
+        )
 
     @property
     def text(self) -> str:
-        return self._wording.of(self._wanted, self._targets).text
+        return self._wording.of(self.wanted, self._targets).text
 
     def ways_of(self, group: str) -> list[Way]:
         """Return one way for each rule as it was written."""
         by_written: defaultdict[AccessRule | None, list[FlatRule]] = defaultdict(list)
-        for rule in self._terrain.leading_to(self._wanted, self._flat.rules_of(group)):
+        for rule in self._terrain.leading_to(self.wanted, self._flat.rules_of(group)):
             by_written[rule.written].append(rule)
         return [self._way(group, rules) for rules in by_written.values()]
 
     def _way(self, group: str, rules: list[FlatRule]) -> Way:
-        parts = within(self._terrain.opened(rules), [self._wanted])
+        parts = within(self._terrain.opened(rules), [self.wanted])
         reached = Block(
             addresses=Spans.union(each.addresses for each in parts),
             ports=Spans.union(each.ports for each in parts),
@@ -59,7 +52,7 @@ class Question:
         return Way(
             rule=edits.shown_rule(written) if written else None,
             text=why(self._policy, group, rules[0]),
-            only=None if reached == self._wanted else self._wording.of(reached, self._targets),
+            only=None if reached == self.wanted else self._wording.of(reached, self._targets),
         )
 
 

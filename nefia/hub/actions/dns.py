@@ -24,8 +24,10 @@ from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NefiaError, NewerFormat
 from nefia.base.text import ip_of, listed
 from nefia.config.tunnel.client_routes import LOCAL_NETWORKS, is_within
+from nefia.hub.access import published_names
 from nefia.hub.actions.name_servers import reach_of
 from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.actions.rule_admin import require_known_to_all
 from nefia.hub.dns import settings
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, readiness, resolver_of
@@ -93,9 +95,10 @@ class DnsActions:
 
     @performs(api.DnsName)
     async def name(self, request: api.DnsName) -> api.DnsResult:
-        async with self._changing, self._hubs.adding:
+        async with self._changing, self._hubs.adding, self._hubs.changing_policy:
             _, directory = await self._hubs.find_as_leader(request.service)
             new = await self._hubs.in_thread(lambda: settings.with_server(directory, request))
+            require_known_to_all(self._hubs, new)
             changed = await self._store(directory, new, request.request_id)
         await self._await_effect(new.service, new)
         return api.DnsResult(await self._view(new.service), changed)
@@ -258,7 +261,7 @@ def _stored_view(reach: Reach) -> api.HubDns:
     named = [*map(reach.name_servers_in_use, devices)]
     return api.HubDns(
         service=directory.service,
-        dns=settings.shown(dns) if dns else None,
+        dns=settings.shown(published_names.resolved(dns, directory.policy)) if dns else None,
         new_files=directory.defaults.client.dns or (),
         devices=len(devices),
         files=sum(not own.isdisjoint(each or ()) for each in named),
@@ -275,6 +278,7 @@ def _hub_in_new_files(directory: PeerDirectory) -> set[str]:
 
 
 def _pitfalls(directory: PeerDirectory, dns: TunnelDns) -> Iterator[str]:
+    yield from map(str, published_names.warnings(dns, directory.policy))
     in_files = [each.lower().rstrip(".") for each in directory.defaults.client.dns or ()]
     if not _hub_in_new_files(directory):
         yield "New files do not name the hub. To change that, run: nefia tunnel dns on"

@@ -25,7 +25,7 @@ async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) ->
         raise refusal("editing_off")
     if visit.hubs.node.replica.feature_level < SetAccess.level:
         raise needs_policies()
-    async with rules.changing:
+    async with visit.hubs.changing_policy:
         survey = await survey_of(visit.hubs, visit.grant.service)
         with shown_to_visitor():
             plan = await rules.plan(survey, partial(_edited, request.edit), is_from_portal=True)

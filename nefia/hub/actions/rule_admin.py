@@ -21,20 +21,26 @@ from nefia.api.access_answers import Effect, Reachers
 from nefia.api.history import AccessEnded
 from nefia.api.portal import refusal
 from nefia.api.tunnels import needs_upgrade
+from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NewerFormat, ServiceFailed
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.access import edits, safeguards, tables
+from nefia.hub.access import edits, published_names, safeguards, tables
 from nefia.hub.access.events import events_of
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.actions.name_servers import survey_of
+from nefia.hub.dns.resolvers import resolver_of
+from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.survey import Survey
+from nefia.services.interface import ServiceState
 from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess, SetAccess
 from nefia.state.levels import level_of_fields
-from nefia.state.records import AccessPolicy, Denial, TunnelAccess
+from nefia.state.records import AccessPolicy, Denial, TunnelAccess, TunnelDns
 
 PROBE_SECONDS = 3.0
+FOLLOW_SECONDS = 2.0
+POLL_SECONDS = 0.05
 
 Edit: TypeAlias = Callable[[AccessPolicy], AccessPolicy]
 
@@ -53,8 +59,6 @@ class RuleAdmin:
     def __init__(self, hubs: Hubs) -> None:
         self._hubs = hubs
         self._node = hubs.node
-        self.changing = trio.Lock()
-        """One change runs at a time, from its plan to its commit."""
         self._reading = trio.Lock()
         """Each request goes through all peers, so hundreds at once would delay heartbeats."""
 
@@ -74,7 +78,15 @@ class RuleAdmin:
         async with self._reading:
             survey = await survey_of(self._hubs, request.service)
             policy = self._stored(survey.hub.service)
-            return await self._hubs.in_thread(lambda: survey.who(policy, request))
+            others = []
+            unread = []
+            for name in sorted(self._hubs.tunnels().keys() - {survey.hub.service}):
+                try:
+                    others.append(await survey_of(self._hubs, name))
+                except ServiceFailed:
+                    unread.append(f"The tunnel {name} cannot be read, and may reach it too.")
+            found = await self._hubs.in_thread(lambda: survey.who(policy, request, others))
+            return replace(found, warnings=(*found.warnings, *unread))
 
     @performs(api.AccessAllow)
     async def allow(self, request: api.AccessAllow) -> api.AccessResult:
@@ -144,7 +156,7 @@ class RuleAdmin:
         return self._node.machine.tunnels.access.policy_of(service)
 
     async def _change(self, request: api.PolicyChange, edit: Edit) -> api.AccessResult:
-        async with self.changing:
+        async with self._hubs.changing_policy:
             machine = await self._node.replica.read()
             if self._node.replica.feature_level < AllowAccess.level:
                 raise needs_upgrade()
@@ -186,17 +198,13 @@ class RuleAdmin:
             after.check()
             if is_from_portal:
                 safeguards.require_allowed_in_portal(survey.terrain, before, after)
+                published_names.require_unchanged(survey.directory.dns, before, after)
             safeguards.require_expectations(survey.terrain, before, after)
+            published_names.require_followable(survey.directory.dns, before, after)
             return Plan(survey.hub.service, before, after, survey.effect(before, after))
 
         plan = await self._hubs.in_thread(work)
-        level = self._node.replica.feature_level
-        if level >= SetAccess.level and level_of_fields(plan.after) > level:
-            raise NewerFormat(
-                "a member runs nefia 0.7, which knows no expectation with only",
-                changed=False,
-                hint="upgrade all members first",
-            )
+        require_known_to_all(self._hubs, plan.after)
         if plan.after.is_restricted and not before.is_restricted:
             await self._require_ready(survey, lacks_default)
         return plan
@@ -208,9 +216,21 @@ class RuleAdmin:
         if isinstance(outcome, Denial):
             raise refusal(outcome.reason)
         in_effect = await tunnel.sync_peers()
+        if plan.before.names != plan.after.names:
+            await self._await_dns(plan.service)
         for event in events_of(plan.service, plan.before, plan.after):
             await self._hubs.record(event)
         return in_effect
+
+    async def _await_dns(self, service: str) -> None:
+        """Give the name server a moment to follow. If it cannot, it has warnings of its own."""
+        resolver = resolver_of(self._node, service)
+        if resolver is None or not isinstance(resolver.service, DnsService):
+            return
+        clock = self._node.history.clock
+        with clock.deadline_scope(clock.now() + FOLLOW_SECONDS):
+            while resolver.state is ServiceState.RUNNING and not resolver.service.is_current:
+                await sleep(clock, POLL_SECONDS)
 
     async def _require_ready(self, survey: Survey, lacks_default: bool) -> None:
         """Refuse a first restriction that would cut peers off by surprise, or end the tunnel."""
@@ -254,6 +274,17 @@ def _for_older_members(request: api.PolicyChange, service: str) -> Command:
         case api.AccessOff():
             return EndAccess(service)
     raise needs_policies()
+
+
+def require_known_to_all(hubs: Hubs, new: AccessPolicy | TunnelDns) -> None:
+    """Raise NewerFormat, also for a dry run. `_for_older_members` refuses below level 8."""
+    if SetAccess.level <= hubs.node.replica.feature_level < level_of_fields(new):
+        raise NewerFormat(
+            "a member runs nefia 0.7, which knows no expectation with only, no comment on a rule "
+            "and no published name",
+            changed=False,
+            hint="upgrade all members first",
+        )
 
 
 def needs_policies() -> NewerFormat:

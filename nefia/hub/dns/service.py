@@ -15,6 +15,7 @@ from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.services import CommandConfig, ServiceConfig
+from nefia.hub.access import published_names
 from nefia.hub.dns import dnsmasq, upstreams
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.link.device import link_exists
@@ -125,7 +126,7 @@ class DnsService:
         working = upstreams.without_failed(dns, failed)
 
         def generate() -> dict[str, str]:
-            names = Names(dns, directory.held_names())
+            names = Names(published_names.resolved(dns, directory.policy), directory.held_names())
             return {
                 dnsmasq.HOSTS: dnsmasq.hosts_file(names, hub.addresses, admission.peers.values()),
                 dnsmasq.SERVERS: dnsmasq.servers_file(working, hub.addresses),
@@ -184,6 +185,11 @@ class DnsService:
             with suppress(NefiaError):  # The next round tries again.
                 await self._memory.store_best_grades(best)
             await tick(self._clock, UPSTREAM_SECONDS)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether dnsmasq's files have all that the tunnel has."""
+        return self._tunnel.in_force[1] is self._admission
 
     async def stop(self, reason: str) -> None:
         await self._inner.stop(reason)

@@ -15,6 +15,8 @@ from nefia.api import dns as api
 from nefia.api.tunnels import Hub
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
 from nefia.config.tunnel.client_routes import endpoint_host
+from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.access import published_names
 from nefia.hub.access.spans import Spans
 from nefia.hub.dns.dnsmasq import own_domains
 from nefia.hub.dns.upstreams import upstreams_of
@@ -85,7 +87,7 @@ def _require_harmless_domain(domain: str, hub: Hub) -> None:
 
 
 def with_server(directory: PeerDirectory, asked: api.DnsName) -> TunnelDns:
-    """Set a server's name, or delete it if it has no addresses. Raises Conflict and TooLarge."""
+    """Set a server's name, publish it or delete it. Raises Conflict, NotFound and TooLarge."""
     names = directory.dns_names
     if names is None:
         raise Conflict(f"{directory.service} does not answer DNS", hint=f"run {FIRST_COMMAND}")
@@ -93,13 +95,18 @@ def with_server(directory: PeerDirectory, asked: api.DnsName) -> TunnelDns:
     full_name = old.full_name(asked.name)
     label, _, domain = full_name.partition(".")
     name = label if domain == old.domain else full_name
-    if asked.addresses and all(each.name != name for each in old.servers):
+    server = NamedAddresses(name, asked.addresses, as_stored(asked.follows))
+    if server.follows:
+        published_names.require_publishable(directory.policy, server.follows)
+    added = [server] if server.addresses or server.follows else []
+    if added and all(each.name != name for each in old.servers):
         if is_nefias(name):
             raise Conflict(f"nefia gives {full_name} away itself", hint="choose another name")
         if names.has_device(name):
             hint = "choose another name, or first run nefia tunnel rename"
             raise Conflict(f"{full_name} is the name of a device", hint=hint)
-    new = replace(old, servers=_changed(old.servers, {name: asked.addresses}))
+    others = [each for each in old.servers if each.name != name]
+    new = replace(old, servers=tuple(sorted([*others, *added])))
     new.check()
     return new
 
@@ -119,4 +126,5 @@ def shown(dns: TunnelDns) -> api.DnsSettings:
         upstreams=dns.upstreams,
         forwards={each.name: each.addresses for each in dns.forwards},
         names={dns.full_name(each.name): each.addresses for each in dns.servers},
+        follows=published_names.published(dns),
     )

@@ -18,12 +18,14 @@ from nefia.hub.link.routes import routed_networks
 from nefia.hub.peers import claims
 from nefia.hub.peers.review import Review
 from nefia.state.records import (
+    AccessPolicy,
     PeerProfile,
     PeerState,
     TunnelAccess,
     TunnelDefaults,
     TunnelDns,
     TunnelPeer,
+    UnusedNames,
 )
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
@@ -56,6 +58,12 @@ class PeerRegistry:
     people: rule.PersonRecords = field(default=MappingProxyType({}), eq=id)
     dns: Mapping[str, TunnelDns] = field(default=MappingProxyType({}), eq=id)
     """The settings of the tunnels that answer DNS, by service."""
+    unused_names: Mapping[str, UnusedNames] = field(default=MappingProxyType({}), eq=id)
+    """The named networks of the tunnels that have no access rules, by service."""
+
+    def policy_of(self, service: str) -> AccessPolicy:
+        record = self.access.get(service) or self.unused_names.get(service)
+        return record.policy if record else AccessPolicy()
 
     def terms(self, peer: TunnelPeer) -> rule.Terms:
         profile = self.profiles.get((peer.service, peer.public_key))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 import trio
@@ -14,9 +15,11 @@ import trio
 from nefia.api.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import AccessRulesOrphaned, GroupsWithoutRules
+from nefia.base.text import MAX_LISTED_KEYS
 from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
+from nefia.hub.access import published_names
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers import claims
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit
@@ -69,6 +72,10 @@ class Admitter:
     def access_remarks(self, store: TunnelStore) -> Iterator[Remark]:
         """Yield the warnings about the access rules in force, or about a renamed tunnel's rules."""
         name = self._service
+        if self.inputs:
+            registry = self.inputs.registry
+            of_names = published_names.warnings(registry.dns.get(name), registry.policy_of(name))
+            yield from islice(of_names, MAX_LISTED_KEYS)
         restriction = self.in_force.restriction
         if restriction:
             mistyped = restriction.without_rules - {UNMATCHED, LOST}

@@ -38,7 +38,7 @@ from nefia.state.commands import (
     RemoveTunnelPeerV4,
     RotateTunnelKey,
 )
-from nefia.state.records import PeerState, TunnelDefaults, TunnelDns, TunnelPeer
+from nefia.state.records import AccessPolicy, PeerState, TunnelDefaults, TunnelDns, TunnelPeer
 from nefia.state.tunnels.validation import (
     MAX_ALLOWED_IPS,
     Span,
@@ -195,6 +195,10 @@ class PeerDirectory:
     @property
     def dns(self) -> TunnelDns | None:
         return self.registry.dns.get(self.service)
+
+    @property
+    def policy(self) -> AccessPolicy:
+        return self.registry.policy_of(self.service)
 
     @cached_property
     def dns_names(self) -> Names | None:

@@ -99,6 +99,7 @@ class ReplicaTunnelStore:
             access=tunnels.access.table.records,
             people=tunnels.people.records,
             dns=tunnels.of(TunnelDns).records,
+            unused_names=tunnels.access.unused_names.records,
         )
 
     async def applied(self) -> None:

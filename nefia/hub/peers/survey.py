@@ -9,7 +9,7 @@ Call it in a thread, since it goes through all peers.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 from ipaddress import ip_network
@@ -21,15 +21,17 @@ from attrs import frozen
 from nefia.api import access as api
 from nefia.api import access_answers as answers
 from nefia.api.tunnels import Hub
+from nefia.base.errors import NotFound
 from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
-from nefia.hub.access import advice, edits, questions
+from nefia.hub.access import advice, edits, published_names, questions
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
 from nefia.hub.access.guarded import guarded_gains
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import Wording
+from nefia.hub.peers import target_names
 from nefia.hub.peers.census import Census
 from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import CLUSTER, KnownPeer
@@ -85,25 +87,47 @@ class Survey:
             ungrouped_peers=self.census.group_sizes[""],
             groups=groups,
             policy=edits.shown(policy),
+            published=published_names.published(self.directory.dns),
         )
 
-    def who(self, policy: AccessPolicy, asked: api.AccessWho) -> answers.Reachers:
-        """Raises NotFound."""
-        question = questions.Question(self.terrain, policy, edits.spelled(asked.to), asked.ports)
+    def who(
+        self, policy: AccessPolicy, asked: api.AccessWho, others: Iterable[Survey] = ()
+    ) -> answers.Reachers:
+        """`others` are the hub's other tunnels. Raises NotFound."""
+        to = edits.spelled(asked.to)
+        targets, dns_name = target_names.look_up(self.directory, policy, to)
+        question = questions.Question(self.terrain, policy, targets, asked.ports)
+        if not question.wanted.addresses:
+            raise NotFound(f"{to} has no device", hint="check its spelling")
+        warnings = [*target_names.other_meanings(self.directory, policy, to)]
+        warnings += filter(None, (each._also_reaching(question.wanted) for each in others))
         ways = {group: question.ways_of(group) for group in self._groups(policy)}
         first = bisect_right(self.census.active, asked.cursor, key=attrgetter("cursor"))
         following = [each for each in self.census.active[first:] if ways[each.group]]
         page = [*_fitting(following[: asked.limit])]
         return answers.Reachers(
             service=self.directory.service,
-            target=question.text,
+            target=f"{dns_name} at {question.text}" if dns_name else question.text,
             groups=[
                 answers.ReachingGroup(self.census.members(it), ways[it]) for it in ways if ways[it]
             ],
             kept_out=[group or None for group in ways if not ways[group]],
             devices=[_reaching(each) for each in page],
             cursor=page[-1].cursor if len(page) < len(following) else None,
+            warnings=tuple(warnings),
         )
+
+    def _also_reaching(self, wanted: Block) -> str:
+        """Return a sentence if this tunnel's devices reach what was asked of another tunnel."""
+        policy = self.directory.policy
+        flat = flatten(policy)
+        sizes = Counter(each.group for each in self.census.active)
+        count = sum(sizes[it] for it in sizes if self.terrain.leading_to(wanted, flat.rules_of(it)))
+        if not count:
+            return ""
+        devices = "1 device" if count == 1 else f"{count} devices"
+        rules = "its own access rules" if policy.is_restricted else "no access rules"
+        return f"The tunnel {self.directory.service} has {rules}, and lets {devices} reach it too."
 
     def effect(self, before: AccessPolicy, after: AccessPolicy) -> answers.Effect:
         found = questions.differences(self.terrain, before, after, self._groups(before, after))
@@ -112,8 +136,9 @@ class Survey:
         all_guarded = guarded_gains(self.terrain, before, after, found)
         guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
         groups = [each.group for each in first] + [each.group or "" for each in guarded]
+        in_dns = published_names.changes(self.directory.dns, before, after)
         return answers.Effect(
-            edits=[*islice(edits.changes(before, after), answers.MAX_DIFFERENCES)],
+            edits=[*islice(chain(edits.changes(before, after), in_dns), answers.MAX_DIFFERENCES)],
             differences=[each.shown(wording) for each in first],
             more_differences=len(found) - len(first),
             groups=[*map(self.census.members, dict.fromkeys(groups))],
@@ -143,8 +168,9 @@ class Survey:
 
     def warnings(self, policy: AccessPolicy, before: AccessPolicy | None = None) -> list[str]:
         """After a change, the exceptions of the groups that it has left alone are not repeated."""
+        of_names = map(str, published_names.warnings(self.directory.dns, policy))
         if not policy.is_restricted:
-            return []
+            return [*islice(of_names, MAX_WARNINGS)]
         groups = sorted({rule.group for rule in policy.rules if rule.excluded})
         if before is not None and before != policy:
             old = flatten(before)
@@ -153,6 +179,7 @@ class Survey:
         access = TunnelAccess.of(self.directory.service, policy)
         reach = Reach(self.directory, self.hub, access, files=self.files)
         kinds = (
+            of_names,
             advice.failing_expectations(self.terrain, policy),
             chain(*(advice.futile_exceptions(self.terrain, policy, each) for each in groups)),
             advice.unknown_groups(policy, self.census.group_sizes),

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from typing import Annotated
 
 from nefia.api import dns as api
+from nefia.api.access import checked_name
 from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord, Value
 from nefia.state.validation import between, not_empty
 
@@ -17,10 +20,16 @@ class NamedAddresses(Value, frozen=True, order=True):
 
     name: str
     addresses: tuple[str, ...]
+    follows: Annotated[str, Since(9)] = ""
+    """A server that has no addresses of its own has those of this name in the access policy."""
 
     def check(self) -> None:
         """Require the normal forms, so that no text can inject a line into dnsmasq's files."""
-        between("addresses", len(self.addresses), 1, api.MAX_ADDRESSES)
+        if self.follows:
+            checked_name(self.follows)
+            between("addresses", len(self.addresses), 0, 0)
+        else:
+            between("addresses", len(self.addresses), 1, api.MAX_ADDRESSES)
         if api.parse_name(self.name) != self.name or not all(map(_IP.fullmatch, self.addresses)):
             raise InvalidArgument("A DNS name or an address is not in its usual form.")
 

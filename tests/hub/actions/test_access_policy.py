@@ -246,3 +246,20 @@ async def test_only_is_not_stored_beside_a_member_that_could_not_judge_it(unform
         with pytest.raises(NewerFormat, match=r"nefia 0\.7"):
             await office.tunnel("access_apply", policy=ONLY_FINANCE, dry_run=dry_run)
     assert (await office.tunnel("access_apply", policy=POLICY))["changed"]
+
+
+async def test_who_tells_of_another_tunnel_that_reaches_the_target(office):
+    async def warnings() -> list[str]:
+        return (await office.tunnel("access_who", to="payroll", ports=["443/tcp"]))["warnings"]
+
+    await office.tunnel("access_apply", policy=ONLY_FINANCE)
+    assert await warnings() == [
+        "The tunnel wg1 has no access rules, and lets 1 device reach it too."
+    ]
+    rule = {"service": "wg1", "group": "all", "to": ["10.99.0.0/24"], "default": "group:all"}
+    await office.tunnel("access_allow", ports=["22/tcp"], **rule)
+    assert await warnings() == []
+    await office.tunnel("access_allow", ports=["tcp"], **rule)
+    assert "wg1 has its own access rules" in (await warnings())[0]
+    office.files["wg1"] = None
+    assert "wg1 cannot be read" in (await warnings())[0]

@@ -100,3 +100,19 @@ def test_an_empty_exception_does_not_open_the_whole_target():
     assert (
         "--except is empty" in run("tunnel", "access", "allow", "a", "any", "--except", "").stderr
     )
+
+
+@pytest.mark.parametrize(
+    ("words", "followed"),
+    [
+        (["Payroll"], ["Payroll"]),
+        (["pay.example.com", "--follow=payroll"], ["payroll"]),
+        (["pay.example.com"], []),
+        (["payroll", "--follow="], []),
+    ],
+)
+def test_a_name_without_an_address_is_published_and_never_deleted(tmp_path, words, followed):
+    result = {"hub": {"service": "wg0", "dns": None}, "changed": True}
+    with FakeDaemon(tmp_path, tunnel_dns_name=result) as fake:
+        run("tunnel", "dns", "name", *words)
+    assert [each.params.follows for each in fake.requests] == followed

@@ -65,7 +65,8 @@ def show(setup: Setup, service: str) -> None:
 def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -> None:
     """List the groups, people and devices that reach TARGET or a part of it, and by which rule.
 
-    TARGET is written as in a rule. Without --port, reaching any port counts.
+    TARGET is written as in a rule, or is a name in the hub's DNS. Without --port, reaching any port
+    counts.
     """
     request = api.AccessWho(target, _ports(port), service, limit=MAX_PAGE_RECORDS)
     page = setup.answer(request)
@@ -76,6 +77,8 @@ def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -
     answer = Answer(request.result_of(whole), whole)
     if not show_data(answer):
         access_output.show_reachers(answer.result)
+    for warning in answer.result.warnings:
+        note(f"warning: {warning}")
 
 
 @access.command()
@@ -119,7 +122,10 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
 @changing
 @pass_setup
 def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
-    """Remove a group's rules for the targets, or all of them, and cut their open connections.
+    """Remove a group's rules for the targets, or all of them.
+
+    The group's devices can then send nothing more there, even on open connections. A server may
+    still send to them, so a UDP stream from it goes on.
 
     Write targets and ports as `nefia tunnel access show` does. Without either, the group also
     loses the groups that it includes, and so reaches nothing.
@@ -239,7 +245,8 @@ def apply(setup: Setup, file: Path, service: str, dry_run: bool) -> None:
     except NefiaError as error:
         if place := source.place_of(error):
             error.message = f"{place}: {error.message}"
-            error.hint = "correct the rules or the expectation in the file"
+            if source.is_about_expectation(error):
+                error.hint = "correct the rules or the expectation in the file"
         raise
 
 

@@ -117,7 +117,8 @@ def show_effect(effect: Effect) -> None:
 
 
 def show_reachers(found: Reachers) -> None:
-    line(f"These reach {found.target}:" if found.groups else f"Nobody reaches {found.target}.")
+    target = f"{found.target} through {found.service}" if found.warnings else found.target
+    line(f"These reach {target}:" if found.groups else f"Nobody reaches {target}.")
     for each in found.groups:
         line(f"{each.members.group or api.NO_GROUP}, with {each.members}")
         for way in each.ways:

@@ -9,7 +9,7 @@ import click
 from msgspec import to_builtins
 
 from nefia.api import dns as api
-from nefia.api.access import AccessAllow, AccessShow
+from nefia.api.access import AccessAllow, AccessShow, is_name
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
@@ -148,13 +148,23 @@ def show(setup: Setup, service: str) -> None:
 
 @dns.command()
 @click.argument("name")
-@click.argument("addresses", nargs=-1, required=True, metavar="ADDRESS...")
+@click.argument("addresses", nargs=-1, metavar="[ADDRESS]...")
+@click.option("--follow", metavar="NAME", help="Publish this name of the access rules as NAME.")
 @service_option
 @changing
 @pass_setup
-def name(setup: Setup, name: str, addresses: tuple[str, ...], service: str) -> None:
-    """Give a server a name. A NAME without a dot is in the devices' domain."""
-    _show_result(setup.answer(api.DnsName(name, addresses, service)).result)
+def name(
+    setup: Setup, name: str, addresses: tuple[str, ...], follow: str | None, service: str
+) -> None:
+    """Give a server a name. A NAME without a dot is in the devices' domain.
+
+    Without an address, publish the NAME of `nefia tunnel access name`. DNS then follows each change
+    of it.
+    """
+    if follow == "" or (follow is None and not addresses and not is_name(name)):
+        raise click.UsageError("Give an address, or --follow with a name of the access rules.")
+    follows = follow or ("" if addresses else name)
+    _show_result(setup.answer(api.DnsName(name, addresses, service, follows)).result)
 
 
 @dns.command()
@@ -211,7 +221,10 @@ def _show_settings(hub: api.HubDns) -> None:
         rows += [
             ("Upstreams", f"{', '.join(ips)} for {it}") for it, ips in hub.dns.forwards.items()
         ]
-        rows += [("Server", f"{it} is {', '.join(ips)}") for it, ips in hub.dns.names.items()]
+        for server, ips in hub.dns.names.items():
+            follows = hub.dns.follows.get(server)
+            source = f", as {follows} in the access rules" if follows else ""
+            rows.append(("Server", f"{server} is {', '.join(ips) or 'without an address'}{source}"))
     rows.append(("New files", ", ".join(hub.new_files) or "no name server"))
     rows.append(("In use", _files(hub)))
     for title, value in rows:

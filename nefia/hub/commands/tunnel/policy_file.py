@@ -125,6 +125,9 @@ class PolicyFile:
         key = self._key_of(error)
         return f"{self._report.path}:{self._report.line_of(key)}" if key else ""
 
+    def is_about_expectation(self, error: NefiaError) -> bool:
+        return self._key_of(error).startswith("expectations")
+
     def _key_of(self, error: NefiaError) -> str:
         return self._keys.get(error.details.get("entry", ""), "")
 
