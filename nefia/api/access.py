@@ -15,12 +15,12 @@ from typing import Annotated, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from nefia.api.access_answers import Effect, Reachers
+from nefia.api.access_answers import Advice, Effect, Reachers
 from nefia.api.access_policy import Policy
 from nefia.api.action import Change, Read, ReadResult
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, PageLimit
 from nefia.base.errors import InvalidArgument
-from nefia.base.text import PEER_NAME, PEER_NAME_LETTERS, quoted
+from nefia.base.text import PEER_NAME, PEER_NAME_LETTERS, is_printable, quoted
 
 # The state enforces these too, so they may change only with a new feature level.
 MAX_RULES = 1_000
@@ -30,6 +30,7 @@ MAX_NAMED_NETWORKS = 1_000
 MAX_INCLUSIONS = 200
 MAX_EXPECTATIONS = 200
 MAX_ONLY_GROUPS = 1_000
+MAX_COMMENT_BYTES = 200
 ANY = "any"
 NONE = "none"
 HUB = "hub"
@@ -82,6 +83,14 @@ def checked_name(text: str) -> str:
             hint="use up to 40 letters, digits, _ and -, beginning with a letter; any, none, hub, "
             "peers and internet are taken",
         )
+    return text
+
+
+def checked_comment(text: str) -> str:
+    text = text.strip(" \n")
+    if not is_printable(text) or len(text.encode()) > MAX_COMMENT_BYTES:
+        hint = f"write one line of ordinary text, in up to {MAX_COMMENT_BYTES} bytes"
+        raise InvalidArgument(f"{quoted(text)} cannot be a comment", hint=hint)
     return text
 
 
@@ -238,6 +247,8 @@ class AccessRules(ReadResult):
     """Present for the portal: whether its administrators may change the rules."""
     published: dict[str, str] = {}  # noqa: RUF012
     """The names in the hub's DNS that follow a name of the policy, each with that name."""
+    advice: tuple[Advice, ...] = ()
+    """The `warnings` again, each with its remedy apart."""
 
 
 class AccessResult(Struct):
@@ -311,8 +322,11 @@ class AccessAllow(_OnRules):
     reset_exceptions: bool = False
     """A rule that exists loses its other exceptions."""
     dry_run: DryRun = False
+    comment: str = ""
+    """Why the rules are there (feature level 9). Without it, a rule that exists keeps its own."""
 
     def check(self) -> Self:
+        checked_comment(self.comment)
         self.excluded = tuple(map(checked_exception, self.excluded))
         check_default(self.default or NONE)
         return super().check()

@@ -101,6 +101,22 @@ class GuardedGain(Struct, frozen=True):
         return f"this opens {self.what.text}, although {self.guard}"
 
 
+class Advice(Struct, frozen=True):
+    """A warning about a likely mistake in a policy."""
+
+    text: str
+    """What is wrong."""
+    remedy: str = ""
+    """A sentence with the command that corrects it, if `rules` or `needs_group` is set."""
+    rules: tuple[WrittenRule, ...] = ()
+    """The rules that are missing."""
+    needs_group: bool = False
+    """No rule can help, since the devices have no group."""
+
+    def __str__(self) -> str:
+        return f"{self.text} {self.remedy}" if self.remedy else self.text
+
+
 class Effect(Struct, kw_only=True):
     """What a change of the access policy does."""
 
@@ -118,6 +134,9 @@ class Effect(Struct, kw_only=True):
     """The guarded addresses within all gains. Of more than 200, each group has its share."""
     has_more_guarded: bool = False
     """Some of those are left out."""
+    caused: tuple[Advice, ...] | None = None
+    """The likely mistakes that the policy has only after the change. Null from a leader before
+    0.8.0."""
 
 
 class Way(Struct):

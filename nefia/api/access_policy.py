@@ -25,6 +25,8 @@ class WrittenRule(Params):
     """Such as `443/tcp`, `8000-8100/udp`, `tcp` or `icmp`. By default all protocols."""
     excluded: tuple[str, ...] = ()
     """The addresses, networks and names that this rule does not open. Another rule may."""
+    comment: str = ""
+    """Why the rule is there: one line of up to 200 bytes (feature level 9)."""
 
 
 class Expected(Params):

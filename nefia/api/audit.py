@@ -43,8 +43,8 @@ class PortalAccessWho(WithSecret[Reachers]):
 class PolicyEdit(Params):
     """A change of the access policy. What is left out stays as it is."""
 
-    remove: Annotated[tuple[WrittenRule, ...], Meta(max_length=1)] = ()
-    """A rule to remove, even if its exceptions have changed meanwhile."""
+    remove: Annotated[tuple[WrittenRule, ...], Meta(max_length=MAX_GROUP_RULES)] = ()
+    """Rules to remove, even if their exceptions or comments have changed meanwhile."""
     allow: Annotated[tuple[WrittenRule, ...], Meta(max_length=MAX_GROUP_RULES)] = ()
     """Rules to add, as by `tunnel_access_allow`."""
     names: Annotated[dict[str, tuple[str, ...]], Meta(max_length=1)] = {}  # noqa: RUF012

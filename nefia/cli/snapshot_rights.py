@@ -15,11 +15,10 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from nefia.api.access import Rule, described, is_network
+from nefia.api.access import described
 from nefia.base.text import format_duration
-from nefia.hub.access.edits import changed_definitions
-from nefia.hub.access.spans import Spans
-from nefia.hub.access.targets import ALL_ADDRESSES
+from nefia.hub.access.comparison import beyond
+from nefia.hub.access.edits import changed_entries
 from nefia.state.records import (
     PeerProfile,
     PeerState,
@@ -115,22 +114,10 @@ def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
         old = then.shown_for(group)
         new = now.shown_for(group)
         for verb, these, others in (("lost", old, new), ("gained", new, old)):
-            if rules := [part for rule in these for part in _beyond(rule, others)]:
+            if rules := [*beyond(these, others)]:
                 yield f"the group {group} has since {verb} {described(rules)}"
-    for change in changed_definitions(then.policy, now.policy):
+    for change in changed_entries(then.policy, now.policy):
         yield f"since the snapshot, {change}"
-
-
-def _beyond(rule: Rule, others: Sequence[Rule]) -> list[Rule]:
-    """Return the parts of `rule` that no rule in `others` with the same target and ports opens."""
-    alike = [each for each in others if (each.to, each.ports) == (rule.to, rule.ports)]
-    if not alike:
-        return [rule]
-    opened = Spans.of_networks([rule.to]) if is_network(rule.to) else ALL_ADDRESSES
-    opened -= Spans.of_networks(rule.excluded or ())
-    for each in alike:
-        opened &= Spans.of_networks(each.excluded or ())
-    return [Rule(network, rule.ports) for network in opened.networks()]
 
 
 def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:

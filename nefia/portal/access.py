@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from itertools import product
 from typing import Any
 
+from msgspec import DecodeError, json
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api import access as api
+from nefia.api.access_entries import RuleEntry, entries_of
 from nefia.api.access_policy import Policy, WrittenRule
 from nefia.api.audit import PolicyEdit, PortalAccess, PortalAccessWho, PortalChangeAccess
 from nefia.api.portal import refusal
@@ -29,10 +31,10 @@ _STEP_FIELDS = ("csrf", "confirmed", "back")
 async def overview(visit: Visit) -> Response:
     access = await visit.site.ask(PortalAccess(visit.secret))
     assert access.policy is not None
-    rules_of = defaultdict(list)
-    for each in access.policy.rules:
-        rules_of[each.group].append(each)
-    return visit.page("access", access=access, policy=access.policy, rules_of=rules_of)
+    entries = defaultdict(list)
+    for each in entries_of(access.policy.rules):
+        entries[each.group].append(each)
+    return visit.page("access", access=access, policy=access.policy, entries=entries)
 
 
 async def who(visit: Visit) -> Response:
@@ -50,31 +52,70 @@ async def who(visit: Visit) -> Response:
 
 
 async def rule(visit: Visit) -> Response:
-    """Add a rule, or change or remove the rule that the address describes."""
-    stored = Form({each: visit.query(each) for each in ("group", "to", "ports", "except")})
-    old: tuple[WrittenRule, ...] = ()
-    if stored["to"]:
-        old = (
-            WrittenRule(stored["group"], stored["to"], stored["ports"], _split(stored["except"])),
-        )
+    """Add an entry, or change or remove the entry that has the rule in the address."""
+    named = WrittenRule(
+        group=visit.query("group"),
+        to=visit.query("to"),
+        ports=visit.query("ports"),
+        excluded=_split(visit.query("except")),
+        comment=visit.query("comment"),
+    )
 
-    def edit(form: Form, _: Policy) -> PolicyEdit:
+    def stored(policy: Policy) -> Form:
+        old = _entry_with(named, policy)
+        if old is None:
+            return Form()
+        fields = {
+            "group": old.group,
+            "to": words.places(old.to),
+            "except": words.places(old.excluded),
+            "ports": old.ports_in_order,
+            "comment": old.comment,
+        }
+        return Form(fields)
+
+    def edit(form: Form, policy: Policy) -> PolicyEdit:
+        old = _entry_with(named, policy)
+        removed = old.rules if old else ()
         if form["remove"]:
-            return PolicyEdit(remove=old)
-        return PolicyEdit(remove=old, allow=_rules_in(form), default=form["default"])
+            return PolicyEdit(remove=removed)
+        return PolicyEdit(remove=removed, allow=_entry_in(form).rules, default=form["default"])
 
-    return await _editor(visit, "access_rule", lambda _: stored, edit, exists=bool(old))
+    return await _editor(visit, "access_rule", stored, edit)
 
 
-def _rules_in(form: Form) -> tuple[WrittenRule, ...]:
-    group = _value(form, "group", api.checked_group)
-    targets = _values(form, "to", api.checked_target, is_required=True)
-    excluded = _values(form, "except", api.checked_exception)
-    pairs = [*product(targets, _values(form, "ports", api.checked_ports) or ("",))]
-    if len(pairs) > api.MAX_GROUP_RULES:
+def _entry_with(named: WrittenRule, policy: Policy) -> RuleEntry | None:
+    """Somebody may have changed the rule's exceptions or its comment since the link was made.
+
+    The preview then shows what the change does to the present entry, before anything is confirmed.
+    """
+    similar = [
+        entry
+        for entry in entries_of(policy.rules)
+        if entry.group == named.group
+        and api.in_short(named.to) in map(api.in_short, entry.to)
+        and named.ports in (entry.ports or ("",))
+    ]
+    same = [it for it in similar if (it.excluded, it.comment) == (named.excluded, named.comment)]
+    return next(iter(same or similar), None)
+
+
+def _entry_in(form: Form) -> RuleEntry:
+    try:
+        comment = api.checked_comment(form["comment"])
+    except InvalidArgument as error:
+        raise words.Invalid("comment", words.in_full(error)) from None
+    entry = RuleEntry(
+        group=_value(form, "group", api.checked_group),
+        to=_values(form, "to", api.checked_target, is_required=True),
+        excluded=_values(form, "except", api.checked_exception),
+        ports=_values(form, "ports", api.checked_ports),
+        comment=comment,
+    )
+    if len(entry.to) * len(entry.ports) > api.MAX_GROUP_RULES:
         limit = f"A group may have {api.MAX_GROUP_RULES} rules, one for each target and port."
         raise words.Invalid("to", limit)
-    return tuple([WrittenRule(group, to, ports, excluded) for to, ports in pairs])
+    return entry
 
 
 async def name(visit: Visit) -> Response:
@@ -144,14 +185,30 @@ async def _editor(
 
 
 async def _preview_or_change(visit: Visit, edit: PolicyEdit) -> Response:
+    """The field `also` has the missing rules that a preview has offered, and that were accepted."""
+    also = _accepted_rules(visit.form)
+    if len(edit.allow) + len(also) > api.MAX_GROUP_RULES:
+        raise words.Invalid("", f"One change may add {api.MAX_GROUP_RULES} rules.")
+    edit = replace(edit, allow=(*edit.allow, *also))
     preview = await visit.site.ask(PortalChangeAccess(visit.secret, edit, visit.form["confirmed"]))
     if preview.changed:
         return visit.done("/access", "The access rules were changed.", in_effect=preview.in_effect)
     fields = {key: value for key, value in visit.form.items() if key not in _STEP_FIELDS}
-    return visit.page("access_preview", preview=preview, fields=fields)
+    offers = [
+        (advice, fields | {"also": json.encode([*also, *advice.rules]).decode()})
+        for advice in preview.effect.caused or ()
+    ]
+    return visit.page("access_preview", preview=preview, fields=fields, offers=offers)
 
 
 # The fields. Each raises Invalid.
+
+
+def _accepted_rules(form: Form) -> tuple[WrittenRule, ...]:
+    try:
+        return json.decode(form["also"] or "[]", type=tuple[WrittenRule, ...])
+    except DecodeError:
+        raise words.Invalid("", "That page was damaged, so nothing was changed.") from None
 
 
 def _split(text: str) -> tuple[str, ...]:

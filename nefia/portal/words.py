@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from attrs import define
 
 from nefia.api import access
-from nefia.api.access_policy import WrittenRule
+from nefia.api.access_entries import RuleEntry
 from nefia.api.machines import Machine
 from nefia.api.people import LOST, Person, PersonDevice
 from nefia.api.portal import REFUSALS, Device
@@ -193,12 +193,9 @@ def places(targets: Iterable[str]) -> str:
     return ", ".join(map(access.in_short, targets))
 
 
-def written(rule: WrittenRule) -> str:
-    """Return what a rule opens, such as `office except payroll (443/tcp)`."""
-    text = access.in_short(rule.to)
-    if rule.excluded:
-        text += f" except {' and '.join(map(access.in_short, rule.excluded))}"
-    return f"{text} ({rule.ports})" if rule.ports else text
+def written(entry: RuleEntry) -> str:
+    """Return what an entry opens, such as `office except payroll (443/tcp)`."""
+    return f"{entry.places} ({entry.ports_in_order})" if entry.ports else entry.places
 
 
 def addresses(networks: tuple[str, ...]) -> list[str]:

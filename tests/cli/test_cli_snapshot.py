@@ -359,6 +359,8 @@ class TestRestoring:
             "wg0: the default is none now, and any in the snapshot.",
             "wg0: the group staff has since lost internet.",
             "wg0: the group staff has since gained hub.",
+            "wg0: since the snapshot, rule removed: staff may reach internet.",
+            "wg0: since the snapshot, rule added: staff may reach hub.",
             "laptop of wg0 expires 8h later in the snapshot.",
             "laptop of wg0 has the group guests now, and the group staff in the snapshot.",
             "laptop of wg0 is enabled now, and disabled in the snapshot.",

@@ -93,8 +93,8 @@ ACCESS_MUTANTS = (
     _policy(
         "an older member gets no exception",
         "hub/actions/rule_admin.py",
-        "api.AccessAllow(excluded=())",
-        "api.AccessAllow()",
+        "api.AccessAllow(excluded=(), ",
+        "api.AccessAllow(",
         _ACTIONS,
     ),
     _policy(

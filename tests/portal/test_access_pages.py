@@ -7,7 +7,7 @@ from attrs import evolve
 
 from nefia.base.errors import NefiaError
 from nefia.hub.actions.rule_admin import RuleAdmin
-from tests.hub.actions.office import PORTAL, refused
+from tests.hub.actions.office import PORTAL, new_key, refused
 from tests.portal.web import *  # noqa: F403
 
 POLICY = {
@@ -80,6 +80,41 @@ async def test_a_preview_is_shown_again_if_its_own_rule_has_changed(web, admin):
     assert "were changed" in (await admin.press(again, "Confirm")).text
 
 
+async def test_a_rule_is_shown_and_changed_as_it_was_written(web, admin):
+    typed = {"to": "10.2.0.1, wiki", "ports": "88/tcp, 389/tcp, 88/udp", "comment": "<b>Sign-in"}
+    form = await admin.open("/access/rule")
+    preview = await admin.press(form, "Show the effect", group="office", **typed)
+    assert preview.text.count("Rule added") == 1
+    rules = await admin.press(preview, "Confirm")
+    assert "10.2.0.1, wiki on 88/tcp, 389/tcp, 88/udp <b>Sign-in" in rules.text
+
+    form = await admin.follow(rules, "Change office: 10.2.0.1, wiki (88/tcp, 389/tcp, 88/udp)")
+    assert {field: form.one(id=field).attrs["value"] for field in typed} == typed
+    await admin.press(await admin.press(form, "Show the effect", ports="636/tcp"), "Confirm")
+    stored = (await web.office.tunnel("access"))["policy"]["rules"]
+    assert [(each["to"], each["ports"]) for each in stored if "comment" in each] == [
+        ("10.2.0.1/32", "636/tcp"),
+        ("wiki", "636/tcp"),
+    ]
+
+
+async def test_a_preview_warns_of_what_it_causes_and_offers_the_missing_rule(web, admin):
+    await web.office.tunnel("defaults", client={"dns": ["10.98.0.53"], "routes": ["10.96.0.0/12"]})
+    await web.office.tunnel("add", name="pc", public_key=new_key(), group="interns")
+    form = await admin.open("/access/rule")
+    preview = await admin.press(form, "Show the effect", group="interns", to="wiki")
+    assert "drop for the group interns" in preview.text
+    assert "drop for the group office" not in preview.text
+    assert "nefia tunnel" not in preview.text
+
+    preview = await admin.press(preview, "Let interns ask 10.98.0.53")
+    assert "drop" not in preview.text
+    rules = await admin.press(preview, "Confirm")
+    assert "10.98.0.53 on 53/tcp, 53/udp" in rules.text
+    preview = await admin.press(rules, "Let office ask 10.98.0.53")
+    assert "drop" not in (await admin.press(preview, "Confirm")).text
+
+
 async def test_a_form_for_adding_replaces_nothing(web, admin):
     form = await admin.open("/access/name")
     page = await admin.press(form, "Show the effect", name="wiki", networks="10.99.0.31")
@@ -108,9 +143,10 @@ async def test_each_form_makes_its_change(web, admin):
     for link, button, typed in (
         ("Add name", "Show the effect", {"name": "Büro", "networks": "10.2.0.0/24, fd02::/64"}),
         ("Add rule", "Show the effect", {"group": "a", "to": "Büro hub", "default": "any"}),
+        ("Add rule", "Show the effect", {"group": "a", "to": "peers", "ports": "icmp"}),
         ("Include a group", "Show the effect", {"group": "b", "included": "a"}),
         ("Change the default", "Show the effect", {"default": "group:b"}),
-        ("Change a: Büro", "Remove this rule", {}),
+        ("Change a: Büro, hub", "Remove this rule", {}),
         ("Change the name Büro", "Remove this name", {}),
     ):
         form = await admin.follow(await admin.open("/access"), link)
@@ -118,7 +154,7 @@ async def test_each_form_makes_its_change(web, admin):
     assert (await web.office.tunnel("access"))["policy"] == {
         "default": "group:b",
         "includes": {"b": ["a"]},
-        "rules": [{"group": "a", "to": "hub"}],
+        "rules": [{"group": "a", "to": "peers", "ports": "icmp"}],
     }
 
 

@@ -11,11 +11,12 @@ enforcer      keeps the tables in force from before a tunnel's link exists until
 verdict       says what the rules do to one connection, without asking the kernel
 terrain       says all that a rule opens, as `blocks` of addresses and ports
 questions     finds the rules that lead to a target, and what a change gains and loses
+comparison    finds gains and losses without a hub, for the preview of a restore
 guarded       finds the addresses within a gain from which the policy keeps somebody
 wording       puts those blocks into words
 edits         changes a policy as it is written, and `events` tells the history
 safeguards    refuses a change that breaks an expectation, or that the portal may not make
-advice        warns of likely mistakes
+advice        warns of likely mistakes, and `ip_versions` of a server that is closed for only one
 
 published_names  keeps the names in the hub's DNS in step with the policy
 """

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import product
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from nefia.api import access as api
+from nefia.api.access_entries import RuleEntry, entries_of
 from nefia.api.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
 from nefia.base.errors import Conflict, NotFound
 from nefia.config.tunnel.peer_names import as_stored
@@ -28,21 +30,21 @@ def allow(
 
     After "office except payroll", allowing "office" again still leaves payroll out, unless
     `resets_exceptions` is set. So a playbook that repeats an old rule opens nothing, and neither
-    does adding a second exception.
+    does adding a second exception. The old comment stays too, unless the new rule has one.
     """
     rules = set(policy.rules)
     for rule in new:
         same = variants_of(rule, rules)
         rules -= same
-        if same and not resets_exceptions:
-            rules |= {replace(it, excluded=_sorted((*it.excluded, *rule.excluded))) for it in same}
-        else:
-            rules.add(rule)
+        for old in same or [rule]:
+            kept = () if resets_exceptions else old.excluded
+            excluded = _sorted((*kept, *rule.excluded))
+            rules.add(replace(rule, excluded=excluded, comment=rule.comment or old.comment))
     return replace(policy, rules=tuple(sorted(rules)))
 
 
 def variants_of(rule: AccessRule, rules: Iterable[AccessRule]) -> set[AccessRule]:
-    """Return the rules that differ from this one at most in their exceptions."""
+    """Return the rules that differ from this one at most in their exceptions and comments."""
     return {it for it in rules if (it.group, it.to, it.ports) == (rule.group, rule.to, rule.ports)}
 
 
@@ -115,15 +117,49 @@ def changes(before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
     """Yield a clause for each difference between two policies as they are written."""
     if before.default != after.default:
         yield f"the default changes from {before.default} to {after.default}"
+    yield from changed_entries(before, after)
+
+
+def changed_entries(before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
+    """Like `changes`, without the default."""
     yield from changed_definitions(before, after)
-    yield from _changed("rule", before.rules, after.rules)
+    rules = changed_rules(before, after)
+    for entry in entries(rules.removed):
+        yield f"rule removed: {entry}"
+    for entry in entries(rules.added):
+        comment = f', with the comment "{entry.comment}"' if entry.comment else ""
+        yield f"rule added: {entry}{comment}"
 
 
 def changed_definitions(before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
-    """Like `changes`, without the rules and the default."""
+    """Like `changes`, without the default and the rules that are added or removed."""
     yield from _changed("expectation", before.expectations, after.expectations)
     yield from _changed("name", before.names, after.names)
     yield from _changed("inclusion", before.inclusions, after.inclusions)
+    for entry in entries(changed_rules(before, after).commented):
+        what = f'comment "{entry.comment}" set' if entry.comment else "comment removed"
+        yield f"{what}: {entry}"
+
+
+class ChangedRules(NamedTuple):
+    removed: list[AccessRule]
+    added: list[AccessRule]
+    commented: list[AccessRule]
+    """The rules of which only the comment has changed, as they are afterwards."""
+
+
+def changed_rules(before: AccessPolicy, after: AccessPolicy) -> ChangedRules:
+    def bare(rule: AccessRule) -> AccessRule:
+        return replace(rule, comment="")
+
+    old = sorted({*before.rules} - {*after.rules})
+    new = sorted({*after.rules} - {*before.rules})
+    staying = {*map(bare, old)} & {*map(bare, new)}
+    return ChangedRules(
+        removed=[rule for rule in old if bare(rule) not in staying],
+        added=[rule for rule in new if bare(rule) not in staying],
+        commented=[rule for rule in new if bare(rule) in staying],
+    )
 
 
 def _changed(kind: str, old: Sequence[object], new: Sequence[object]) -> Iterator[str]:
@@ -147,16 +183,14 @@ def stored_rule(rule: WrittenRule) -> AccessRule:
         to=spelled(api.checked_target(rule.to)),
         ports=rule.ports and api.checked_ports(rule.ports),
         excluded=_sorted(spelled(api.checked_exception(each)) for each in rule.excluded),
+        comment=api.checked_comment(rule.comment),
     )
 
 
-def stored_rules(
-    group: str, targets: Sequence[str], ports: Sequence[str], excluded: tuple[str, ...]
-) -> list[AccessRule]:
+def stored_rules(entry: RuleEntry) -> list[AccessRule]:
     """Return a rule for each target and port. Raises TooLarge too."""
-    check_group_size(len(targets) * max(len(ports), 1))
-    pairs = product(targets, ports or ("",))
-    return [stored_rule(WrittenRule(group, to, port, excluded)) for to, port in pairs]
+    check_group_size(len(entry.to) * max(len(entry.ports), 1))
+    return [*map(stored_rule, entry.rules)]
 
 
 def stored_name(name: str, networks: Iterable[str]) -> NamedNetworks:
@@ -199,7 +233,11 @@ def _sorted(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 def shown_rule(rule: AccessRule) -> WrittenRule:
-    return WrittenRule(rule.group, rule.to, rule.ports, rule.excluded)
+    return WrittenRule(rule.group, rule.to, rule.ports, rule.excluded, rule.comment)
+
+
+def entries(rules: Iterable[AccessRule]) -> list[RuleEntry]:
+    return entries_of(map(shown_rule, rules))
 
 
 def shown(policy: AccessPolicy) -> Policy:

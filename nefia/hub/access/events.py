@@ -30,10 +30,11 @@ def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[H
     events: list[Happening] = []
     if before.default != after.default:
         events.append(AccessDefaultSet(service, after.default))
+    rules = edits.changed_rules(before, after)
     kinds: tuple[list[Happening], ...] = (
         [AccessChanged(service, each) for each in edits.changed_definitions(before, after)],
-        [AccessRevoked(service, *each) for each in _by_group({*before.rules} - {*after.rules})],
-        [AccessAllowed(service, *each) for each in _by_group({*after.rules} - {*before.rules})],
+        [AccessRevoked(service, *each) for each in _by_group(rules.removed)],
+        [AccessAllowed(service, *each) for each in _by_group(rules.added)],
     )
     for some in kinds:
         events += some[:MAX_EVENTS]
@@ -42,8 +43,8 @@ def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[H
     return events
 
 
-def _by_group(rules: set[AccessRule]) -> Iterator[tuple[str, str]]:
-    for group, of_group in groupby(sorted(rules), attrgetter("group")):
+def _by_group(rules: list[AccessRule]) -> Iterator[tuple[str, str]]:
+    for group, of_group in groupby(rules, attrgetter("group")):
         shown = [rule.shown() for rule in of_group]
         text = api.described(shown[:MAX_TOLD_RULES])
         if len(shown) > MAX_TOLD_RULES:

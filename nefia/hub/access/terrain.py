@@ -36,7 +36,7 @@ class Terrain:
         """`in_tunnel` is what the hub routes into the tunnel. `peers` has the single addresses of
         each group's peers, and those of the peers without a group under ""."""
         self._hub = hub
-        self._in_tunnel = in_tunnel
+        self.in_tunnel = in_tunnel
         self._peers = peers
         self._members = member_ports
         self._addresses: dict[str, Spans] = {}
@@ -62,7 +62,7 @@ class Terrain:
         members = Spans.of_networks(str(ip_network(ip)) for ip in known)
         moving = self._hub - members
         of_standbys = members - self._hub
-        return Terrain(moving | of_standbys, self._in_tunnel, self._peers, self._members)
+        return Terrain(moving | of_standbys, self.in_tunnel, self._peers, self._members)
 
     def addresses(self, target: str) -> Spans:
         """Return the addresses of a flat rule's target."""
@@ -78,7 +78,7 @@ class Terrain:
         if target == api.HUB:
             return self._hub
         if target == api.INTERNET:
-            return targets.PUBLIC_ADDRESSES - self._hub - self._in_tunnel
+            return targets.PUBLIC_ADDRESSES - self._hub - self.in_tunnel
         if target == api.PEERS:
             return Spans.union(self._peers.values()) - self._hub
         group = api.named_group(target)

@@ -18,6 +18,7 @@ from msgspec.structs import asdict, replace
 from nefia.admin.actions.action import performs
 from nefia.api import access as api
 from nefia.api.access_answers import Effect, Reachers
+from nefia.api.access_entries import RuleEntry
 from nefia.api.history import AccessEnded
 from nefia.api.portal import refusal
 from nefia.api.tunnels import needs_upgrade
@@ -68,9 +69,14 @@ class RuleAdmin:
         async with self._reading:
             survey = await survey_of(self._hubs, request.service)
             policy = self._stored(survey.hub.service)
-            return await self._hubs.in_thread(
-                lambda: replace(survey.rules(policy), warnings=tuple(survey.warnings(policy)))
-            )
+
+            def work() -> api.AccessRules:
+                advice = tuple(survey.advice(policy))
+                return replace(
+                    survey.rules(policy), warnings=tuple(map(str, advice)), advice=advice
+                )
+
+            return await self._hubs.in_thread(work)
 
     @performs(api.AccessWho)
     async def who(self, request: api.AccessWho) -> Reachers:
@@ -91,7 +97,11 @@ class RuleAdmin:
     @performs(api.AccessAllow)
     async def allow(self, request: api.AccessAllow) -> api.AccessResult:
         def edit(policy: AccessPolicy) -> AccessPolicy:
-            rules = edits.stored_rules(request.group, request.to, request.ports, request.excluded)
+            rules = edits.stored_rules(
+                RuleEntry(
+                    request.group, request.to, request.ports, request.excluded, request.comment
+                )
+            )
             default = policy.default if policy.is_restricted else api.NONE
             default = edits.spelled(request.default) or default
             allowed = edits.allow(policy, rules, resets_exceptions=request.reset_exceptions)
@@ -262,7 +272,7 @@ class RuleAdmin:
 def _for_older_members(request: api.PolicyChange, service: str) -> Command:
     """Raises NewerFormat for a request that members below feature level 8 cannot apply whole."""
     match request:
-        case api.AccessAllow(excluded=()):
+        case api.AccessAllow(excluded=(), comment=""):
             targets = tuple(map(edits.spelled, request.to))
             default = edits.spelled(request.default)
             return AllowAccess(service, as_stored(request.group), targets, request.ports, default)
@@ -298,5 +308,7 @@ def needs_policies() -> NewerFormat:
 
 def _digest_of(request: api.PolicyChange) -> str:
     ignored = {"seq", "service", *request.options.__struct_fields__}
+    if isinstance(request, api.AccessAllow) and not request.comment:
+        ignored.add("comment")  # A retry may have begun at a leader that does not know it.
     given = {name: value for name, value in asdict(request).items() if name not in ignored}
     return sha256(json.encode([request.action, given], order="sorted")).hexdigest()

@@ -11,10 +11,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from ipaddress import ip_address, ip_network
+from itertools import islice
 
 from attrs import field, frozen
 
 from nefia.api import access as api
+from nefia.api.access_answers import Advice
+from nefia.api.access_entries import RuleEntry
 from nefia.api.people import LOST
 from nefia.api.probes import MAX_NAMED_DEVICES
 from nefia.api.tunnels import Hub
@@ -79,22 +82,30 @@ class Reach:
 
     def remedy(self, group: str, address: str, *ports: str) -> str:
         """Return a sentence on how to open an address that the rules drop."""
+        return self._advice("", group, address, *ports).remedy
+
+    def _advice(self, text: str, group: str, address: str, *ports: str) -> Advice:
         assert self._access is not None
         ruled = group or api.named_group(self._access.default)
         service = ["--service", self.directory.service]
         if ruled in ("", LOST):
             command = shlex.join(["nefia", "tunnel", "set", "DEVICE", "--group", "GROUP", *service])
-            return f"A device needs a group whose rules allow it: {command}"
+            remedy = f"A device needs a group whose rules allow it: {command}"
+            return Advice(text, remedy, needs_group=True)
         options = [word for each in ports for word in ("--port", each)]
         names = ["--", ruled] if ruled.startswith("-") else [ruled]
         words = [*options, *service, *names, address]
-        return f"To allow it, run: {shlex.join(['nefia', 'tunnel', 'access', 'allow', *words])}"
+        remedy = f"To allow it, run: {shlex.join(['nefia', 'tunnel', 'access', 'allow', *words])}"
+        return Advice(text, remedy, RuleEntry(ruled, (address,), ports).rules)
 
     def name_servers_in_use(self, peer: KnownPeer) -> tuple[str, ...] | None:
         """Return the name servers in the file that the peer has, or None if they are not known."""
         return self.files.name_servers(peer) if self.files else None
 
     def dropped_name_servers(self, peers: Iterable[KnownPeer]) -> Iterator[str]:
+        return map(str, islice(self.name_server_advice(peers), MAX_WARNINGS))
+
+    def name_server_advice(self, peers: Iterable[KnownPeer]) -> Iterator[Advice]:
         """Warn of each name server that these peers' files name in vain, or their next ones."""
         if self._access is None:
             return
@@ -110,7 +121,7 @@ class Reach:
             for server in self._dropped_servers(group, ClientFile.of(self.hub, client)):
                 if server not in present.dns:
                     affected["next file", group, server] += names
-        for (noun, group, server), names in sorted(affected.items())[:MAX_WARNINGS]:
+        for (noun, group, server), names in sorted(affected.items()):
             yield self._warning(group, server, _files_of(noun, names))
 
     def groups_without_hub_dns(self) -> Iterator[str]:
@@ -131,7 +142,7 @@ class Reach:
             if not is_open and not self.is_nothing(group):
                 yield group
 
-    def closed_hub_dns(self) -> Iterator[str]:
+    def closed_hub_dns(self) -> Iterator[Advice]:
         """Warn of the `groups_without_hub_dns` that `dropped_name_servers` does not report."""
         dns = self.directory.dns
         if dns is None:
@@ -139,15 +150,15 @@ class Reach:
         with_devices = {each.group for each in self.directory.census.active}
         for group in self.groups_without_hub_dns():
             if self.allows(group, dns.address, DNS_PORTS[0]):
-                remedy = self.remedy(group, dns.address, DNS_PORTS[1])
-                yield f"The group {group} gets no large DNS answers, which need TCP. {remedy}"
+                text = f"The group {group} gets no large DNS answers, which need TCP."
+                yield self._advice(text, group, dns.address, DNS_PORTS[1])
             elif group not in with_devices:
                 yield self._warning(group, dns.address, "New files name")
 
     def dropped_for_new_device(self, group: str, file: ClientFile) -> Iterator[str]:
         """Like `dropped_name_servers`, for a file that is about to be handed out."""
         for server in self._dropped_servers(group, file):
-            yield self._warning(group, server, "The file names")
+            yield str(self._warning(group, server, "The file names"))
 
     def _dropped_servers(self, group: str, file: ClientFile) -> Iterator[str]:
         """A group that reaches nothing at all has its own warning, or is meant only as a target."""
@@ -157,12 +168,13 @@ class Reach:
             if not self.allows(group, server, DNS_PORTS[0]):
                 yield server
 
-    def _warning(self, group: str, server: str, subject: str) -> str:
+    def _warning(self, group: str, server: str, subject: str) -> Advice:
         whom = f"the group {group}" if group else "devices without a group"
-        return (
+        text = (
             f"{subject} the name server {server}, which the access rules drop for {whom}. "
-            f"Even public names may then fail. {self.remedy(group, server, *DNS_PORTS)}"
+            "Even public names may then fail."
         )
+        return self._advice(text, group, server, *DNS_PORTS)
 
     @cached_property
     def hub_addresses(self) -> set[str]:

@@ -1,7 +1,7 @@
 """Answers questions about an access policy with a tunnel's present devices and people.
 
 `rules` says what each group may reach, `who` says who reaches a target, and `effect` says who gains
-and loses what by a change. `warnings` finds likely mistakes.
+and loses what by a change. `advice` finds likely mistakes.
 
 Call it in a thread, since it goes through all peers.
 """
@@ -24,7 +24,7 @@ from nefia.api.tunnels import Hub
 from nefia.base.errors import NotFound
 from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
-from nefia.hub.access import advice, edits, published_names, questions
+from nefia.hub.access import advice, edits, ip_versions, published_names, questions
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
 from nefia.hub.access.guarded import guarded_gains
 from nefia.hub.access.member_ports import MemberPorts
@@ -137,12 +137,15 @@ class Survey:
         guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
         groups = [each.group for each in first] + [each.group or "" for each in guarded]
         in_dns = published_names.changes(self.directory.dns, before, after)
+        of_change = [*self._unknown_name_servers(first, wording)]
+        lasting, caused = self._advice_on_change(before, after)
         return answers.Effect(
             edits=[*islice(chain(edits.changes(before, after), in_dns), answers.MAX_DIFFERENCES)],
             differences=[each.shown(wording) for each in first],
             more_differences=len(found) - len(first),
             groups=[*map(self.census.members, dict.fromkeys(groups))],
-            warnings=[*self.warnings(after, before), *self._unknown_name_servers(first, wording)],
+            warnings=[*map(str, lasting), *of_change],
+            caused=(*caused, *map(answers.Advice, of_change)),
             guarded=guarded,
             has_more_guarded=any(all_guarded),
         )
@@ -166,28 +169,48 @@ class Survey:
                     f"closes: {listed(places)}. Give those devices new files first."
                 )
 
-    def warnings(self, policy: AccessPolicy, before: AccessPolicy | None = None) -> list[str]:
-        """After a change, the exceptions of the groups that it has left alone are not repeated."""
+    def advice(self, policy: AccessPolicy) -> list[answers.Advice]:
+        return _first_of_each(self._mistakes(policy, _with_exceptions(policy)))
+
+    def _advice_on_change(
+        self, before: AccessPolicy, after: AccessPolicy
+    ) -> tuple[list[answers.Advice], list[answers.Advice]]:
+        """Return the advice on the changed policy, and the part of it that the change causes.
+
+        The exceptions of the groups that the change has left alone are not repeated.
+        """
+        if before == after:
+            return self.advice(after), []
+        old = flatten(before)
+        new = flatten(after)
+        groups = [it for it in _with_exceptions(after) if old.rules_of(it) != new.rules_of(it)]
+        kinds = [[*kind] for kind in self._mistakes(after, groups)]
+        known = set()
+        if any(kinds):
+            known = {each.text for kind in self._mistakes(before, groups) for each in kind}
+        caused = ([each for each in kind if each.text not in known] for kind in kinds)
+        return _first_of_each(kinds), _first_of_each(caused)
+
+    def _mistakes(
+        self, policy: AccessPolicy, groups: Iterable[str]
+    ) -> list[Iterable[answers.Advice]]:
+        """Return each kind of likely mistake. Only these groups' exceptions are checked."""
         of_names = map(str, published_names.warnings(self.directory.dns, policy))
         if not policy.is_restricted:
-            return [*islice(of_names, MAX_WARNINGS)]
-        groups = sorted({rule.group for rule in policy.rules if rule.excluded})
-        if before is not None and before != policy:
-            old = flatten(before)
-            new = flatten(policy)
-            groups = [each for each in groups if old.rules_of(each) != new.rules_of(each)]
+            return [map(answers.Advice, of_names)]
         access = TunnelAccess.of(self.directory.service, policy)
         reach = Reach(self.directory, self.hub, access, files=self.files)
-        kinds = (
-            of_names,
-            advice.failing_expectations(self.terrain, policy),
-            chain(*(advice.futile_exceptions(self.terrain, policy, each) for each in groups)),
-            advice.unknown_groups(policy, self.census.group_sizes),
-            reach.dropped_name_servers(self.census.active),
+        futile = (advice.futile_exceptions(self.terrain, policy, each) for each in groups)
+        return [
+            map(answers.Advice, of_names),
+            map(answers.Advice, advice.failing_expectations(self.terrain, policy)),
+            map(answers.Advice, ip_versions.half_closed(self.terrain, policy)),
+            map(answers.Advice, chain(*(islice(each, MAX_WARNINGS) for each in futile))),
+            map(answers.Advice, advice.unknown_groups(policy, self.census.group_sizes)),
+            reach.name_server_advice(self.census.active),
             reach.closed_hub_dns(),
-            self.closed_routes(policy, self.census.active),
-        )
-        return [warning for kind in kinds for warning in islice(kind, MAX_WARNINGS)]
+            map(answers.Advice, self.closed_routes(policy, self.census.active)),
+        ]
 
     def closed_routes(self, policy: AccessPolicy, peers: Iterable[KnownPeer]) -> Iterator[str]:
         """Warn of each route in the devices' files that leads to nothing that a rule opens.
@@ -215,6 +238,14 @@ class Survey:
             if route not in usual and not is_open(route, group):
                 whom = f"the group {group}" if group else "devices without a group"
                 yield f"No rule opens {route} to {whom}, but it is a route of {listed(names)}."
+
+
+def _with_exceptions(policy: AccessPolicy) -> list[str]:
+    return sorted({rule.group for rule in policy.rules if rule.excluded})
+
+
+def _first_of_each(kinds: Iterable[Iterable[answers.Advice]]) -> list[answers.Advice]:
+    return [each for kind in kinds for each in islice(kind, MAX_WARNINGS)]
 
 
 def _to_networks(routes: tuple[str, ...] | None) -> list[str]:

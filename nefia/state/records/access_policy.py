@@ -34,6 +34,7 @@ class AccessRule(Value, frozen=True, order=True):
     to: str
     ports: str = ""
     excluded: Annotated[tuple[str, ...], Since(8)] = ()
+    comment: Annotated[str, Since(9)] = ""
 
     def shown(self) -> access.Rule:
         return access.Rule(self.to, self.ports or None, self.excluded or UNSET)
@@ -252,6 +253,7 @@ def _check_rules(policy: AccessPolicy) -> None:
     names = policy.networks_by_name
     for rule in policy.rules:
         _check_group(rule.group)
+        validation.printable("comment", rule.comment, access.MAX_COMMENT_BYTES)
         if rule.to not in access.NAMED_TARGETS and not access.named_group(rule.to):
             _check_place(rule.to, names, rule)
         if rule.ports:

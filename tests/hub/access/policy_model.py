@@ -77,6 +77,26 @@ def random_policy(random: Random, *, as_released: bool = False) -> dict:
     return policy
 
 
+def with_server(policy: dict, random: Random) -> dict:
+    """Return the policy with an office of both IP versions, and payroll at single addresses."""
+    four = random.choice(["10.1.0.19/32", "10.1.0.20/32"])
+    six = random.choice(["fd01::1f/128", "fd01::21/128"])
+    names = {
+        "office": ["10.1.0.0/24", "fd01::/64"],
+        "payroll": random.choice([[four], [six], [four, six]]),
+    }
+    staff = {"group": "staff", "to": "office", "ports": "", "excluded": ["payroll"]}
+    return policy | {"names": policy["names"] | names, "rules": [*policy["rules"], staff]}
+
+
+def published(policy: dict, name: str) -> list[str]:
+    """Return what DNS answers for a name that follows the policy. Nothing, if it cannot hold it."""
+    networks = [*map(ip_network, policy.get("names", {}).get(name, ()))]
+    if any(each.num_addresses > 1 for each in networks):
+        return []
+    return sorted(str(each.network_address) for each in networks)
+
+
 def changed(policy: dict, random: Random) -> dict:
     """Return a policy that differs in one part, or in all."""
     other = random_policy(random)

@@ -3,26 +3,36 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from itertools import product
 from random import Random
 
 import msgspec
 import pytest
+from attrs import evolve
 
-from nefia.api.access import AccessWho
+from nefia.api.access import AccessWho, Rule
 from nefia.api.access_policy import Policy
 from nefia.api.tunnels import Hub
 from nefia.base.errors import Conflict, Permission
 from nefia.cli.formats import to_yaml
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.access import edits, safeguards
+from nefia.hub.access import comparison, edits, ip_versions, published_names, safeguards
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.commands.tunnel.policy_file import PolicyFile, document
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.hub.peers.reach import Reach
 from nefia.hub.peers.survey import Survey
-from nefia.state.records import AccessPolicy, PeerProfile, TunnelAccess, TunnelPeer
+from nefia.state.records import (
+    AccessPolicy,
+    NamedAddresses,
+    PeerProfile,
+    TunnelAccess,
+    TunnelDns,
+    TunnelPeer,
+    flatten,
+)
 from tests.hub.access import policy_model as model
 from tests.hub.access.access_network import AccessNetwork
 from tests.hub.actions.office import new_key
@@ -76,6 +86,12 @@ def survey(monkeypatch) -> Survey:
     return Survey(directory, hub, frozenset(model.MEMBERS))
 
 
+def drawn(random: Random, seed: int) -> dict:
+    """By turns, a policy as 0.6.0 could have it, any policy, and one with a payroll server."""
+    policy = model.random_policy(random, as_released=seed % 3 == 0)
+    return model.with_server(policy, random) if seed % 3 == 2 else policy
+
+
 def stored(policy: dict) -> AccessPolicy:
     found = edits.stored(msgspec.convert(policy, Policy))
     found.check()
@@ -86,7 +102,7 @@ def stored(policy: dict) -> AccessPolicy:
 def test_who_names_the_devices_and_the_rules(survey, seeds):
     for seed in seeds:
         random = Random(seed)
-        policy = model.random_policy(random) if seed else OFF
+        policy = drawn(random, seed) if seed else OFF
         record = stored(policy)
         reach = Reach(survey.directory, survey.hub, TunnelAccess.of("wg0", record))
         for address, service in random.sample([it for it in POINTS if it[1] != "other"], 60):
@@ -142,7 +158,7 @@ def test_a_preview_names_exactly_the_guarded_addresses_of_its_gains(survey, seed
     named = 0
     for seed in seeds:
         random = Random(seed)
-        before = model.random_policy(random)
+        before = model.with_server(model.random_policy(random), random)
         before |= true_expectations(before, random)
         after = model.changed(before, random) if seed % 10 else OFF
         effect = msgspec.to_builtins(survey.effect(stored(before), stored(after)))
@@ -204,6 +220,8 @@ def test_an_exported_policy_is_read_as_it_was(tmp_path, seeds):
         random = Random(seed)
         policy = model.random_policy(random)
         policy |= true_expectations(policy, random)
+        for rule in policy["rules"]:
+            rule["comment"] = random.choice(["", "", "no", "# Zoë's: a, b", "1.5"])
         for group in ("no", "007", "1.5", "null"):
             policy["rules"].append({"group": group, "to": "hub"})
             policy["includes"][group] = ["1e3"]
@@ -211,6 +229,79 @@ def test_an_exported_policy_is_read_as_it_was(tmp_path, seeds):
         file = tmp_path / "access.yaml"
         file.write_text(to_yaml(document(edits.shown(record)), random.choice(["utf-8", "ascii"])))
         assert edits.stored(PolicyFile(file).read()) == record, seed
+
+
+@seeded(landing=20, release=500)
+def test_entries_stand_for_exactly_their_rules(seeds):
+    for seed in seeds:
+        random = Random(seed)
+        rules = stored(model.random_policy(random, as_released=True)).rules
+        again = [rule for entry in edits.entries(rules) for rule in edits.stored_rules(entry)]
+        assert sorted(again) == [*rules], seed
+
+
+@seeded(landing=12, release=300)
+def test_dns_and_who_follow_a_published_name(survey, seeds):
+    payroll = NamedAddresses("payroll", (), follows="payroll")
+    dns = TunnelDns("wg0", model.HUB[0], "vpn.internal", ("10.1.0.53",), servers=(payroll,))
+    registry = evolve(survey.directory.registry, dns={"wg0": dns})
+    survey = evolve(survey, directory=evolve(survey.directory, registry=registry))
+    for seed in seeds:
+        random = Random(seed)
+        before = model.with_server(model.random_policy(random), random)
+        after = drawn(random, seed)
+        addresses = model.published(after, "payroll")
+        [answered] = published_names.resolved(dns, stored(after)).servers
+        assert sorted(answered.addresses) == addresses, seed
+        assert any(published_names.warnings(dns, stored(after))) == (not addresses), seed
+        with nullcontext() if addresses else pytest.raises(Conflict):
+            published_names.require_followable(dns, stored(before), stored(after))
+        for service in ("22/tcp", "53/udp") if addresses else ():
+            found = survey.who(stored(after), AccessWho("payroll.vpn.internal", (service,)).check())
+            assert [each.name for each in found.devices] == sorted(
+                name
+                for name, (group, _) in model.DEVICES.items()
+                if any(model.reaches(after, group, each, service) for each in addresses)
+            ), seed
+
+
+@seeded(landing=6, release=200)
+def test_a_server_that_is_closed_for_one_ip_version_is_warned_of(survey, seeds):
+    for seed in seeds:
+        random = Random(seed)
+        policy = model.with_server(model.random_policy(random), random)
+        said = [*ip_versions.half_closed(survey.terrain, stored(policy))]
+        is_half_closed = len(policy["names"]["payroll"]) == 1
+        assert any(each.startswith("payroll ") for each in said) == is_half_closed, seed
+
+
+@seeded(landing=6, release=300)
+def test_a_restore_names_exactly_the_gains_in_networks(seeds):
+    """Without a hub, the words for targets and the protected ports cannot be judged exactly."""
+    points = [each for each in POINTS if not model.is_protected(*each)]
+    for seed in seeds:
+        random = Random(seed)
+        before = drawn(random, seed)
+        after = model.changed(before, random) if seed % 3 else drawn(random, seed)
+        for policy in (before, after):
+            policy["rules"] = [it for it in policy["rules"] if it["to"] not in model.WORDS[1:]]
+        old, new = (flatten(stored(each)).shown_for("finance") for each in (before, after))
+        told = [*map(as_destinations, comparison.beyond(new, old))]
+        for point in points:
+            gains = model.reaches(after, "finance", *point) > model.reaches(
+                before, "finance", *point
+            )
+            assert any(model.describes(each, *point) for each in told) == gains, (seed, point)
+
+
+def as_destinations(rule: Rule) -> dict:
+    ports, _, excluded_ports = (rule.ports or "").partition("all ports but ")
+    return {
+        "to": [rule.to],
+        "excluded": rule.excluded or (),
+        "ports": ports.replace(",", "").split(),
+        "excluded_ports": excluded_ports.replace(",", "").split(),
+    }
 
 
 def put(network: AccessNetwork, policy: dict) -> None:
@@ -229,7 +320,7 @@ def allowed_by(policy: dict) -> set[tuple[str, str, str]]:
 def test_the_kernel_passes_what_the_model_does(seeds):
     with AccessNetwork() as network:
         for seed in seeds:
-            policy = model.random_policy(Random(seed), as_released=seed % 3 == 0) if seed else OFF
+            policy = drawn(Random(seed), seed) if seed else OFF
             put(network, policy)
             assert network.passing(PACKETS) == allowed_by(policy), seed
 

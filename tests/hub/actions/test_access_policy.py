@@ -8,8 +8,9 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound, TooLarge
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.actions.rule_admin import RuleAdmin
-from tests.hub.actions.office import MEMBER_PORT, Office, new_key
+from tests.hub.actions.office import MEMBER_PORT, WG0, Office, new_key
 
 POLICY = {
     "default": "none",
@@ -167,6 +168,7 @@ async def test_an_older_member_never_gets_a_rule_without_its_exception(unformed)
     await office.cluster.form("n1")
     for command, asked in (
         ("allow", {"group": "staff", "to": ["any"], "excluded": ["10.99.0.20"]}),
+        ("allow", {"group": "staff", "to": ["any"], "comment": "for now"}),
         ("name", {"name": "payroll", "networks": ["10.99.0.20"]}),
         ("apply", {"policy": POLICY}),
     ):
@@ -263,3 +265,42 @@ async def test_who_tells_of_another_tunnel_that_reaches_the_target(office):
     assert "wg1 has its own access rules" in (await warnings())[0]
     office.files["wg1"] = None
     assert "wg1 cannot be read" in (await warnings())[0]
+
+
+async def test_a_server_that_is_closed_for_one_ip_version_only_is_warned_of(office):
+    async def warnings(**parts) -> list[str]:
+        asked = {"policy": ONLY_FINANCE | {"names": names} | parts, "dry_run": True}
+        return (await office.tunnel("access_apply", **asked))["effect"]["warnings"]
+
+    def staff_except(*excluded: str) -> list[dict]:
+        return [{"group": "staff", "to": "office", "excluded": excluded}, POLICY["rules"][0]]
+
+    names = POLICY["names"] | {"office": ["10.99.0.0/24", "fd01::/64"]}
+    assert await warnings() == [], "the tunnel has no IPv6"
+    office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/27, fd77::1/64"))
+    assert await warnings(only=[]) == [
+        "payroll is kept closed only for IPv4, but the rules for finance, staff open IPv6 too. "
+        "If the server has an IPv6 address, add that to the name payroll."
+    ]
+    both = staff_except("10.99.0.20", "fd01::20")
+    assert await warnings(rules=both, only=[]) == []
+    [of_expectation] = await warnings(rules=both)
+    assert "payroll is kept closed only for IPv4, but the rules for staff open" in of_expectation
+    names["payroll"] = ["10.99.0.20", "fd01::20"]
+    assert await warnings() == []
+
+
+async def test_a_comment_stays_with_its_rule_and_changes_nobodys_access(office):
+    async def allow(**asked) -> dict:
+        return await office.tunnel("access_allow", group="staff", to=["hub"], **asked)
+
+    await allow(ports=["80/tcp", "443/tcp"], default="none")
+    result = await allow(ports=["80/tcp", "443/tcp"], comment="the wiki")
+    edit = 'comment "the wiki" set: staff may reach hub on 80/tcp, 443/tcp'
+    assert result["effect"]["edits"] == [edit]
+    assert told(result) == []
+    assert edit in (await office.history())[-1][0]
+    assert not (await allow(ports=["80/tcp"]))["changed"]
+    for wrong in ("two\nlines", "\x1b[2J", "ü" * 101):
+        with pytest.raises(InvalidArgument, match="cannot be a comment"):
+            await allow(comment=wrong)

@@ -57,7 +57,7 @@ RULE = "default: none\nrules:\n- group: staff\n  to: hub\n"
         ("", 1, "is empty"),
         ("---\n# nothing\n", 1, "is empty"),
         ("rules: []", 1, "default: is missing"),
-        (RULE + "  exept: 10.0.0.1", 5, "the keys here are group, to, except, ports"),
+        (RULE + "  exept: 10.0.0.1", 5, "the keys here are group, to, except, ports, comment"),
         (RULE + "  except:", 5, "has no value"),
         (RULE + "  except: []", 5, "empty list"),
         (RULE + "  ports: []", 5, "empty list"),
@@ -116,3 +116,19 @@ def test_a_name_without_an_address_is_published_and_never_deleted(tmp_path, word
     with FakeDaemon(tmp_path, tunnel_dns_name=result) as fake:
         run("tunnel", "dns", "name", *words)
     assert [each.params.follows for each in fake.requests] == followed
+
+
+def test_a_preview_has_only_the_warnings_that_its_change_causes(tmp_path):
+    def rules(*groups: str) -> dict:
+        listed = [{"group": each, "peers": 0, "rules": [{"to": "hub"}]} for each in groups]
+        return {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": listed}
+
+    effect = {"edits": [], "differences": [], "more_differences": 0, "groups": []}
+    effect |= {"warnings": ["Old.", "New."], "caused": [{"text": "New."}]}
+    result = {"access": rules("a", "b"), "changed": False, "in_effect": True, "effect": effect}
+    with FakeDaemon(tmp_path, tunnel_access=rules("a"), tunnel_access_allow=result):
+        said = run("tunnel", "access", "allow", "b", "hub", "--dry-run").stderr
+    assert "warning: New." in said
+    assert "No peer is in the group b" in said
+    assert "Old." not in said
+    assert "group a" not in said

@@ -87,6 +87,7 @@ def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -
 @port_option
 @list_option("--except", "TARGET", str, "Leave out these addresses, networks or names.")
 @click.option("--reset-exceptions", is_flag=True, help="Drop the earlier exceptions of this rule.")
+@click.option("--comment", default="", metavar="TEXT", help="Why the rule is there.")
 @click.option(
     "--default",
     default="",
@@ -278,7 +279,8 @@ def _change(setup: Setup, request: api.PolicyChange) -> None:
     result = answer.result
     if not show_data(answer):
         if request.dry_run:
-            access_output.note_likely_mistakes(result.access)
+            before = setup.call(api.AccessShow(service=request.service)) if result.effect else None
+            access_output.note_likely_mistakes(result.access, before)
         else:
             access_output.show_rules(result.access)
         if result.effect and (result.changed or request.dry_run):
@@ -287,8 +289,8 @@ def _change(setup: Setup, request: api.PolicyChange) -> None:
             access_output.show_effect(result.effect)
         if not result.changed:
             note("Nothing was changed.")
-    for warning in result.effect.warnings if result.effect else ():
-        note(f"warning: {warning}")
+    if result.effect:
+        access_output.note_warnings(result.effect, is_preview=request.dry_run)
     if isinstance(request, api.AccessAllow) and not request.excluded:
         access_output.note_kept_exceptions(request.check(), result.access)
     require_in_effect(setup, in_effect=result.in_effect)

@@ -14,7 +14,10 @@ def show_rules(rules: api.AccessRules) -> None:
     if rules.default is None:
         line(f"{rules.service} has no access rules, so its peers reach everything.")
     else:
-        show_table(("GROUP", "PEERS", "MAY-REACH", "PORTS"), _rows(rules, rules.default))
+        titles: tuple[str, ...] = ("GROUP", "PEERS", "MAY-REACH", "PORTS")
+        if rules.policy and any(rule.comment for rule in rules.policy.rules):
+            titles += ("COMMENT",)
+        show_table(titles, (row[: len(titles)] for row in _rows(rules, rules.default)))
     if rules.policy:
         _show_definitions(rules.policy)
     note_likely_mistakes(rules)
@@ -22,25 +25,25 @@ def show_rules(rules: api.AccessRules) -> None:
 
 def _rows(rules: api.AccessRules, default: str) -> Iterator[tuple[object, ...]]:
     for each in rules.groups:
-        for cells in [*_cells(each, rules.policy)] or [("nothing", None)]:
+        for cells in [*_cells(each, rules.policy)] or [("nothing", None, None)]:
             yield each.group, each.peers, *cells
     like = api.named_group(default)
     by_default = {api.ANY: (api.ANY, "all"), api.NONE: ("nothing", None)}
     reach, ports = (f"as {like}", None) if like else by_default[default]
-    yield api.NO_GROUP, rules.ungrouped_peers, reach, ports
+    yield api.NO_GROUP, rules.ungrouped_peers, reach, ports, None
 
 
-def _cells(group: api.GroupAccess, policy: Policy | None) -> Iterator[tuple[str, str | None]]:
+def _cells(group: api.GroupAccess, policy: Policy | None) -> Iterator[tuple[str | None, ...]]:
     """Yield a group's rules as they were written. An older leader has only flat ones."""
     if policy is None:
-        yield from ((rule.to, rule.ports or "all") for rule in group.rules)
+        yield from ((rule.to, rule.ports or "all", None) for rule in group.rules)
         return
     for included in policy.includes.get(group.group, ()):
-        yield f"as {included}", None
+        yield f"as {included}", None, None
     for rule in policy.rules:
         if rule.group == group.group:
             but = f" except {','.join(rule.excluded)}" if rule.excluded else ""
-            yield rule.to + but, rule.ports or "all"
+            yield rule.to + but, rule.ports or "all", rule.comment or None
 
 
 def _show_definitions(policy: Policy) -> None:
@@ -62,7 +65,26 @@ def _expectation_rows(policy: Policy) -> Iterator[tuple[str, ...]]:
         yield f"all but {groups}", "not reach", only.to, only.ports or "any"
 
 
-def note_likely_mistakes(rules: api.AccessRules) -> None:
+def note_warnings(effect: Effect, *, is_preview: bool) -> None:
+    """A preview has only the warnings that its change causes."""
+    warnings = effect.warnings
+    if is_preview and effect.caused is not None:
+        warnings = [*map(str, effect.caused)]
+    for warning in warnings:
+        note(f"warning: {warning}")
+    if {*effect.warnings} - {*warnings}:
+        note("The rules have other warnings already. See nefia tunnel access show.")
+
+
+def note_likely_mistakes(rules: api.AccessRules, before: api.AccessRules | None = None) -> None:
+    """Leave out what was so `before` already."""
+    known = set(_likely_mistakes(before)) if before else set()
+    for each in _likely_mistakes(rules):
+        if each not in known:
+            note(each)
+
+
+def _likely_mistakes(rules: api.AccessRules) -> Iterator[str]:
     if rules.default is None:
         return
     like = api.named_group(rules.default)
@@ -74,12 +96,12 @@ def note_likely_mistakes(rules: api.AccessRules) -> None:
     all_groups = named | {each.group for each in rules.groups}
     # A group that lends its rules to other groups, or to the default, needs no peers.
     for group in sorted(all_groups - has_peers - lending - {""}):
-        note(f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}")
+        yield f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}"
     # A group that is a target, such as that of printers, may be meant to open no connection.
     needs_rules = (has_peers - named) | {like}
     for group in sorted(needs_rules - has_rules - {""}):
         whose = "its peers" if group != like else "its peers and those without a group"
-        note(
+        yield (
             f"The group {group} has no rules, so {whose} reach nothing. "
             f"Add one: nefia tunnel access allow {group} TARGET"
         )

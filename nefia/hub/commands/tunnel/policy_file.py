@@ -10,6 +10,7 @@ from typing import Any
 from attrs import field, frozen
 
 from nefia.api import access as api
+from nefia.api.access_entries import entries_of
 from nefia.api.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import InvalidValue, printable
@@ -69,6 +70,7 @@ class _RuleKeys:
     to: object = _key(_TARGETS, is_required=True)
     except_: object = _key(_kind("address, network or name", api.checked_exception))
     ports: object = _key(_PORTS)
+    comment: object = _key(_kind("comment", api.checked_comment, most=1))
 
 
 @frozen
@@ -159,8 +161,10 @@ class PolicyFile:
         rules: list[WrittenRule] = []
         for number, item in enumerate(values.get("rules", ())):
             key = f"rules[{number}]"
+            excluded = _as_tuple(item.get("except"))
+            comment = item.get("comment", "")
             for to, ports in self._pairs(item, "to", key):
-                rules.append(WrittenRule(item["group"], to, ports, _as_tuple(item.get("except"))))
+                rules.append(WrittenRule(item["group"], to, ports, excluded, comment))
                 self._keys[str(edits.stored_rule(rules[-1]))] = key
                 self._require_at_most(api.MAX_RULES, rules, "rules", key)
         return tuple(rules)
@@ -229,17 +233,19 @@ def document(policy: Policy) -> dict[str, object]:
 
 
 def _rule_items(rules: Sequence[WrittenRule]) -> Iterator[dict[str, object]]:
-    """Rules that differ only in their ports become one item. A rule for all ports stays apart."""
-    alike: dict[object, list[WrittenRule]] = {}
+    """Each target has an item of its own, unless a comment is about several."""
+    alike: dict[tuple[str, str, str], list[WrittenRule]] = {}
     for rule in rules:
-        alike.setdefault((rule.group, rule.to, rule.excluded, bool(rule.ports)), []).append(rule)
-    for some in alike.values():
+        target = "" if rule.comment else rule.to
+        alike.setdefault((rule.group, target, rule.comment), []).append(rule)
+    for entry in (entry for some in alike.values() for entry in entries_of(some)):
         yield _without_empty(
             {
-                "group": some[0].group,
-                "to": api.in_short(some[0].to),
-                "except": _written(some[0].excluded),
-                "ports": _written([rule.ports for rule in some]),
+                "group": entry.group,
+                "to": _written(entry.to),
+                "except": _written(entry.excluded),
+                "ports": _written(entry.ports),
+                "comment": entry.comment,
             }
         )
 
