@@ -7,6 +7,7 @@ from attrs import define, field
 
 from nefia.services.interface import Interruptible, Service, ServiceState
 from nefia.services.kinds import kind_of
+from nefia.services.phases import Event, Phase, after
 
 
 @define(eq=False)
@@ -15,6 +16,7 @@ class Supervised:
 
     service: Service
     state: ServiceState = ServiceState.STOPPED
+    phase: Phase = Phase.IDLE
     since: float = 0.0
     """The time of the last change of state, on the node's clock."""
     term: int = 0
@@ -47,6 +49,9 @@ class Supervised:
     """It is stopping, and not because it has failed."""
     companion_of: Supervised | None = None
     """The service to which a feature has added this one, as a tunnel gets its name server."""
+
+    def take(self, event: Event) -> None:
+        self.phase = after(self.phase, event)
 
     @property
     def name(self) -> str:

@@ -31,7 +31,9 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
+from nefia.services import phases
 from nefia.services.interface import HealthSource, Interruptible, Service, ServiceState, Tenure
+from nefia.services.phases import Event, Phase
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
 
@@ -120,6 +122,22 @@ class Supervisor:
             )
             for each in (*map(self._in_force, self.all), *removed.values())
         ]
+
+    def disagreements(self) -> list[str]:
+        """Return where the phases say something else than the flags."""
+        found = []
+        for each in (*self._removed, *self.all):
+            if phases.STATES[each.phase] is not each.state and each not in self.lingering:
+                found.append(f"{each.name} is {each.phase.name}, but {each.state.value}")
+            if (each.phase is Phase.KEPT) != each.is_kept:
+                found.append(f"{each.name} is {each.phase.name}, but is_kept is {each.is_kept}")
+            has_jobs = each.is_worker and each.phase in phases.MAY_HAVE_JOBS
+            if each.phase is not Phase.LEAVING and has_jobs != each.may_have_jobs:
+                found.append(f"{each.name} is {each.phase.name}, but may_have_jobs differs")
+            if each.phase in phases.AWAITING_JOBS[:2] and self._term and each.failures < 3:
+                if not self._awaits_jobs(each) and (self._pause_reason or each.is_in_planned_stop):
+                    found.append(f"{each.name} is {each.phase.name}, but awaits no jobs")
+        return found
 
     def why_not_launched(self, each: Supervised) -> str:
         """Name the failing service, if any, behind which this one waits."""
@@ -406,6 +424,7 @@ class Supervisor:
             async with trio.open_nursery() as nursery:
                 for each in self.kept:
                     each.is_kept = False
+                    each.take(Event.RESUME)
                     if each in self.all:
                         self._give_task(nursery, each, partial(self._keep_running, each, tenure))
                 while True:
@@ -447,7 +466,9 @@ class Supervisor:
             each.has_run = False
             if each.companion_of:
                 each.unblocks_next.set()
+            each.take(Event.END)
             if each.is_wanted:
+                each.take(Event.QUEUE)
                 self._enter(each, ServiceState.WAITING, self._term)
 
     async def _stop_removed(self, nursery: trio.Nursery, tenure: Tenure) -> None:
@@ -483,6 +504,7 @@ class Supervisor:
                 nursery.start_soon(watch, each)
 
     async def _remove(self, each: Supervised) -> None:
+        each.take(Event.FINISH_JOBS if each.may_have_jobs else Event.LEAVE)
         await self._stop_as_planned(each, "the configuration has changed")
         self._removed.remove(each)
         self._until_replaced.cancel()
@@ -500,10 +522,12 @@ class Supervisor:
         """Try to start the service until it runs."""
         while True:
             await self._await_startable(each, tenure)
+            each.take(Event.START)
             self._enter(each, ServiceState.STARTING, tenure.term)
             error = await self._attempt(each, evolve(tenure, memory=self._memories(each.name)))
             if error is None:
                 each.has_failed = False
+                each.take(Event.READY)
                 return self._enter(each, ServiceState.RUNNING, tenure.term)
             if each.is_wanted:
                 self._failed(each, error)
@@ -519,13 +543,17 @@ class Supervisor:
                 continue
             if not each.is_wanted:
                 each.error = ""
+                each.take(Event.DISABLE)
                 state = ServiceState.STOPPED
             elif self.is_paused(each):
+                each.take(Event.PAUSE)
                 state = ServiceState.STOPPED
             elif self._follows_removed_worker(each) or each.awaits_its_service:
+                each.take(Event.BLOCK if each.awaits_its_service else Event.HOLD_FOR_JOBS)
                 state = ServiceState.WAITING
             elif obstacle := self._health.obstacle(each.service.config):
                 each.error = obstacle
+                each.take(Event.BLOCK)
                 state = ServiceState.WAITING
             else:
                 return
@@ -538,6 +566,7 @@ class Supervisor:
         """Unlike an obstacle, a hold keeps the later services waiting, so that the order stays."""
         error = each.error
         each.error = hold
+        each.take(Event.BLOCK)
         self._enter(each, ServiceState.WAITING, tenure.term)
         try:
             await sleep(self._clock, HOLD_SECONDS)
@@ -550,6 +579,7 @@ class Supervisor:
         seconds = min(FIRST_RETRY_SECONDS * 2.0 ** min(each.failures - 1, 16), MAX_RETRY_SECONDS)
         with self._clock.deadline_scope(self._clock.now() + seconds):
             await each.restart.wait()
+        each.take(Event.RETRY)
 
     async def _attempt(self, each: Supervised, tenure: Tenure) -> str | None:
         """Try once to start the service. Return the error, or None on success."""
@@ -568,6 +598,7 @@ class Supervisor:
         if each.check_error:
             error += f"; its check says: {each.check_error}"
         each.service.fence()
+        each.take(Event.FAIL if each.is_wanted else Event.STOP)
         await self._stop(each, "it did not start")
         return error
 
@@ -608,11 +639,13 @@ class Supervisor:
             await self._refresh(each)
         failure = await self._failure_or_restart(each, tenure)
         if failure is None or not each.is_wanted:  # An operator may stop it just as it fails.
+            each.take(Event.FINISH_JOBS if each.is_worker else Event.STOP)
             await self._stop_as_planned(each, self._why_stopped(each))
             return False
         if self._clock.now() - each.since > STABLE_SECONDS:
             each.failures = 0
         self._failed(each, failure.message)
+        each.take(Event.FAIL)
         await self._stop(each, "it has failed")
         return True
 
@@ -663,6 +696,7 @@ class Supervisor:
                 each.service.interrupt(reason)
         for each in sorted(services, key=lambda each: not each.is_worker):
             if each.state is not ServiceState.STOPPED:
+                each.take(Event.LEAVE)
                 await self._stop_as_planned(each, reason)
         self._removed.clear()
 
@@ -673,6 +707,8 @@ class Supervisor:
         each.is_in_planned_stop = False
 
     async def _stop(self, each: Supervised, reason: str) -> None:
+        if each.phase is Phase.IDLE:  # The table does not stop a service that only waits.
+            return self._enter(each, ServiceState.STOPPED, each.term)
         self._enter(each, ServiceState.STOPPING, each.term)
         seconds = planned_stop_seconds(each.service.config)
         with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
@@ -680,6 +716,7 @@ class Supervisor:
         if scope.cancelled_caught:
             _log.warning("service_fenced", service=each.name, after_seconds=seconds)
             each.service.fence()
+        each.take(Event.GONE)
         self._enter(each, ServiceState.STOPPED, each.term)
 
     async def stop_at_once(self, reason: str) -> None:
@@ -700,6 +737,7 @@ class Supervisor:
         for each in (*self._removed, *self.all):
             each.is_kept = each.state is ServiceState.RUNNING and self._keeps(each.name)
             each.is_in_planned_stop = False
+            each.take(Event.KEEP if each.is_kept else Event.END)
             if each.is_kept:
                 continue
             # The guard cannot tell that a service still waits for its peers or for its check.
@@ -718,6 +756,7 @@ class Supervisor:
                     each.scope.cancel()
                 if each in self._removed:
                     self._removed.remove(each)
+                each.take(Event.END)
                 self._enter(each, ServiceState.STOPPED, each.term)
         for each in self.all:
             if each.state is ServiceState.STOPPED:

@@ -377,6 +377,7 @@ class TenureManager(LeaderServices):
     # The lease.
 
     def renewed(self, lease_end: float) -> None:
+        assert not (differences := self.supervisor.disagreements()), differences
         self._lease_end = lease_end
         is_resumed = self._state.lapsed_term == self._replica.raft.term
         if self._guard is not None and (self._state.guard_has_accepted or is_resumed):
