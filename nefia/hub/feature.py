@@ -163,10 +163,10 @@ class HubServices:
     async def _await_services_after(self, name: str) -> None:
         """Return once the vital services after this one are ready."""
         services = self._site.node.services
-        vital = services.supervisor.vital if isinstance(services, TenureManager) else []
-        later = [*dropwhile(lambda each: each.name != name, vital)][1:]
-        for each in later:
-            await each.unblocks_next.wait()
+        if isinstance(services, TenureManager):
+            later = [*dropwhile(lambda each: each.name != name, services.supervisor.vital)][1:]
+            for each in later:
+                await services.supervisor.until_passed(each)
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._replication.configure(services)

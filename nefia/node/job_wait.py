@@ -1,4 +1,4 @@
-"""Lets the queue workers finish their jobs before a planned stop of the services.
+"""Lets the workers finish their jobs before a planned stop of the services.
 
 A job may need ten more minutes, and anything can happen in that time. So the wait decides nothing.
 The workers take no new task, and all other services are supervised and reported as usual. Whoever
@@ -33,7 +33,7 @@ class State(Enum):
 
 
 class Workers:
-    """The queue workers among a node's services. This base class is for a node without any."""
+    """The workers among a node's services. This base class is for a node without any."""
 
     def pause(self, reason: str) -> None:
         """Let each worker finish its jobs and stop. None starts until `resume`."""

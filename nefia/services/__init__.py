@@ -1,8 +1,9 @@
 """The daemon's side of the services that only the leader runs.
 
 * `tenure` decides when the leader may run services, and `supervisor` starts and stops them in
-  order. Both know services and the guard only through `interface`.
-* `turn` has the waits before a tenure, and `reports` tells the cluster how the services fare.
+  order, by the table in `phases`. Both know services and the guard only through `interface`.
+* `turn` has the waits before a tenure. `reports` and `service_history` tell the cluster how the
+  services fare.
 * `kinds` declares each kind of service, and nothing else tells them apart.
 * `factory` creates the services of a node, and the tasks around them.
 * `guard_client` talks to the guard process, which alone starts and stops everything outside the

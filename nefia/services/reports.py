@@ -15,10 +15,11 @@ from msgspec import to_builtins
 
 from nefia.api import history
 from nefia.api.watch import ServiceEvent
+from nefia.base.clock import NodeClock
 from nefia.base.feature_levels import ATTEMPTS_LEVEL
 from nefia.config.schema.service_base import AUTO, RETRY, YIELD
 from nefia.node.node import Node
-from nefia.services.interface import ServiceState
+from nefia.services.service_history import ServiceHistory
 from nefia.services.supervised import Supervised
 from nefia.services.supervisor import Supervisor
 from nefia.state.cluster.placement import AUTO_FAILURES
@@ -30,9 +31,10 @@ MAX_PENDING_EVENTS = 64
 class Reports:
     """Takes the supervisor's callbacks. Start `run` in the leadership scope."""
 
-    def __init__(self, node: Node, supervisor: Callable[[], Supervisor]) -> None:
+    def __init__(self, node: Node, clock: NodeClock, supervisor: Callable[[], Supervisor]) -> None:
         self._node = node
         self._supervisor = supervisor
+        self._history = ServiceHistory(clock, supervisor, self._record)
         self._to_move: dict[str, Supervised] = {}
         """The services whose failures call for another node, by name."""
         self._move_wanted = trio.Event()
@@ -43,26 +45,19 @@ class Reports:
         """Write the history, and move failed services, until cancelled."""
         self._pending_events.clear()  # They would be recorded with the wrong term and time.
         self._to_move.clear()
+        self._history.forget()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._move_on_failure)
+            nursery.start_soon(self._history.run)
             await self._write_history(nursery)
 
     def state_changed(self, each: Supervised) -> None:
         event = ServiceEvent(each.name, each.state.value, each.term, each.error or None)
         self._node.watchers.publish("service", to_builtins(event))
-        if each.state is ServiceState.RUNNING:
-            self._record(history.ServiceRuns(each.name))
-            if each.is_vital and (supervisor := self._supervisor()).all_run:
-                names = [other.name for other in supervisor.vital if other.is_wanted]
-                self._record(history.ServicesRunning(tuple(names)))
-        elif each.state is ServiceState.STOPPED:
-            self._record(history.ServiceStopped(each.name))
+        self._history.state_changed(each)
 
     def failed(self, each: Supervised) -> None:
-        """Record a failure. Further failed starts count as the same failure."""
-        is_new = each.state is ServiceState.RUNNING or each.failures == 1
-        failure = history.ServiceFailure if is_new else history.RepeatedFailure
-        self._record(failure(each.name, each.error))
+        self._history.failed(each)
         may_move = each.is_vital or each.companion_of is not None
         on_failure = each.service.config.on_failure if may_move else RETRY
         if on_failure == AUTO and self._node.replica.feature_level < ATTEMPTS_LEVEL:
@@ -83,7 +78,7 @@ class Reports:
                     continue
                 others_may_start = await placement.records.give_up(name, has_run=each.has_run)
                 if others_may_start and not placement.has_better_leader:
-                    each.unblocks_next.set()
+                    self._supervisor().go_on_without(each)
             self._move_wanted = trio.Event()
             await self._move_wanted.wait()
 

@@ -2,56 +2,64 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 import trio
 from attrs import define, field
 
+from nefia.services import phases
 from nefia.services.interface import Interruptible, Service, ServiceState
 from nefia.services.kinds import kind_of
-from nefia.services.phases import Event, Phase, after
+from nefia.services.phases import Phase
+from nefia.state.cluster.placement import AUTO_FAILURES
 
 
-@define(eq=False)
+@define(eq=False, slots=False)
 class Supervised:
-    """A service with its state on this node."""
+    """A service with its phase on this node. Only the supervisor changes it."""
 
     service: Service
-    state: ServiceState = ServiceState.STOPPED
+    companion_of: Supervised | None = None
+    """The service to which a feature has added this one, as a tunnel gets its name server."""
+    is_wanted: bool = True
+    """False if an operator has stopped it (`state.cluster.placement`)."""
+
     phase: Phase = Phase.IDLE
+    activity: trio.CancelScope = field(factory=trio.CancelScope)
+    """The scope of the work of this phase. The next phase cancels it."""
     since: float = 0.0
-    """The time of the last change of state, on the node's clock."""
+    """The time of the last change of `state`, on the node's clock."""
     term: int = 0
     """The term in which it was last started or scheduled."""
+    stop_reason: str = ""
+    """Why it is asked to stop, or "" if nobody has asked since its start."""
+    lingers_since: float | None = None
+    """Since when it should be gone, while the guard still finds parts of it.
+
+    That is no phase, since it can last through several. A process that hangs in the kernel is still
+    there during the back-off, and during the next attempt.
+    """
+    is_stale: bool = False
+    """The configuration was reloaded after its current start had begun."""
+
+    # Its record in this tenure.
+
     error: str = ""
     """The last error, which stays when the service runs again."""
     failures: int = 0
     """The failures that count towards the back-off."""
     has_failed: bool = False
     """It has failed, and has not been ready since."""
-    check_error: str = ""
-    """The last error of its check during the current start."""
-    is_wanted: bool = True
-    """False if an operator has stopped it (`state.cluster.placement`)."""
-    restart: trio.Event = field(factory=trio.Event)
-    """Set when an operator restarts, stops or starts it. It also ends a back-off."""
-    unblocks_next: trio.Event = field(factory=trio.Event)
-    """Set once the later services need not wait for it any more in this tenure."""
-    scope: trio.CancelScope | None = None
-    """The scope of the task that keeps it running, once it has one in this tenure."""
-    task_lock: trio.Lock = field(factory=trio.Lock)
-    """Held by that task."""
     has_run: bool = False
-    """It has been ready at least once in this tenure."""
-    is_stale: bool = False
-    """The configuration was reloaded after its current start had begun."""
-    is_kept: bool = False
-    """It runs on although its tenure has lapsed, and no new one has begun."""
-    is_in_planned_stop: bool = False
-    """It is stopping, and not because it has failed."""
-    companion_of: Supervised | None = None
-    """The service to which a feature has added this one, as a tunnel gets its name server."""
+    """It has been ready at least once."""
 
-    def take(self, event: Event) -> None:
-        self.phase = after(self.phase, event)
+    def clear_record(self) -> None:
+        self.error = ""
+        self.failures = 0
+        self.has_failed = False
+        self.has_run = False
+
+    # What its configuration says.
 
     @property
     def name(self) -> str:
@@ -65,23 +73,38 @@ class Supervised:
     def is_vital(self) -> bool:
         return self.service.config.is_vital and self.companion_of is None
 
-    @property
-    def awaits_its_service(self) -> bool:
-        return self.companion_of is not None and self.companion_of.state is not ServiceState.RUNNING
-
-    @property
+    @cached_property
     def is_worker(self) -> bool:
         return isinstance(self.service, Interruptible)
-
-    @property
-    def may_have_jobs(self) -> bool:
-        is_started = self.state in (ServiceState.STARTING, ServiceState.RUNNING)
-        return (is_started or self.is_in_planned_stop) and self.is_worker
 
     @property
     def carries_clients(self) -> bool:
         return kind_of(self.service.config).carries_clients
 
+    # What follows from its phase.
+
+    @property
+    def state(self) -> ServiceState:
+        state = phases.STATES[self.phase]
+        if state is ServiceState.STOPPED and self.lingers_since is not None:
+            return ServiceState.STOPPING
+        return state
+
     @property
     def is_as_wanted(self) -> bool:
         return self.state is (ServiceState.RUNNING if self.is_wanted else ServiceState.STOPPED)
+
+    @property
+    def may_have_jobs(self) -> bool:
+        return self.is_worker and self.phase in phases.MAY_HAVE_JOBS
+
+    @property
+    def awaits_jobs(self) -> bool:
+        """True if it is down only until jobs have ended. That excuses no lasting failure."""
+        keeps_failing = self.has_failed and self.failures >= AUTO_FAILURES
+        return self.phase in phases.AWAITING_JOBS and not keeps_failing
+
+    @property
+    def serves(self) -> bool:
+        """True unless it causes downtime."""
+        return self.is_as_wanted or self.awaits_jobs

@@ -1,26 +1,33 @@
 """Starts services in order, keeps them running, and stops them in reverse order.
 
+Each service is in one phase, and `phases` has the table of their transitions. Read that first. Four
+methods here then decide everything:
+
+* `_work` is what a service's own task does in each phase. Its result is the next event.
+* `_next_step` says why a waiting service does not start yet.
+* `_advance` gives the services their turns: first to stop, and then to start.
+* `_take` follows the table, and cancels the work of the old phase.
+
 A service that is not ready holds up the later services, since they may need it. So a service that
-is not *vital*, such as the portal, starts last, wherever it is listed. The list of services may
-change at any time: the services that leave it are stopped before the new services start.
+is not *vital*, such as the portal, starts last, wherever it is listed. A *companion* is not in
+nefia.yaml: a feature adds it to another service. It starts as soon as that service runs, and holds
+up no other. It is not vital, but its failures move the services too.
 
-If the lease lapses for a moment, the guard leaves virtual IPs and tunnels in place. Such a *kept*
-service stays running, and the next `run` goes on with it.
-
-Two things can delay a start. An *obstacle*, such as an interface that is down, concerns one
+Two things can block a start. An *obstacle*, such as an interface that is down, concerns one
 service. A *hold*, such as a pushed configuration that is not installed yet, concerns all.
 
-A *companion* is not in nefia.yaml: a feature adds it to another service. It starts as soon as that
-service runs, and holds up no other. It is not vital, but its failures move the services too.
+A switchover or the daemon's exit has two steps. First `pause_workers` lets the workers finish their
+jobs, while all else goes on. Then `stop` has the services leave in turn. A failure that moves the
+services brings that second step forward (`node.job_wait`), and `reports` says which failures do.
 
-A queue worker's planned stop lasts as long as its jobs. So it takes place in the worker's own task,
-while `run` goes on looking after all other services.
+A reload may replace the list at any time. The services that it removes are *outgoing*: they are
+looked after until their turn to leave, and the new services start after that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Sequence
-from functools import partial
+from typing import TypeVar
 
 import structlog
 import trio
@@ -37,6 +44,8 @@ from nefia.services.phases import Event, Phase
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
 
+T = TypeVar("T")
+
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
 GUARD_SECONDS = 0.5
@@ -52,6 +61,7 @@ REFRESH_SECONDS = 10.0
 """How long a reload waits for the files of one service, since a disk may hang."""
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
+RECONFIGURED = "the configuration has changed"
 
 _log = structlog.get_logger("nefia.services")
 
@@ -59,20 +69,22 @@ _log = structlog.get_logger("nefia.services")
 class Supervisor:
     """Runs the services of this node, in order.
 
-    `memories(name)` returns the values that a service stored in earlier tenures. `on_state_change`
-    is called at each change of state, and `on_failure` at each failure, before the state changes.
-    While `hold` returns a reason, no service starts. While `remains(name)` is true, a service that
-    was stopped or fenced is still `stopping`. While `keeps(name)` is true, `fence` leaves a
-    running service alone. Call `note_remains` when one of these two changes.
+    `memories(name)` returns the values that a service stored in earlier tenures. `on_failure` is
+    called at each failure, before the phase changes. `on_phase_change` follows every transition,
+    and `on_state_change` those that status shows. While `hold` returns a reason, no service starts.
+    `remains(name)` and `keeps(name)` say whether the guard still finds parts of a service, and
+    whether it keeps the service after a lapse. Call `note_remains` when one of these two changes.
     """
 
     def __init__(
         self,
         services: Sequence[Service],
         clock: NodeClock,
+        *,
         memories: Callable[[str], dict[str, str]],
-        on_state_change: Callable[[Supervised], None],
         on_failure: Callable[[Supervised], None],
+        on_phase_change: Callable[[Supervised], None],
+        on_state_change: Callable[[Supervised], None],
         health: HealthSource,
         hold: Callable[[], str],
         remains: Callable[[str], bool],
@@ -81,150 +93,417 @@ class Supervisor:
         self.all = [Supervised(service, since=clock.now()) for service in services]
         self.all.sort(key=lambda each: not each.is_vital)
         self._removed: list[Supervised] = []
-        """The services that have left `all` and have yet to stop, in the order of their stops."""
-        self.lingering: dict[Supervised, float] = {}
-        """The services that should be gone and are not, each with the time since when."""
-        self._remains = remains
-        self._keeps = keeps
-        self._term = 0
-        """The term of the tenure while `run` runs, and 0 otherwise."""
-        self._until_replaced = trio.CancelScope()
-        """Cancelling this scope makes `run` look at the list of services again."""
+        """The services that a reload has taken out of `all`, until nothing is left of them."""
+        self._to_start: dict[Supervised, None] = {}
+        """The services that the later ones still wait for, in order. The first has its turn."""
+        self._to_stop: list[Supervised] = []
+        """The services that have to leave, in order. The first has its turn."""
+        self._advanced = trio.Event()
+        """Set and replaced when one of those two queues may have changed."""
+        self._running: tuple[trio.Nursery, Tenure] | None = None
+        """The nursery for the services' tasks and their tenure, while `run` runs."""
         self._pause_reason: str | None = None
-        """Set while the workers may take no new task, because a planned stop is to follow."""
+        """Set while the workers may take no new job, because a planned stop is to follow."""
+        self._stop_reason: str | None = None
+        """Set once that stop has begun."""
         self._all_have_run = False
         """All vital services have been as the operator wants them at some time in this tenure."""
-        self._on_failure = on_failure
-        self._health = health
-        self._hold = hold
         self._clock = clock
         self._memories = memories
+        self._on_failure = on_failure
+        self._on_phase_change = on_phase_change
         self._on_state_change = on_state_change
+        self._health = health
+        self._hold = hold
+        self._remains = remains
+        self._keeps = keeps
 
-    def status(self) -> list[ServiceStatus]:
-        now = self._clock.now()
-        names = {each.name for each in self.all}
-        leaving = (*self._removed, *self.lingering)
-        removed = {each.name: each for each in leaving if each.name not in names}
-        return [
-            ServiceStatus(
-                name=each.name,
-                kind=each.service.config.kind,
-                state=each.state.value,
-                wanted=each.is_wanted,
-                since_ms=round((now - each.since) * 1000),
-                term=each.term or None,
-                error=each.error or self.why_not_launched(each) or None,
-                failures=each.failures,
-                stop_timeout_ms=round(self._stop_seconds(each) * 1000),
-                awaits_jobs=self._awaits_jobs(each),
-                detail=each.service.status() if each.state is ServiceState.RUNNING else None,
-            )
-            for each in (*map(self._in_force, self.all), *removed.values())
+    # The work of each phase.
+
+    async def _supervise(self, each: Supervised, tenure: Tenure) -> None:
+        """Be the task of one service, until it has left."""
+        while each.phase is not Phase.IDLE:
+            with trio.CancelScope() as each.activity:
+                await trio.lowlevel.checkpoint_if_cancelled()
+                event = await self._work(each, tenure)
+                if not each.activity.cancel_called:  # Otherwise a request has come first.
+                    self._take(each, event)
+                    self._reconsider(each)
+                    self._advance()
+
+    async def _work(self, each: Supervised, tenure: Tenure) -> Event:
+        match each.phase:
+            case Phase.STARTING:
+                return await self._start(each, tenure)
+            case Phase.RUNNING | Phase.KEPT:
+                return await self._watch(each, tenure)
+            case Phase.FAILED | Phase.FINISHING_JOBS | Phase.STOPPING | Phase.LEAVING:
+                await self._stop(each)
+                return Event.GONE
+            case Phase.BACKING_OFF:
+                doublings = min(each.failures - 1, 16)
+                await sleep(self._clock, min(FIRST_RETRY_SECONDS * 2**doublings, MAX_RETRY_SECONDS))
+                return Event.RETRY
+            case Phase.BLOCKED:
+                await sleep(self._clock, HOLD_SECONDS if self._hold() else OBSTACLE_SECONDS)
+                return self._next_step(each)
+            case _:  # Whoever ends the reason for any other wait calls `_reconsider`.
+                await trio.sleep_forever()
+                raise AssertionError
+
+    async def _start(self, each: Supervised, tenure: Tenure) -> Event:
+        """Try once to start the service, and repeat its check until that passes."""
+        each.stop_reason = ""
+        each.is_stale = False
+        config = each.service.config
+        tenure = evolve(tenure, memory=self._memories(each.name))
+        error = f"not ready within its start_timeout of {config.start_timeout:g} s"
+        check_error = ""
+
+        async def until_check_passes() -> None:
+            nonlocal check_error
+            while check_error:
+                await sleep(self._clock, CHECK_AGAIN_SECONDS)
+                check_error = await self._health.check(config, tenure)
+
+        seconds = config.start_timeout + (GUARD_SECONDS if each.is_external else 0)
+        with self._clock.deadline_scope(self._clock.now() + seconds):
+            try:
+                await each.service.start(tenure)
+                check_error = await self._health.check(config, tenure)
+                if check_error and (ended := await _first(each.service.failed, until_check_passes)):
+                    raise ended
+                return Event.READY
+            except ServiceFailed as failure:
+                error = failure.message
+        await trio.lowlevel.checkpoint_if_cancelled()
+        each.service.fence()
+        if check_error:
+            error += f"; its check says: {check_error}"
+        return self._fail(each, error, stop_reason="it did not start")
+
+    async def _watch(self, each: Supervised, tenure: Tenure) -> Event:
+        """Wait until the running service ends by itself, or its check finds it broken."""
+
+        async def broken() -> ServiceFailed:
+            reason = await self._health.failure(each.service.config, tenure)
+            each.service.fence()  # A broken service gets no graceful stop.
+            return ServiceFailed(f"{each.name} does not work: {reason}")
+
+        if each.stop_reason:  # It was asked while it was kept; see `_ask_to_stop`.
+            return Event.STOP
+        if each.is_stale:
+            await self._refresh(each)
+        failure = await _first(each.service.failed, broken)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if self._clock.now() - each.since > STABLE_SECONDS:
+            each.failures = 0
+        return self._fail(each, failure.message, stop_reason="it has failed")
+
+    def _fail(self, each: Supervised, error: str, *, stop_reason: str) -> Event:
+        each.error = error
+        each.failures += 1
+        each.has_failed = True
+        each.stop_reason = stop_reason
+        _log.warning("service_failed", service=each.name, error=error, failures=each.failures)
+        self._on_failure(each)
+        return Event.FAIL
+
+    async def _stop(self, each: Supervised) -> None:
+        """Stop the service gracefully, and fence it if that takes longer than `stop_timeout`."""
+        seconds = planned_stop_seconds(each.service.config)
+        with self._clock.deadline_scope(self._clock.now() + seconds) as timeout:
+            await each.service.stop(each.stop_reason)
+        if timeout.cancelled_caught:
+            _log.warning("service_fenced", service=each.name, after_seconds=seconds)
+            each.service.fence()
+        self._note_lingering(each)
+
+    # Who waits, and whose turn it is.
+
+    def _next_step(self, each: Supervised) -> Event:
+        """Return what a waiting service is to do now. The first case that applies decides."""
+        if each.is_worker and each in self._removed:
+            return Event.LEAVE
+        if not each.is_wanted:
+            each.error = ""
+            return Event.DISABLE
+        if self.is_paused(each):
+            return Event.PAUSE
+        if self._follows_jobs(each):
+            return Event.HOLD_FOR_JOBS
+        if each in self._to_start and (self._to_stop or each is not next(iter(self._to_start))):
+            return Event.QUEUE
+        if self._hold():
+            return Event.BLOCK
+        if each.companion_of and each.companion_of.state is not ServiceState.RUNNING:
+            return Event.BLOCK
+        if obstacle := self._health.obstacle(each.service.config):
+            each.error = obstacle
+            return Event.BLOCK
+        return Event.START
+
+    def _follows_jobs(self, each: Supervised) -> bool:
+        """Return whether a new service must wait for the jobs of a worker that a reload removed.
+
+        A new worker must, since it may be the old one under another name. So must a service that
+        takes the old one's name, since the guard goes by names.
+        """
+        busy = [worker.name for worker in self._removed if worker.may_have_jobs]
+        if not busy or each.has_run:
+            return False
+        if each.is_worker or each.name in busy:
+            return True
+        return each in self._to_start and self._outgoing_serve_on
+
+    @property
+    def _outgoing(self) -> list[Supervised]:
+        """The removed services that have yet to leave. Workers are not among them."""
+        return [it for it in self._removed if it.phase is not Phase.IDLE and not it.is_worker]
+
+    @property
+    def _outgoing_serve_on(self) -> bool:
+        """True while the outgoing services stay, because a removed worker's jobs may need them.
+
+        That lasts only while all of them run. Otherwise their replacements must not wait.
+        """
+        if self._to_stop or not self._all_have_run:
+            return False
+        has_jobs = any(each.may_have_jobs for each in self._removed)
+        return has_jobs and {each.phase for each in self._outgoing} == {Phase.RUNNING}
+
+    def _advance(self) -> None:
+        """Have the services leave in turn. Once none has to, let the new ones start in turn."""
+        if not self._running:
+            return
+        if not self._to_stop and not self._outgoing_serve_on:
+            self._to_stop = self._outgoing
+        while self._to_stop:
+            self._leave(self._to_stop[0])
+            if self._to_stop[0].phase is not Phase.IDLE:
+                break
+            self._to_stop = self._to_stop[1:] or self._outgoing
+        if any(each.is_worker for each in self._removed):
+            for each in self.all:  # Whether they follow its jobs may have changed.
+                self._reconsider(each)
+        self._forget_removed()
+        while self._to_start and not (self._to_stop or self._outgoing):
+            first = next(iter(self._to_start))
+            self._reconsider(first)
+            is_held = first.phase is Phase.BLOCKED and self._hold()  # A hold keeps the order.
+            if is_held or not (first.phase in phases.LET_LATER_ONES_START or first.companion_of):
+                break
+            del self._to_start[first]
+        self._advanced.set()
+        self._advanced = trio.Event()
+
+    def _reconsider(self, each: Supervised) -> None:
+        if self._running and each.phase in phases.WAITING:
+            self._take(each, self._next_step(each))
+
+    def _leave(self, each: Supervised) -> None:
+        if each.phase is not Phase.LEAVING:
+            each.stop_reason = self._stop_reason or RECONFIGURED
+            self._take(each, Event.LEAVE)
+
+    def _ask_to_stop(self, each: Supervised, reason: str) -> None:
+        """Stop the service now, or end its back-off. `_next_step` says whether it starts again."""
+        each.stop_reason = reason
+        if each.phase is Phase.KEPT:
+            each.activity.cancel()  # It may have no task yet, and must count as kept until then.
+        else:
+            self._take(each, Event.FINISH_JOBS if each.may_have_jobs else Event.STOP)
+            self._reconsider(each)
+
+    def _take(self, each: Supervised, event: Event) -> None:
+        """Follow the table. This is the only place where a phase changes."""
+        phase = phases.after(each.phase, event)
+        if phase is each.phase:
+            return
+        before = each.state
+        each.phase = phase
+        each.activity.cancel()
+        if phase is Phase.RUNNING:
+            each.has_run = True
+            each.has_failed = False
+        elif event is Event.END:
+            self._note_lingering(each)
+        self._report(each, before)
+
+    def _report(self, each: Supervised, before: ServiceState) -> None:
+        if self._running and self._stop_reason is None and self.all_run:
+            self._all_have_run = True
+        if each.state is not before:
+            each.since = self._clock.now()
+            if not self._is_name_taken(each):
+                _log.info("service_" + each.state.value, service=each.name, term=each.term)
+                self._on_state_change(each)
+        self._on_phase_change(each)
+
+    # A tenure, from its beginning to its end.
+
+    async def run(
+        self, tenure: Tenure, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Start the services in order and keep them running, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            self._running = nursery, tenure
+            try:
+                resumed = self._active
+                for each in resumed:
+                    self._take(each, Event.RESUME)
+                    nursery.start_soon(self._supervise, each, tenure)
+                self._enqueue([each for each in self.all if each not in resumed])
+                self._all_have_run = self.all_run
+                self._advance()
+                task_status.started()
+                await trio.sleep_forever()
+            finally:
+                self._running = None
+                self._stop_reason = None
+                self._all_have_run = False
+                self._to_start = {}
+                self._to_stop = []
+
+    def _enqueue(self, services: Sequence[Supervised]) -> None:
+        """Give idle services their tasks, and their places in the order of starts."""
+        if not self._running or self._stop_reason is not None:
+            return
+        nursery, tenure = self._running
+        queued = {*self._to_start, *services}
+        self._to_start = {each: None for each in self.all if each in queued}
+        for each in services:
+            each.clear_record()
+            each.term = tenure.term
+            step = self._next_step(each)
+            self._take(each, Event.QUEUE if step is Event.START else step)  # `_advance` follows.
+            nursery.start_soon(self._supervise, each, tenure)
+
+    def pause_workers(self, reason: str) -> None:
+        """Have all workers finish their jobs and stop, and start none until `resume_workers`."""
+        self._pause_reason = reason
+        for each in self.all:
+            if each.is_worker:
+                self._ask_to_stop(each, reason)
+        self._advance()
+
+    def resume_workers(self) -> None:
+        """Let the workers start again. A worker that still has jobs finishes them first."""
+        self._pause_reason = None
+        for each in self.all:
+            self._reconsider(each)
+        self._advance()
+
+    def is_paused(self, each: Supervised) -> bool:
+        return self._pause_reason is not None and each.is_worker
+
+    async def stop(self, reason: str) -> None:
+        """Have all services leave: the workers at once, and then the others in reverse order.
+
+        The jobs that still run now are interrupted. Any other service gets its whole
+        `stop_timeout`, since it may be a database. `run` must go on until this returns.
+        """
+        if not self._running:
+            return
+        self._stop_reason = reason
+        self._all_have_run = False
+        services = [*self._removed, *reversed(self.all)]
+        self._to_stop = sorted(services, key=lambda each: not each.is_worker)
+        for each in services:
+            if isinstance(each.service, Interruptible):
+                if each.may_have_jobs:
+                    _log.warning("workers_interrupted", service=each.name, reason=reason)
+                    each.service.interrupt(reason)
+                self._leave(each)
+        self._advance()
+        while self._to_stop:
+            await self._advanced.wait()
+
+    async def stop_at_once(self, reason: str) -> None:
+        """Stop the services inside this process together, after a lost lease. `fence` must follow.
+
+        The guard stops the external services, by the same deadlines.
+        """
+        async with trio.open_nursery() as nursery:
+            for each in (*self._removed, *self.all):
+                if not each.is_external and each.state is not ServiceState.STOPPED:
+                    nursery.start_soon(each.service.stop, reason)
+
+    def fence(self) -> None:
+        """Fence the services inside this process, whatever their phase, and give all up.
+
+        The exception are the running services that the guard keeps.
+        """
+        for each in (*self._removed, *self.all):
+            is_kept = self._keeps(each.name)
+            if is_kept and each.state is ServiceState.RUNNING:
+                self._take(each, Event.KEEP)
+                continue
+            # The guard cannot tell that a service still waits for its check, or is about to stop.
+            is_unready = each.phase in (Phase.STARTING, Phase.STOPPING, Phase.LEAVING)
+            if (is_kept and is_unready) or not each.is_external:
+                each.service.fence()
+            self._take(each, Event.END)
+        self._forget_removed()
+
+    async def watch_kept(self, tenure: Tenure) -> None:
+        """Watch the kept services until `run` takes over. They may be stopped, but not started."""
+        async with trio.open_nursery() as nursery:
+            for each in self.kept:
+                nursery.start_soon(self._supervise, each, tenure)
+
+    # What the guard still finds.
+
+    def note_remains(self) -> None:
+        """Update the services after `keeps` or `remains` has changed."""
+        for each in (*self._removed, *self.all):
+            if each.phase is Phase.KEPT and not self._keeps(each.name):
+                self._take(each, Event.END)
+            before = each.state
+            if not self._remains(each.name):
+                each.lingers_since = None
+            elif before is ServiceState.STOPPED:
+                self._note_lingering(each)
+            if each.state is not before:
+                self._report(each, before)
+        self._forget_removed()
+
+    def _note_lingering(self, each: Supervised) -> None:
+        """Note if something remains of a service that should be gone now."""
+        has_remains = self._remains(each.name) and not self._is_name_taken(each)
+        if has_remains and each.lingers_since is None:
+            each.lingers_since = self._clock.now()
+
+    def _is_name_taken(self, each: Supervised) -> bool:
+        """Return whether a removed service is still looked after under this one's name."""
+        namesakes = (it for it in self._removed if it.name == each.name and it is not each)
+        return any(other.phase is not Phase.IDLE for other in namesakes)
+
+    def _forget_removed(self) -> None:
+        self._removed = [
+            each
+            for each in self._removed
+            if each.phase is not Phase.IDLE or each.lingers_since is not None
         ]
 
-    def disagreements(self) -> list[str]:
-        """Return where the phases say something else than the flags."""
-        found = []
-        for each in (*self._removed, *self.all):
-            if phases.STATES[each.phase] is not each.state and each not in self.lingering:
-                found.append(f"{each.name} is {each.phase.name}, but {each.state.value}")
-            if (each.phase is Phase.KEPT) != each.is_kept:
-                found.append(f"{each.name} is {each.phase.name}, but is_kept is {each.is_kept}")
-            has_jobs = each.is_worker and each.phase in phases.MAY_HAVE_JOBS
-            if each.phase is not Phase.LEAVING and has_jobs != each.may_have_jobs:
-                found.append(f"{each.name} is {each.phase.name}, but may_have_jobs differs")
-            if each.phase in phases.AWAITING_JOBS[:2] and self._term and each.failures < 3:
-                if not self._awaits_jobs(each) and (self._pause_reason or each.is_in_planned_stop):
-                    found.append(f"{each.name} is {each.phase.name}, but awaits no jobs")
-        return found
-
-    def why_not_launched(self, each: Supervised) -> str:
-        """Name the failing service, if any, behind which this one waits."""
-        if each.state is not ServiceState.WAITING or each.scope is not None:
-            return ""
-        first = next((other for other in self.all if not other.unblocks_next.is_set()), each)
-        if not first.failures:
-            return ""
-        return (
-            f"it waits for {first.name}; to go on without it, run nefia service stop {first.name}"
-        )
-
-    def would_block_others(self, each: Supervised) -> bool:
-        """Return True if the service has never run, although later services do.
-
-        A reload has then added it, and its fault is probably in the configuration. On another node
-        it would fail too, and the later services would wait for it.
-        """
-        vital = self.vital
-        if each.has_run or each not in vital:
-            return False
-        later = vital[vital.index(each) + 1 :]
-        return any(other.state is ServiceState.RUNNING for other in later)
-
-    @property
-    def kept(self) -> list[Supervised]:
-        return [each for each in (*self._removed, *self.all) if each.is_kept]
-
-    @property
-    def vital(self) -> list[Supervised]:
-        return [each for each in self.all if each.is_vital]
-
-    @property
-    def companions(self) -> list[Supervised]:
-        return [each for each in self.all if each.companion_of]
-
-    @property
-    def all_run(self) -> bool:
-        return all(each.is_as_wanted for each in self.vital)
-
-    @property
-    def all_serve(self) -> bool:
-        """Like `all_run`, but a worker also counts while jobs finish, which is no downtime."""
-        return all(map(self._serves, self.vital))
-
-    @property
-    def has_no_failure(self) -> bool:
-        """Like `all_serve`, but a service that was added or restarted counts until it fails."""
-        if any(it.failures >= AUTO_FAILURES and not it.is_as_wanted for it in self.companions):
-            return False
-        for each in self.vital:
-            is_excused = self._all_have_run and not each.failures
-            if not (self._serves(each) or is_excused):
-                return False
-        return True
-
-    def _serves(self, each: Supervised) -> bool:
-        return each.is_as_wanted or self._awaits_jobs(each)
-
-    def is_started(self, name: str) -> bool:
-        states = (ServiceState.STARTING, ServiceState.RUNNING)
-        in_force = map(self._in_force, self.all)
-        return any(each.name == name and each.state in states for each in in_force)
-
-    def find(self, name: str) -> Supervised:
-        """Return the service with that name. Raises NotFound."""
-        for each in self.all:
-            if each.name == name:
-                return each
-        known = ", ".join(each.name for each in self.all) or "none"
-        raise NotFound(f"no service is named {name}; there are: {known}")
+    # The requests of operators, and of `reports`.
 
     def want(self, stopped: Container[str]) -> None:
         """Keep exactly the services in `stopped` stopped, as operators have asked."""
-        for each in self.all:
+        for each in (*self._outgoing, *self.all):
             main = each.companion_of or each
             is_wanted = each.name not in stopped and main.name not in stopped
             if each.is_wanted != is_wanted:
                 each.is_wanted = is_wanted
-                each.restart.set()
+                self._ask_to_stop(each, f"an operator {'restarts' if is_wanted else 'stops'} it")
+                self._advance()
 
     def restart(self, name: str) -> None:
         """Restart a service. If it waits for its next attempt, start it at once.
 
         Raises NotFound and ServiceFailed.
         """
-        each = self.find(name)
+        each = self._in_force(self.find(name))
         if not each.is_wanted:
             raise ServiceFailed(
                 f"an operator has stopped {name}", hint=f"run nefia service start {name}"
@@ -236,7 +515,8 @@ class Supervisor:
             )
         if each.state is ServiceState.STOPPED:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
-        each.restart.set()
+        self._ask_to_stop(each, "an operator restarts it")
+        self._advance()
 
     async def reload(self, name: str) -> str | None:
         """Reload a running service, as `Service.reload` does. Raises NotFound and ServiceFailed."""
@@ -245,79 +525,12 @@ class Supervisor:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         return await each.service.reload()
 
-    # Waiting for jobs.
+    def go_on_without(self, each: Supervised) -> None:
+        """Let the later services start, although this one keeps failing."""
+        self._to_start.pop(each, None)
+        self._advance()
 
-    def pause_workers(self, reason: str) -> None:
-        """Have all workers finish their jobs and stop, and start none until `resume_workers`."""
-        self._pause_reason = reason
-        for each in self.all:
-            if each.is_worker:
-                each.restart.set()
-
-    def resume_workers(self) -> None:
-        """Let the workers start again. A worker that still has jobs finishes them first."""
-        self._pause_reason = None
-
-    def is_paused(self, each: Supervised) -> bool:
-        return self._pause_reason is not None and each.is_worker
-
-    @property
-    def may_have_jobs(self) -> bool:
-        return any(each.may_have_jobs for each in (*self._removed, *self.all))
-
-    def _awaits_jobs(self, each: Supervised) -> bool:
-        """Return whether the service is down only until some worker's jobs have ended."""
-        if each.state is ServiceState.RUNNING:
-            return False
-        if each.has_failed:  # Unless it keeps failing, only the pause prevents its restart.
-            return self.is_paused(each) and each.failures < AUTO_FAILURES
-        if each.is_in_planned_stop:
-            return each.is_worker
-        if not (self._term and each.is_wanted):
-            return False
-        if each.scope is None and self._outgoing:
-            return True
-        return self.is_paused(each) or self._follows_removed_worker(each)
-
-    @property
-    def _outgoing(self) -> list[Supervised]:
-        """The removed services that serve on, because a removed worker's jobs may need them.
-
-        That lasts only while all of them work. Otherwise their replacements must not wait.
-        """
-        if not (self._all_have_run and any(each.may_have_jobs for each in self._removed)):
-            return []
-        launched = [it for it in self._removed if it.scope is not None and not it.is_worker]
-        all_work = all(it.state is ServiceState.RUNNING and not it.has_failed for it in launched)
-        return launched if all_work else []
-
-    def _in_force(self, each: Supervised) -> Supervised:
-        """Return the outgoing service that still runs under this one's name, or else this one."""
-        return next((other for other in self._outgoing if other.name == each.name), each)
-
-    def _stop_seconds(self, each: Supervised) -> float:
-        """Return the time limit of a planned stop.
-
-        A replaced worker's jobs still have the old `stop_timeout`, which may be longer.
-        """
-        namesakes = (it for it in (each, *self._removed) if it.name == each.name)
-        return max(planned_stop_seconds(it.service.config) for it in namesakes)
-
-    def _follows_removed_worker(self, each: Supervised) -> bool:
-        """Return whether the service must wait for the jobs of a removed worker.
-
-        A new worker waits for all removed workers, since it may be one of them under another name.
-        """
-        if each.is_worker and not each.has_run:
-            return any(other.may_have_jobs for other in self._removed)
-        return self._is_name_taken(each)
-
-    def _is_name_taken(self, each: Supervised) -> bool:
-        """Return whether a removed worker still runs under this name. The guard goes by names."""
-        namesakes = (it for it in self._removed if it.name == each.name and it is not each)
-        return any(other.may_have_jobs for other in namesakes)
-
-    # Changing the list.
+    # Reloads.
 
     def replace(
         self,
@@ -325,31 +538,27 @@ class Supervisor:
         make: Callable[[ServiceConfig], Service],
         stopped: Container[str],
     ) -> None:
-        """Make `configs` the list of services. `run` then stops and starts what has changed.
+        """Make `configs` the list of services, and begin to stop and start what has changed.
 
         A service that cannot adopt its new settings is replaced by a new one from `make`. For
         `stopped`, see `want`.
         """
-        before = {each.name: each for each in self.all}
+        removed = {each.name: each for each in self.all}
+        companions = self.companions
+        added = []
         self.all = []
-        started = []
-        removed = dict(before)
         for config in sorted(configs, key=lambda config: not config.is_vital):
-            each = before.get(config.name)
+            each = removed.get(config.name)
             if each is not None and each.service.adopt(config):
                 del removed[config.name]
                 each.is_stale = True
             else:
                 is_wanted = config.name not in stopped
                 each = Supervised(make(config), since=self._clock.now(), is_wanted=is_wanted)
-                if config.name in before:  # An operator's request must reach an outgoing one.
-                    each.restart = before[config.name].restart
-                started.append(each)
+                added.append(each)
             self.all.append(each)
-            for companion in before.values():
-                if companion.companion_of is each:
-                    self.all.append(removed.pop(companion.name))
-        self._list_changed(started, [*removed.values()])
+            self.all += [removed.pop(it.name) for it in companions if it.companion_of is each]
+        self._list_changed(added, [*removed.values()])
 
     def add_companion(self, service: Service, of: str, stopped: Container[str]) -> None:
         """Add a companion to the service `of`.
@@ -366,19 +575,22 @@ class Supervisor:
         self.all = [other for other in self.all if other is not each]
         self._list_changed([], [each])
 
-    def _list_changed(self, started: Sequence[Supervised], removed: Sequence[Supervised]) -> None:
-        for each in reversed(removed):
-            if each.scope is not None:
-                each.scope.cancel()
-            if each.state is not ServiceState.STOPPED and not self._is_name_taken(each):
-                self._removed.append(each)
-        if started or removed:
+    def _list_changed(self, added: Sequence[Supervised], removed: Sequence[Supervised]) -> None:
+        """Removed workers begin to finish their jobs. The others leave when `_advance` says so."""
+        if added or removed:
             _log.info(
-                "services_changed", new=[e.name for e in started], old=[e.name for e in removed]
+                "services_changed", new=[e.name for e in added], old=[e.name for e in removed]
             )
-        if self._term:
-            self._schedule(started)
-        self._until_replaced.cancel()
+        self._removed += reversed(removed)
+        for each in reversed(removed):
+            self._to_start.pop(each, None)
+            if each.phase in phases.WAITING:
+                self._leave(each)
+            elif each.is_worker:
+                self._ask_to_stop(each, RECONFIGURED)
+        self._forget_removed()
+        self._enqueue(added)
+        self._advance()
 
     async def refresh(self) -> None:
         """Make the services that `replace` has kept use their files as they are now.
@@ -389,18 +601,16 @@ class Supervisor:
             if each.is_stale and each.state is ServiceState.RUNNING:
                 await self._refresh(each)
             elif each.state is ServiceState.WAITING and each.failures:
-                each.failures = 0  # The change may be the remedy.
-                each.restart.set()
+                self._restart_afresh(each)  # The change may be the remedy.
 
     async def _refresh(self, each: Supervised) -> None:
         each.is_stale = False
-        restart = each.restart
+        running_since = each.since
         try:
             if await self._refresh_in_time(each.service):
                 _log.info("service_reloaded", service=each.name)
-            else:
-                each.failures = 0
-                restart.set()
+            elif each.since == running_since:  # A later start has read the new files.
+                self._restart_afresh(each)
         except ServiceFailed as error:
             why = {"error": error.message, "hint": error.hint}
             _log.error("service_not_reloaded", service=each.name, **why)
@@ -410,376 +620,135 @@ class Supervisor:
             return await service.refresh()
         raise ServiceFailed(f"its files were not read within {REFRESH_SECONDS:g} s")
 
-    # Running.
+    def _restart_afresh(self, each: Supervised) -> None:
+        each.failures = 0
+        self._ask_to_stop(each, RECONFIGURED)
+        self._advance()
 
-    async def run(self, tenure: Tenure) -> None:
-        """Start the services in order and keep them running, until cancelled.
+    # What others ask. Nothing below changes anything.
 
-        A service that an operator has stopped, or that has an obstacle here, holds up no other.
-        """
-        self._term = tenure.term
-        try:
-            self._schedule([each for each in self.all if not each.is_kept])
-            self._all_have_run = self.all_run
-            async with trio.open_nursery() as nursery:
-                for each in self.kept:
-                    each.is_kept = False
-                    each.take(Event.RESUME)
-                    if each in self.all:
-                        self._give_task(nursery, each, partial(self._keep_running, each, tenure))
-                while True:
-                    await self._stop_removed(nursery, tenure)
-                    with trio.CancelScope() as self._until_replaced:
-                        await self._launch(nursery, tenure)
-                        await trio.sleep_forever()
-        finally:
-            self._term = 0
-            self._all_have_run = False
-
-    async def watch_kept(self, tenure: Tenure) -> None:
-        """Watch the kept services until `run` takes over. They may be stopped, but not started."""
-        async with trio.open_nursery() as nursery:
-            for each in self.kept:
-                if each in self.all:
-                    self._give_task(nursery, each, partial(self._until_stopped, each, tenure))
-
-    def _give_task(
-        self, nursery: trio.Nursery, each: Supervised, task: Callable[[], Awaitable[object]]
-    ) -> None:
-        scope = each.scope = trio.CancelScope()
-
-        async def supervise() -> None:
-            with scope:
-                async with each.task_lock:
-                    await task()
-
-        nursery.start_soon(supervise)
-
-    def _schedule(self, services: Sequence[Supervised]) -> None:
-        for each in services:
-            each.failures = 0
-            each.error = ""
-            each.has_failed = False
-            each.is_in_planned_stop = False
-            each.scope = None
-            each.unblocks_next = trio.Event()
-            each.has_run = False
-            if each.companion_of:
-                each.unblocks_next.set()
-            each.take(Event.END)
-            if each.is_wanted:
-                each.take(Event.QUEUE)
-                self._enter(each, ServiceState.WAITING, self._term)
-
-    async def _stop_removed(self, nursery: trio.Nursery, tenure: Tenure) -> None:
-        """Stop the removed services in turn. The workers begin first, and may still be stopping."""
-        while True:
-            for each in self._removed:
-                has_task = each.scope is not None and not each.scope.cancel_called
-                if each.is_worker and not has_task:
-                    self._give_task(nursery, each, partial(self._remove, each))
-            others = [each for each in self._removed if not each.is_worker]
-            if not others:
-                return
-            if outgoing := self._outgoing:
-                with trio.CancelScope() as self._until_replaced:
-                    await self._watch_outgoing(outgoing, tenure)
-                if self._until_replaced.cancelled_caught:
-                    continue  # A worker has stopped, or the list has changed again.
-            for each in others:
-                async with each.task_lock:
-                    await self._remove(each)
-
-    async def _watch_outgoing(self, outgoing: Sequence[Supervised], tenure: Tenure) -> None:
-        """Wait until one of them fails, or an operator stops or restarts it."""
-
-        async def watch(each: Supervised) -> None:
-            async with each.task_lock:
-                if failure := await self._failure_or_restart(each, tenure):
-                    self._failed(each, failure.message)
-            nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            for each in outgoing:
-                nursery.start_soon(watch, each)
-
-    async def _remove(self, each: Supervised) -> None:
-        each.take(Event.FINISH_JOBS if each.may_have_jobs else Event.LEAVE)
-        await self._stop_as_planned(each, "the configuration has changed")
-        self._removed.remove(each)
-        self._until_replaced.cancel()
-
-    async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
-        """Start a task for each service that has none, once the earlier services are ready."""
+    def find(self, name: str) -> Supervised:
+        """Return the service with that name. Raises NotFound."""
         for each in self.all:
-            if self._until_replaced.cancel_called:  # The wait below may have ended just before.
-                return
-            if each.scope is None:
-                self._give_task(nursery, each, partial(self._keep_running, each, tenure))
-            await each.unblocks_next.wait()
+            if each.name == name:
+                return each
+        known = ", ".join(each.name for each in self.all) or "none"
+        raise NotFound(f"no service is named {name}; there are: {known}")
 
-    async def _start(self, each: Supervised, tenure: Tenure) -> None:
-        """Try to start the service until it runs."""
-        while True:
-            await self._await_startable(each, tenure)
-            each.take(Event.START)
-            self._enter(each, ServiceState.STARTING, tenure.term)
-            error = await self._attempt(each, evolve(tenure, memory=self._memories(each.name)))
-            if error is None:
-                each.has_failed = False
-                each.take(Event.READY)
-                return self._enter(each, ServiceState.RUNNING, tenure.term)
-            if each.is_wanted:
-                self._failed(each, error)
-                await self._back_off(each, tenure)
+    def _in_force(self, each: Supervised) -> Supervised:
+        """Return the outgoing service that is still there under this one's name, or else this."""
+        return next((other for other in self._outgoing if other.name == each.name), each)
 
-    async def _await_startable(self, each: Supervised, tenure: Tenure) -> None:
-        """Wait until the service is wanted, has no obstacle, and waits for no jobs."""
-        while True:
-            each.restart = trio.Event()
-            each.is_stale = False
-            if each.is_wanted and (hold := self._hold()):
-                await self._await_hold(each, tenure, hold)
-                continue
-            if not each.is_wanted:
-                each.error = ""
-                each.take(Event.DISABLE)
-                state = ServiceState.STOPPED
-            elif self.is_paused(each):
-                each.take(Event.PAUSE)
-                state = ServiceState.STOPPED
-            elif self._follows_removed_worker(each) or each.awaits_its_service:
-                each.take(Event.BLOCK if each.awaits_its_service else Event.HOLD_FOR_JOBS)
-                state = ServiceState.WAITING
-            elif obstacle := self._health.obstacle(each.service.config):
-                each.error = obstacle
-                each.take(Event.BLOCK)
-                state = ServiceState.WAITING
-            else:
-                return
-            each.unblocks_next.set()
-            self._enter(each, state, tenure.term)
-            with self._clock.deadline_scope(self._clock.now() + OBSTACLE_SECONDS):
-                await each.restart.wait()
+    @property
+    def _active(self) -> list[Supervised]:
+        return [each for each in (*self._removed, *self.all) if each.phase is not Phase.IDLE]
 
-    async def _await_hold(self, each: Supervised, tenure: Tenure, hold: str) -> None:
-        """Unlike an obstacle, a hold keeps the later services waiting, so that the order stays."""
-        error = each.error
-        each.error = hold
-        each.take(Event.BLOCK)
-        self._enter(each, ServiceState.WAITING, tenure.term)
-        try:
-            await sleep(self._clock, HOLD_SECONDS)
-        finally:
-            each.error = error
+    @property
+    def kept(self) -> list[Supervised]:
+        return [each for each in self._active if each.phase is Phase.KEPT]
 
-    async def _back_off(self, each: Supervised, tenure: Tenure) -> None:
-        """Wait until the next attempt is due, or an operator intervenes."""
-        self._enter(each, ServiceState.WAITING, tenure.term)
-        seconds = min(FIRST_RETRY_SECONDS * 2.0 ** min(each.failures - 1, 16), MAX_RETRY_SECONDS)
-        with self._clock.deadline_scope(self._clock.now() + seconds):
-            await each.restart.wait()
-        each.take(Event.RETRY)
+    @property
+    def vital(self) -> list[Supervised]:
+        return [each for each in self.all if each.is_vital]
 
-    async def _attempt(self, each: Supervised, tenure: Tenure) -> str | None:
-        """Try once to start the service. Return the error, or None on success."""
-        seconds = each.service.config.start_timeout
-        error = f"not ready within its start_timeout of {seconds:g} s"
-        each.check_error = ""
-        if each.is_external:
-            seconds += GUARD_SECONDS
-        with self._clock.deadline_scope(self._clock.now() + seconds):
-            try:
-                await each.service.start(tenure)
-                await self._await_check(each, tenure)
-                return None
-            except ServiceFailed as failure:
-                error = failure.message
-        if each.check_error:
-            error += f"; its check says: {each.check_error}"
-        each.service.fence()
-        each.take(Event.FAIL if each.is_wanted else Event.STOP)
-        await self._stop(each, "it did not start")
-        return error
+    @property
+    def companions(self) -> list[Supervised]:
+        return [each for each in self.all if each.companion_of]
 
-    async def _await_check(self, each: Supervised, tenure: Tenure) -> None:
-        """Repeat the check until it passes. Raises ServiceFailed if the service ends first."""
-        failures: list[ServiceFailed] = []
-        async with trio.open_nursery() as nursery:
+    @property
+    def lingering(self) -> list[tuple[str, float]]:
+        """The names of the services that should be gone and are not, each with the time since."""
+        services = (*self._removed, *self.all)
+        return [(it.name, it.lingers_since) for it in services if it.lingers_since is not None]
 
-            async def await_failure() -> None:
-                failures.append(await each.service.failed())
-                nursery.cancel_scope.cancel()
+    @property
+    def may_have_jobs(self) -> bool:
+        return any(each.may_have_jobs for each in self._active)
 
-            each.check_error = await self._health.check(each.service.config, tenure)
-            if each.check_error:
-                nursery.start_soon(await_failure)
-            while each.check_error and each.is_wanted:
-                await sleep(self._clock, CHECK_AGAIN_SECONDS)
-                each.check_error = await self._health.check(each.service.config, tenure)
-            nursery.cancel_scope.cancel()
-        if failures:
-            raise failures[0]
-        if each.check_error:
-            raise ServiceFailed("an operator has stopped it")
+    @property
+    def all_run(self) -> bool:
+        # The last service starts last and stops first, so this is quick during a start or a stop.
+        return all(each.is_as_wanted for each in reversed(self.all) if each.is_vital)
 
-    async def _keep_running(self, each: Supervised, tenure: Tenure) -> None:
-        if each.state is not ServiceState.RUNNING:
-            await self._start(each, tenure)
-        each.has_run = True
-        each.unblocks_next.set()
-        while True:
-            if await self._until_stopped(each, tenure):
-                await self._back_off(each, tenure)
-            await self._start(each, tenure)
+    @property
+    def all_serve(self) -> bool:
+        """Like `all_run`, but the wait for jobs counts too, since it is no downtime."""
+        return all(each.serves for each in reversed(self.all) if each.is_vital)
 
-    async def _until_stopped(self, each: Supervised, tenure: Tenure) -> bool:
-        """Stop a running service when it fails or an operator asks. Return True if it failed."""
-        if each.is_stale:
-            await self._refresh(each)
-        failure = await self._failure_or_restart(each, tenure)
-        if failure is None or not each.is_wanted:  # An operator may stop it just as it fails.
-            each.take(Event.FINISH_JOBS if each.is_worker else Event.STOP)
-            await self._stop_as_planned(each, self._why_stopped(each))
+    @property
+    def has_no_failure(self) -> bool:
+        """Like `all_serve`, but a service that was added or restarted counts until it fails."""
+        if any(it.failures >= AUTO_FAILURES and not it.is_as_wanted for it in self.companions):
             return False
-        if self._clock.now() - each.since > STABLE_SECONDS:
-            each.failures = 0
-        self._failed(each, failure.message)
-        each.take(Event.FAIL)
-        await self._stop(each, "it has failed")
-        return True
+        return all(it.serves or (self._all_have_run and not it.failures) for it in self.vital)
 
-    def _why_stopped(self, each: Supervised) -> str:
-        if self.is_paused(each):
-            return self._pause_reason or "planned"
-        return "an operator restarts it" if each.is_wanted else "an operator stops it"
+    def is_started(self, name: str) -> bool:
+        states = (ServiceState.STARTING, ServiceState.RUNNING)
+        namesakes = (each for each in self.all if each.name == name)
+        return any(self._in_force(each).state in states for each in namesakes)
 
-    async def _failure_or_restart(self, each: Supervised, tenure: Tenure) -> ServiceFailed | None:
-        failures: list[ServiceFailed] = []
-        async with trio.open_nursery() as nursery:
+    async def until_passed(self, each: Supervised) -> None:
+        """Wait until the later services need not wait for this one any more."""
+        while each in self._to_start:
+            await self._advanced.wait()
 
-            async def await_failure() -> None:
-                failures.append(await each.service.failed())
-                nursery.cancel_scope.cancel()
+    def would_block_others(self, each: Supervised) -> bool:
+        """Return True if the service has never run, although later services do.
 
-            async def await_check_failure() -> None:
-                reason = await self._health.failure(each.service.config, tenure)
-                failures.append(ServiceFailed(f"{each.name} does not work: {reason}"))
-                each.service.fence()  # A broken service gets no graceful stop.
-                nursery.cancel_scope.cancel()
-
-            nursery.start_soon(await_failure)
-            nursery.start_soon(await_check_failure)
-            await each.restart.wait()
-            nursery.cancel_scope.cancel()
-        return failures[0] if failures else None
-
-    def _failed(self, each: Supervised, error: str) -> None:
-        each.error = error
-        each.failures += 1
-        each.has_failed = True
-        _log.warning("service_failed", service=each.name, error=error, failures=each.failures)
-        self._on_failure(each)
-
-    # Stopping.
-
-    async def stop(self, reason: str) -> None:
-        """Stop the services gracefully, one by one in reverse order, but the workers first.
-
-        Nothing is supervised any more, so the jobs that still run now are interrupted.
+        A reload has then added it, and its fault is probably in the configuration. On another node
+        it would fail too, and the later services would wait for it.
         """
-        services = (*self._removed, *reversed(self.all))
-        for each in services:
-            is_gone = each.state in (ServiceState.STOPPED, ServiceState.WAITING)
-            if isinstance(each.service, Interruptible) and not is_gone:
-                _log.warning("workers_interrupted", service=each.name, reason=reason)
-                each.service.interrupt(reason)
-        for each in sorted(services, key=lambda each: not each.is_worker):
-            if each.state is not ServiceState.STOPPED:
-                each.take(Event.LEAVE)
-                await self._stop_as_planned(each, reason)
-        self._removed.clear()
+        vital = self.vital
+        if each.has_run or each not in vital:
+            return False
+        later = vital[vital.index(each) + 1 :]
+        return any(other.state is ServiceState.RUNNING for other in later)
 
-    async def _stop_as_planned(self, each: Supervised, reason: str) -> None:
-        """Stop the service. If cancelled, it stays `is_in_planned_stop`, as the guard goes on."""
-        each.is_in_planned_stop = True
-        await self._stop(each, reason)
-        each.is_in_planned_stop = False
+    def why_not_launched(self, each: Supervised) -> str:
+        """Name the failing service, if any, behind which this one waits."""
+        first = next(iter(self._to_start), each)
+        if each.phase is not Phase.QUEUED or first is each or not first.failures:
+            return ""
+        return (
+            f"it waits for {first.name}; to go on without it, run nefia service stop {first.name}"
+        )
 
-    async def _stop(self, each: Supervised, reason: str) -> None:
-        if each.phase is Phase.IDLE:  # The table does not stop a service that only waits.
-            return self._enter(each, ServiceState.STOPPED, each.term)
-        self._enter(each, ServiceState.STOPPING, each.term)
-        seconds = planned_stop_seconds(each.service.config)
-        with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
-            await each.service.stop(reason)
-        if scope.cancelled_caught:
-            _log.warning("service_fenced", service=each.name, after_seconds=seconds)
-            each.service.fence()
-        each.take(Event.GONE)
-        self._enter(each, ServiceState.STOPPED, each.term)
+    def status(self) -> list[ServiceStatus]:
+        names = {each.name for each in self.all}
+        removed = [it for it in self._removed if it.state is not ServiceState.STOPPED]
+        shown = {each.name: each for each in (*self.all, *self._outgoing)}
+        shown |= {each.name: each for each in removed if each.name not in names}
+        return [self._status_of(each) for each in shown.values()]
 
-    async def stop_at_once(self, reason: str) -> None:
-        """Stop the services inside this process together, after a lost lease. `fence` must follow.
+    def _status_of(self, each: Supervised) -> ServiceStatus:
+        hold = self._hold() if each.phase is Phase.BLOCKED else ""
+        # A replaced worker's jobs still have the old `stop_timeout`, which may be longer.
+        namesakes = (it for it in (each, *self._removed) if it.name == each.name)
+        stop_seconds = max(planned_stop_seconds(it.service.config) for it in namesakes)
+        return ServiceStatus(
+            name=each.name,
+            kind=each.service.config.kind,
+            state=each.state.value,
+            wanted=each.is_wanted,
+            since_ms=round((self._clock.now() - each.since) * 1000),
+            term=each.term or None,
+            error=hold or each.error or self.why_not_launched(each) or None,
+            failures=each.failures,
+            stop_timeout_ms=round(stop_seconds * 1000),
+            awaits_jobs=each.awaits_jobs,
+            detail=each.service.status() if each.state is ServiceState.RUNNING else None,
+        )
 
-        The guard stops the external services, by the same deadlines.
-        """
-        async with trio.open_nursery() as nursery:
-            for each in (*self._removed, *self.all):
-                if not each.is_external and each.state is not ServiceState.STOPPED:
-                    nursery.start_soon(each.service.stop, reason)
 
-    def fence(self) -> None:
-        """Fence the services inside this process, whatever their state, and give all up.
+async def _first(*waits: Callable[[], Awaitable[T]]) -> T:
+    """Return the result of the wait that ends first, and cancel the others."""
+    results: list[T] = []
 
-        The exception are the running services that the guard keeps.
-        """
-        for each in (*self._removed, *self.all):
-            each.is_kept = each.state is ServiceState.RUNNING and self._keeps(each.name)
-            each.is_in_planned_stop = False
-            each.take(Event.KEEP if each.is_kept else Event.END)
-            if each.is_kept:
-                continue
-            # The guard cannot tell that a service still waits for its peers or for its check.
-            is_unready = each.state is ServiceState.STARTING and self._keeps(each.name)
-            if is_unready or not each.is_external:
-                each.service.fence()
-            if each.state is not ServiceState.STOPPED:
-                self._enter(each, ServiceState.STOPPED, each.term)
-        self._removed = [each for each in self._removed if each.is_kept]
+    async def run(wait: Callable[[], Awaitable[T]]) -> None:
+        results.append(await wait())
+        nursery.cancel_scope.cancel()
 
-    def note_remains(self) -> None:
-        """Update the services' states after `keeps` or `remains` has changed."""
-        for each in self.kept:
-            if not self._keeps(each.name):
-                if each.scope is not None:
-                    each.scope.cancel()
-                if each in self._removed:
-                    self._removed.remove(each)
-                each.take(Event.END)
-                self._enter(each, ServiceState.STOPPED, each.term)
-        for each in self.all:
-            if each.state is ServiceState.STOPPED:
-                # `_enter` turns this into STOPPING if something remains of the service.
-                self._enter(each, ServiceState.STOPPED, each.term)
-        for each in [each for each in self.lingering if not self._remains(each.name)]:
-            del self.lingering[each]
-            if each.state is ServiceState.STOPPING:
-                self._enter(each, ServiceState.STOPPED, each.term)
-
-    def _has_remains(self, each: Supervised) -> bool:
-        return self._remains(each.name) and not self._is_name_taken(each)
-
-    def _enter(self, each: Supervised, state: ServiceState, term: int) -> None:
-        each.is_kept = False
-        if state is ServiceState.STOPPED and self._has_remains(each):
-            self.lingering.setdefault(each, self._clock.now())
-            state = ServiceState.STOPPING
-        if (each.state, each.term) != (state, term):
-            each.state = state
-            each.term = term
-            each.since = self._clock.now()
-            _log.info("service_" + state.value, service=each.name, term=term)
-            if self._term and self.all_run:
-                self._all_have_run = True
-            self._on_state_change(each)
+    async with trio.open_nursery() as nursery:
+        for wait in waits:
+            nursery.start_soon(run, wait)
+    return results[0]

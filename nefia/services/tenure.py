@@ -143,17 +143,18 @@ class TenureManager(LeaderServices):
         self._state = TenureState()
         self._deadlines = TenureDeadlines(node.replica.raft, clock, set_deadline)
         self._turn = Turn(node, clock, lambda: self._guard)
-        self._reports = Reports(node, lambda: self.supervisor)
+        self._reports = Reports(node, clock, lambda: self.supervisor)
         self.supervisor: Supervisor = Supervisor(
             services,
             clock,
-            self._memory,
-            self._on_state_change,
-            self._reports.failed,
-            self._health,
-            self._hold,
-            lambda name: self._guard is not None and name in self._guard.remains,
-            self._keeps,
+            memories=self._memory,
+            on_failure=self._reports.failed,
+            on_phase_change=self._on_phase_change,
+            on_state_change=self._reports.state_changed,
+            health=self._health,
+            hold=self._hold,
+            remains=lambda name: self._guard is not None and name in self._guard.remains,
+            keeps=self._keeps,
         )
         self.supervisor.want(node.member_health.placement.stopped)
         self._workers = SupervisedWorkers(self.supervisor, node)
@@ -292,6 +293,7 @@ class TenureManager(LeaderServices):
         if stop := self._state.planned_stop:
             self._end_lapse(stop.reason)
             await self._turn.await_guard()
+            self.supervisor.fence()
             return await self._release(tenure)
         if is_acquired:
             return None
@@ -334,19 +336,23 @@ class TenureManager(LeaderServices):
     async def _run(self, tenure: Tenure) -> _End:
         """Run the services until a planned stop has finished. Raises GuardLost."""
         lost: list[GuardLost] = []
-        async with trio.open_nursery() as nursery:
 
-            async def watch_guard() -> None:
-                lost.append(await self._guard_lost(tenure))
-                nursery.cancel_scope.cancel()
+        async def watch_guard() -> None:
+            lost.append(await self._guard_lost(tenure))
+            supervision.cancel_scope.cancel()
 
-            nursery.start_soon(watch_guard)
-            if self._before_services is not None:
-                await nursery.start(self._before_services)
-            nursery.start_soon(self.supervisor.run, tenure)
-            self._report_uptime()
-            await self._state.wait_for_planned_stop()
-            nursery.cancel_scope.cancel()
+        async with trio.open_nursery() as supervision:
+            async with trio.open_nursery() as until_stop:
+                until_stop.start_soon(watch_guard)
+                if self._before_services is not None:
+                    await until_stop.start(self._before_services)
+                if self._state.planned_stop is None:
+                    await supervision.start(self.supervisor.run, tenure)
+                self._report_uptime()
+                await self._state.wait_for_planned_stop()
+                until_stop.cancel_scope.cancel()
+            await self.supervisor.stop(self._stop_reason)
+            supervision.cancel_scope.cancel()
         if lost:
             raise lost[0]
         return await self._release(tenure)
@@ -377,7 +383,6 @@ class TenureManager(LeaderServices):
     # The lease.
 
     def renewed(self, lease_end: float) -> None:
-        assert not (differences := self.supervisor.disagreements()), differences
         self._lease_end = lease_end
         is_resumed = self._state.lapsed_term == self._replica.raft.term
         if self._guard is not None and (self._state.guard_has_accepted or is_resumed):
@@ -443,14 +448,16 @@ class TenureManager(LeaderServices):
         stop = self._state.planned_stop
         return stop is not None and stop.is_abandoned
 
-    async def _release(self, tenure: Tenure) -> _End:
-        """Stop the services gracefully, and commit that once the guard finds nothing left."""
+    @property
+    def _stop_reason(self) -> str:
         assert self._state.planned_stop is not None
-        reason = self._state.planned_stop.reason or "planned"
-        await self.supervisor.stop(reason)
+        return self._state.planned_stop.reason or "planned"
+
+    async def _release(self, tenure: Tenure) -> _End:
+        """Commit that the services have stopped, once the guard finds nothing left of them."""
         self._replica.hold_proposals(HOLD_SECONDS)
         if guard := self._tenure_guard:
-            guard.end(reason)
+            guard.end(self._stop_reason)
             await guard.over()
         # The lease may hold although nothing commits. Without `released`, a successor only waits.
         seconds = self._replica.raft.options.heartbeat_timeout
@@ -677,14 +684,16 @@ class TenureManager(LeaderServices):
     def unfenced(self, seconds: float = 0.0) -> list[str]:
         remains = self._guard.remains if self._guard else {}
         due = self._clock.now() - self._budget - seconds
-        late = (each.name for each, since in self.supervisor.lingering.items() if since <= due)
+        late = (name for name, since in self.supervisor.lingering if since <= due)
         return [name for name in dict.fromkeys(late) if remains[name] is Remains.SERVICE]
 
     # Reports to the cluster.
 
-    def _on_state_change(self, each: Supervised) -> None:
-        self._reports.state_changed(each)
-        self._report_uptime()
+    def _on_phase_change(self, each: Supervised) -> None:
+        # During a downtime, only a failure or the end is news. That keeps a long start linear.
+        is_up = self._node.member_health.own.serving_term
+        if is_up or each.has_failed or self.supervisor.all_serve:
+            self._report_uptime()
         if self.job_wait.state is State.AWAITING_JOBS:
             self._workers.notify()
 

@@ -1,4 +1,4 @@
-"""Connects the supervisor's queue workers to `node.job_wait`.
+"""Connects the supervisor's workers to `node.job_wait`.
 
 Before a planned stop, the workers may finish their jobs. That can take minutes, so the wait ends
 early if this node stops serving its clients meanwhile. This module detects such an *outage*.
@@ -9,13 +9,12 @@ from __future__ import annotations
 from nefia.config.schema.service_base import ServiceBase
 from nefia.node.job_wait import Workers
 from nefia.node.node import Node
-from nefia.services.interface import ServiceState
 from nefia.services.supervised import Supervised
 from nefia.services.supervisor import Supervisor
 
 
 class SupervisedWorkers(Workers):
-    """Call `notify` whenever a service changes its state during the wait."""
+    """Call `notify` whenever a service changes its phase during the wait."""
 
     def __init__(self, supervisor: Supervisor, node: Node) -> None:
         self._supervisor = supervisor
@@ -60,9 +59,7 @@ class SupervisedWorkers(Workers):
         """
         config = each.service.config
         has_units = isinstance(config, ServiceBase) and bool(config.units)
-        is_down = each.is_wanted and each.state is not ServiceState.RUNNING
-        is_down = is_down and not each.is_worker  # A worker is not meant to start again.
-        return has_units and is_down and self._node.duplicates.leaving
+        return has_units and not each.serves and self._node.duplicates.leaving
 
     async def await_change(self) -> None:
         await self._members.changed.wait()

@@ -121,7 +121,7 @@ FENCING_MUTANTS = (
     _mutant(
         "a service that may still run is shown as stopped",
         "nefia/services/supervisor.py",
-        "if state is ServiceState.STOPPED and self._has_remains(each):",
+        "if has_remains and each.lingers_since is None:",
         "if False:",
         "tests/node/test_node_services.py::test_a_service_is_stopped_only_once_it_is_gone",
     ),

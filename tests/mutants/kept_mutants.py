@@ -41,9 +41,8 @@ KEPT_MUTANTS = (
     _mutant(
         "released does not wait for the kept services",
         TENURE,
-        "            await self._turn.await_guard()\n"
-        "            return await self._release(tenure)\n",
-        "            return await self._release(tenure)\n",
+        "            await self._turn.await_guard()\n            self.supervisor.fence()\n",
+        "            self.supervisor.fence()\n",
         OF_NODE + "test_released_waits_until_a_kept_tunnel_is_gone",
     ),
     _mutant(

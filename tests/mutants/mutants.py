@@ -505,9 +505,9 @@ MUTANTS = (
         19,
         "released is committed before the services have stopped",
         LEADERSHIP,
-        "        await self.supervisor.stop(reason)\n",
-        "        await self._commit(ReleaseTenure(tenure.term))\n"
-        "        await self.supervisor.stop(reason)\n",
+        "            await self.supervisor.stop(self._stop_reason)\n",
+        "            await self._commit(ReleaseTenure(tenure.term))\n"
+        "            await self.supervisor.stop(self._stop_reason)\n",
         (f"{SERVICES}::test_a_crash_during_a_planned_stop_releases_nothing",),
         simulator="proof",
     ),

@@ -15,24 +15,24 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "services: a removed service outlives the lease",
         "services/supervisor.py",
-        "        for each in (*self._removed, *self.all):\n            each.is_kept =",
-        "        for each in self.all:\n            each.is_kept =",
+        "        for each in (*self._removed, *self.all):\n            is_kept =",
+        "        for each in self.all:\n            is_kept =",
         "node/test_node_reload.py"
         "::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
         "services: a removed service outlives a switchover",
         "services/supervisor.py",
-        "(*self._removed, *reversed(self.all))",
-        "reversed(self.all)",
+        "[*self._removed, *reversed(self.all)]",
+        "[*reversed(self.all)]",
         "node/test_node_reload.py"
         "::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
         "services: a node that is held starts services",
         "services/supervisor.py",
-        "each.is_wanted and (hold :=",
-        "False and (hold :=",
+        "        if self._hold():\n",
+        "        if False:\n",
         "node/test_node_reload.py::test_a_short_hold_delays_starts_and_moves_nothing",
     ),
     _mutant(

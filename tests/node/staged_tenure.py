@@ -151,10 +151,7 @@ class ServingNode(StagedNode):
             fence_proofs=self.proofs,
             history=SimpleNamespace(record_with_retry=self._record),
             watchers=SimpleNamespace(publish=lambda *event: None),
-            failovers=SimpleNamespace(
-                services_up=lambda: self.uptime.append("up"),
-                services_down=lambda since, failed: self.uptime.append(since),
-            ),
+            failovers=SimpleNamespace(services_up=self._note_up, services_down=self._note_down),
         )
         self.services = TenureManager(
             node,
@@ -166,6 +163,14 @@ class ServingNode(StagedNode):
         )
         self._nursery = nursery
         self._leadership = trio.CancelScope()
+
+    def _note_up(self):
+        self.uptime.append("up")
+        self.health.update(serving_term=self.raft.term)
+
+    def _note_down(self, since, failed):
+        self.uptime.append(since)
+        self.health.update(serving_term=0)
 
     async def _record(self, what):
         self.events.append(what)

@@ -45,7 +45,8 @@ async def test_only_the_changes_are_applied_and_in_order(services):
     await services.reload("n1", D, A, evolve(B, run=("false",)))
     shown = await listed(services)
     assert [*shown] == ["d", "a", "b", "c"]
-    assert [shown[name][0] for name in "dab"] == ["waiting", "running", "waiting"]
+    assert [shown[name][0] for name in "dab"] == ["waiting", "running", "running"]
+    assert services.guards["n1"].services[1].runs, "the old b stays until c has stopped"
     await trio.sleep(7)
     assert steps(services, began) == ["-c", "-b", "+d", "+b"]
     assert await listed(services) == dict.fromkeys("dab", ("running", None))

@@ -3,6 +3,9 @@
 A command that crashes half a minute after each start is back within a second. So it is never down
 for long enough to be a fault, and its back-off starts over each time. The failures are counted from
 the history, so that a move of the service does not reset the count either.
+
+The history has only the first crashes of a loop, and then its end (`services.service_history`). So
+a loop goes on for as long as a crash is the last that the history says of the service.
 """
 
 from __future__ import annotations
@@ -37,7 +40,11 @@ class CrashLoops:
         self._newest = 0
         """The number of the last event that was read."""
         self._running: dict[str, int] = {}
-        """The term of each service that runs. A failed start is no crash, but `service_down`."""
+        """The term in which each service has run. Before that, a failure is no crash."""
+        self._unrecovered: dict[str, int] = {}
+        """The term of each service whose last event is a crash."""
+        self._recovered_ms: dict[str, int] = {}
+        """When the history first said something else after a service's last crash."""
         self._crashes: defaultdict[str, deque[_Crash]] = defaultdict(lambda: deque(maxlen=CRASHES))
 
     def notices(self) -> Iterator[ServiceKeepsFailing]:
@@ -52,18 +59,30 @@ class CrashLoops:
             last = crashes[-1]
             took_ms = last.time_ms - crashes[0].time_ms
             is_loop = len(crashes) == CRASHES and took_ms <= WITHIN_MS
-            if is_loop and now_ms < last.time_ms + max(MIN_CALM_MS, took_ms):
+            ended_ms = now_ms if service in self._unrecovered else self._recovered_ms[service]
+            if is_loop and now_ms < ended_ms + max(MIN_CALM_MS, took_ms):
                 yield ServiceKeepsFailing(service, CRASHES, took_ms, last.error)
 
     def _read(self, line: Event) -> None:
         self._newest = line.number
+        for service in [name for name, term in self._unrecovered.items() if term < line.term]:
+            self._recover(service, line)
         match what_happened(line):
             case history.ServiceRuns(service=service):
                 self._running[service] = line.term
+                self._recover(service, line)
             case history.ServiceStopped(service=service):
                 self._running.pop(service, None)
+                self._recover(service, line)
+            case history.RepeatedFailure():
+                pass
             case history.ServiceFailure(service=service, error=error):
-                if self._running.pop(service, None) == line.term:
+                if self._running.get(service) == line.term:
                     self._crashes[service].append(_Crash(line.time_ms, error))
+                    self._unrecovered[service] = line.term
             case history.ServiceSwitched(service=service, change="stopped"):
                 self._crashes.pop(service, None)
+
+    def _recover(self, service: str, line: Event) -> None:
+        if self._unrecovered.pop(service, None) is not None:
+            self._recovered_ms[service] = line.time_ms

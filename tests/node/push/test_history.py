@@ -411,6 +411,16 @@ async def test_older_members_take_part_in_all_but_files(machines):
         await machines.check("n1")
 
 
+async def test_older_members_are_never_pushed_finishes_jobs(machines):
+    machines.settings = evolve(machines.settings, features=8)
+    await machines.form("n1", "n2")
+    await machines.until(lambda: machines.starts)
+    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
+        file.write("  - {name: jobs, kind: command, run: ['true'], finishes_jobs: true}\n")
+    with pytest.raises(NewerFormat, match="does not know finishes_jobs"):
+        await machines.check("n1")
+
+
 async def test_older_members_are_never_pushed_a_portal(machines, monkeypatch):
     monkeypatch.setattr("nefia.config.validation.portal.tunnel_names", lambda _: ["wg0"])
     machines.settings = evolve(machines.settings, features=3)
