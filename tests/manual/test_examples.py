@@ -29,7 +29,7 @@ from tests.manual import fake_cloud
 from tests.manual.contents import PAGES
 from tests.manual.exemptions import is_run_here, runnable
 from tests.manual.machines import ROUTER, ManualMachine, manual_site, parse, reload_all
-from tests.manual.pages import STEP_BY_STEP, Block, blocks, commands, misuse
+from tests.manual.pages import STEP_BY_STEP, Block, blocks, commands, misuse, program
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure, until
 
@@ -210,6 +210,12 @@ def plain_cluster(reader: Reader, site: Site) -> None:
 def services(reader: Reader, site: Site) -> None:
     for node in reader.nodes:
         node.install("/usr/local/bin/app", APP)
+
+
+@scenario
+def queue(reader: Reader, site: Site) -> None:
+    for node in reader.nodes:
+        node.install("/usr/local/bin/worker.py", program("docs/guides/queue.md", "worker.py"))
 
 
 @scenario
