@@ -1,6 +1,7 @@
 """A rolling upgrade of a hub in use.
 
-It has open connections, access rules, a running job, an alert channel and a Reactor rule.
+It has open connections, DNS, a policy with expectations, a running job, an alert channel and a
+Reactor rule.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from tests.lab import faults
 from tests.lab.chat import Chat
 from tests.lab.cluster import all_tasks
 from tests.lab.conversations import lost_among
+from tests.lab.dns import INTRANET, NameServer, needs_dns, seconds_until
 from tests.lab.jobs import JOB
 from tests.lab.machines.namespace import NamespaceMachine
 from tests.lab.moves import Moves
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP
-from tests.lab.observer import Check
 from tests.lab.office_hub import OfficeHub
 from tests.lab.services import command
 from tests.lab.site import Site
@@ -28,10 +29,19 @@ from tests.releases import RELEASES
 from tests.releases.installed import program_of
 from tests.waiting import until
 
-pytestmark = needs_wireguard
+pytestmark = [needs_wireguard, needs_dns]
 
 CLOSED = "192.0.2.199"
 """An address of the server that no rule opens."""
+POLICY = f"""
+default: group:staff
+names:
+  payroll: {CLOSED}
+rules:
+  - {{group: staff, to: [{IPV4.server}, {HUB_IN_TUNNEL}]}}
+expectations:
+  - {{group: staff, does_not_reach: payroll}}
+"""
 JOB_SECONDS = 3.0
 """A job goes on for this long after its node's upgrade has begun."""
 RULE = {
@@ -84,14 +94,24 @@ def add_access_rules(hub: OfficeHub) -> None:
     laptop.host.run("wg-quick", "down", str(laptop.file))
     laptop.connect(IPV4.server, CLOSED)
     until(lambda: laptop.reaches(hub.server, CLOSED), "everything is open without rules")
-    leader = hub.site.serving()
-    for target in (IPV4.server, HUB_IN_TUNNEL):
-        leader.json("tunnel", "access", "allow", "staff", target, "--default", "group:staff")
+    file = hub.site.directory / "access.yaml"
+    file.write_text(POLICY)
+    hub.site.serving().ok("tunnel", "access", "apply", str(file))
 
 
-def assert_rules_hold(hub: OfficeHub) -> None:
+def add_dns(site: Site) -> None:
+    upstream = NameServer(site, 53, intranet=IPV4.server)
+    site.serving().ok("tunnel", "dns", "on", "--upstream", upstream.ip, "--allow", "staff")
+    site.serving().ok("tunnel", "dns", "name", "files", IPV4.server)
+
+
+def assert_rules_and_names_hold(hub: OfficeHub) -> None:
     hub.await_server()
     assert not hub.laptops[0].reaches(hub.server, CLOSED)
+    opening = hub.site.serving().cli("tunnel", "access", "allow", "staff", "payroll")
+    assert "must not reach payroll" in opening.stderr
+    for name in (INTRANET, "files.vpn.internal"):
+        seconds_until(hub.laptops[1].host, name, [IPV4.server])
 
 
 def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Path) -> None:
@@ -102,16 +122,16 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         hub = OfficeHub(site)
         hub.form(*hub.services(nat_source=VIRTUAL_IP), reactor, worker(workdir))
         add_access_rules(hub)
+        add_dns(site)
         chat = Chat(hub)
         hub.await_endpoints()
         site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
-        site.observer.waive(Check.WRONG_DOWNTIME, because="0.6.0 counts its wait for a job")
         moves = Moves(site)
         with hub.traffic(IPV4) as traffic:
             for machine in moves.in_turn():
                 hub.await_copies(len(traffic))
                 upgrade_beside_a_job(site, machine)
-                assert_rules_hold(hub)
+                assert_rules_and_names_hold(hub)
                 site.serving().ok("event", "send", "--type", "test.step", "--id", machine.node_id)
             until(lambda: site.serving().status()["feature_level"] == FEATURES, "the level rises")
             hub.await_copies(len(traffic))
@@ -121,7 +141,7 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         assert len(events(site, "nefia.failover")) == 2
         assert sorted(events(site, "test.step")) == ["node-1", "node-2", "node-3"]
         assert not (workdir / "overlap").exists()
-        assert_rules_hold(hub)
+        assert_rules_and_names_hold(hub)
 
         lost = site.settle()
         chat.forget()
