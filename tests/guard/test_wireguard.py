@@ -259,6 +259,47 @@ def test_the_routes_of_hooks_come_back_with_a_deleted_address() -> None:
         assert host.run(sys.executable, "-c", RESTORE_ROUTES).splitlines()[-1] == "10.3.0.0/16"
 
 
+ROUTES_TO_ONE_NETWORK = """
+import subprocess, sys, trio
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.base.execute import execute
+from nefia.hub.link.routes import Routes
+def sh(line):
+    return subprocess.check_output(line, shell=True, text=True)
+def shown():
+    return sorted(sh("ip route show table all dev wg0 | grep -v -e fe80 -e ff00").splitlines())
+async def main(peers, hooks, selector):
+    sh("ip link add wg0 up type veth; ip link set veth0 up; ip address add 10.0.0.1/24 dev wg0")
+    routes = Routes("wg0", parse_tunnel_file("[Interface]\\nAddress = 10.0.0.1/24"), execute)
+    await routes.route({peers})
+    added = [f"{hooks} metric 10", f"{hooks} metric 20", f"{hooks} {selector} metric 20"]
+    added.append(f"{peers} metric 10")
+    for route in added:
+        sh(f"ip route add {route} dev wg0")
+    await routes.accept_changes()
+    before = shown()
+    one_by_one = [f"ip route del {route} dev wg0" for route in added]
+    own = f"ip route del {peers} dev wg0 metric {1024 if ':' in peers else 0}"
+    for loss in (*one_by_one, own, "ip address flush dev wg0 scope global"):
+        sh(loss)
+        await routes.restore()
+        assert (shown(), routes.missing) == (before, set()), (loss, shown())
+    await routes.route(set())
+    [left] = [line for line in shown() if line.startswith(peers)]
+    assert "metric 10 " in left, left
+trio.run(main, *sys.argv[1:])
+"""
+
+
+@needs_hosts
+@pytest.mark.parametrize(
+    "words", [("10.1.0.0/16", "10.2.0.0/16", "tos 0x10"), ("fd01::/64", "fd02::/64", "table 7")]
+)
+def test_routes_to_one_network_are_each_restored(words: tuple[str, ...]) -> None:
+    with Host() as host:
+        host.run(sys.executable, "-c", ROUTES_TO_ONE_NETWORK, *words)
+
+
 @needs_wireguard
 def test_hooks_get_the_same_environment_as_under_wg_quick(
     network: TunnelEnds, tmp_path: Path

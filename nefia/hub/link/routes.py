@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from typing import TypeAlias
+from typing import NamedTuple
 
 import structlog
 
@@ -21,11 +21,38 @@ _UNICAST = re.compile(r"(default|[0-9a-f]*[.:][0-9a-f.:/]*) ")
 _TRANSIENT = re.compile(r" proto (?!boot |static )| expires ")
 """Marks a route that the kernel or a routing daemon manages, or that is meant to end."""
 _TABLE = re.compile(r" table (\S+)")
-
-_Place: TypeAlias = tuple[str, str]
-"""A route's table and destination."""
+_METRIC = re.compile(r" metric (\d+)")
+_SELECTOR = re.compile(r" (?:from|tos) (\S+)")
 
 _log = structlog.get_logger("nefia.services")
+
+
+class _Place(NamedTuple):
+    """What tells one route of a link from another."""
+
+    table: str
+    network: str
+    metric: int
+    selector: str
+    """The source prefix or the type of service to which it is limited, or ""."""
+
+    @classmethod
+    def of(cls, network: str, line: str) -> _Place:
+        """Read the rest from the route's line in `ip route show`."""
+        table = _TABLE.search(line)
+        metric = _METRIC.search(line)
+        selector = _SELECTOR.search(line)
+        return cls(
+            table=table[1] if table else "main",
+            network=network,
+            metric=int(metric[1]) if metric else _default_metric(network),
+            selector=selector[1] if selector else "",
+        )
+
+    @property
+    def is_plain(self) -> bool:
+        """True if it is where nefia would add a route to its network."""
+        return self.metric == _default_metric(self.network) and not self.selector
 
 
 def routed_networks(hub: TunnelFile, peers: Iterable[WireguardPeer]) -> set[str]:
@@ -114,7 +141,7 @@ class _HookRoutes:
             with suppress(OSError):  # The next listing shows which were refused.
                 await self._run(("ip", "-force", "-batch", "-"), "".join(lines))
             lost -= (await self._list()).keys()
-        self.missing = {network for _, network in lost}
+        self.missing = {at.network for at in lost}
 
     async def _list(self) -> dict[_Place, str]:
         show = ("ip", "-oneline", "route", "show", "dev", self._interface, "table", "all")
@@ -123,8 +150,8 @@ class _HookRoutes:
             if (found := _UNICAST.match(line)) and not _TRANSIENT.search(line):
                 network = _network_of(found[1], is_ipv6=" pref " in line)
                 rest = line[found.end(1) :].replace(" linkdown", "")
-                table = named[1] if (named := _TABLE.search(rest)) else "main"
-                routes[table, network] = f"route add {network} dev {self._interface}{rest}\n"
+                add = f"route add {network} dev {self._interface}{rest}\n"
+                routes[_Place.of(network, line)] = add
         return routes
 
 
@@ -147,8 +174,8 @@ class _Table:
 
     def has(self, place: _Place) -> bool:
         """Tell whether a route is one of these. ip may show a table's number by its name."""
-        table, network = place
-        return network in self._wanted and (table == "main") == self._is_main
+        is_in_table = (place.table == "main") == self._is_main
+        return is_in_table and place.is_plain and place.network in self._wanted
 
     def assume(self, networks: Iterable[str]) -> None:
         """Take over routes that the kernel has added by itself."""
@@ -158,11 +185,13 @@ class _Table:
         """Make these the table's routes. A refused route does not affect the others."""
         wanted = {*networks} - self.left_to_hooks
         known_missing = self.missing
+        where = " ".join(self._where)
+        # Without the metric, ip might delete a hook's route to the same network.
         lines = [
-            f"route {verb} {network} {' '.join(self._where)}\n"
-            for verb, due in (("del", self._present - wanted), ("add", wanted - self._present))
-            for network in sorted(due)
+            f"route del {network} {where} metric {_default_metric(network)}\n"
+            for network in sorted(self._present - wanted)
         ]
+        lines += [f"route add {network} {where}\n" for network in sorted(wanted - self._present)]
         try:
             if lines:
                 await self._run(("ip", "-force", "-batch", "-"), "".join(lines))
@@ -191,7 +220,7 @@ class _Table:
             await self.route(self._wanted)
 
     async def _in_kernel(self, networks: Collection[str]) -> set[str]:
-        """Return those of `networks` that have a route."""
+        """Return those of `networks` that have nefia's route or the kernel's, and not a hook's."""
         found: set[str] = set()
         for is_ipv6 in {":" in network for network in networks}:
             show = ("ip", _FAMILIES[is_ipv6][0], "-oneline", "route", "show", *self._where)
@@ -201,8 +230,16 @@ class _Table:
                 if "table" not in str(error):
                     raise
                 continue  # A table without routes does not exist.
-            found.update(_network_of(line.partition(" ")[0], is_ipv6) for line in lines)
+            for line in lines:
+                network = _network_of(line.partition(" ")[0], is_ipv6)
+                if " proto kernel " in line or _Place.of(network, line).is_plain:
+                    found.add(network)
         return found.intersection(networks)
+
+
+def _default_metric(network: str) -> int:
+    """Return the metric that the kernel gives a route which is added without one."""
+    return 1024 if ":" in network else 0
 
 
 def _network_of(destination: str, is_ipv6: bool) -> str:
