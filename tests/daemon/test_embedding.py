@@ -52,8 +52,8 @@ def _default_logs_afterwards() -> Iterator[None]:
     structlog.reset_defaults()
 
 
-def config_of(workdir: Path, name: str = "single", port: int | None = None) -> nefia.Config:
-    cluster = {"enabled": port is not None, "node_id": name}
+def config_of(workdir: Path, name: str = "single", port: int | None = None, **more) -> nefia.Config:
+    cluster = {"enabled": port is not None, "node_id": name, **more}
     if port is not None:
         cluster |= {"bind_addr": f"127.0.0.1:{port}", "advertise_addr": f"127.0.0.1:{port}"}
     path = workdir / f"{name}.yaml"
@@ -312,6 +312,32 @@ def test_serve_is_refused_under_the_short_stop_budget_of_virtual_ips(workdir: Pa
         with pytest.raises(InvalidConfiguration, match="serve needs at least 200ms"):
             async with nefia.open_node(config, machine=Words, serve=trio.sleep_forever):
                 pass
+
+    run(main)
+
+
+@pytest.mark.parametrize(("lease", "warns"), [("2900ms", True), ("2800ms", False)])
+def test_serve_alone_starts_under_a_short_stop_budget_but_each_node_warns(workdir, lease, warns):
+    raft = {"leader_lease": lease, "heartbeat_timeout": "3s", "election_timeout": "3s"}
+    ports = free_ports(2)
+    service = Service()
+
+    def opened(name: str, port: int):
+        config = config_of(workdir, name, port, raft=raft)
+        return nefia.open_node(config, machine=Words, serve=service)
+
+    async def has_warning(node) -> bool:
+        return "serve has 100ms between" in str(await node.ask("status"))
+
+    async def main() -> None:
+        async with opened("n1", ports[0]) as first, opened("n2", ports[1]) as second:
+            await first.ask("init")
+            await service.began.wait()
+            assert not await has_warning(first), "no other node could take over"
+            await first.ask("service_stop", name="program")  # A late stop would kill this process.
+            await first.ask("add_peer", id="n2", addr=f"127.0.0.1:{ports[1]}")
+            assert await has_warning(first) == warns
+            assert await has_warning(second) == warns
 
     run(main)
 

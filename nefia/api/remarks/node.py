@@ -208,6 +208,23 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
         )
 
 
+class StopBudgetTooShort(StatusWarning, tag="stop_budget_too_short"):
+    """The timeouts leave an embedded node's `serve` too little time to stop after a lost lease."""
+
+    headline = "the timeouts leave serve too little time to stop"
+    remedy = "Write a shorter `leader_lease` or a longer `heartbeat_timeout`, on all nodes."
+    budget_seconds: float
+    """The time between `leader_lease` and `heartbeat_timeout`."""
+    needed_seconds: float
+
+    def __str__(self) -> str:
+        return (
+            f"serve has {format_duration(self.budget_seconds)} between leader_lease and "
+            f"heartbeat_timeout to stop, and needs {format_duration(self.needed_seconds)}; after "
+            "a lost lease, its process may be killed, or it may overlap with the next leader's"
+        )
+
+
 class LeaseTooShort(StatusWarning, tag="lease_too_short"):
     """A shortened `leader_lease` has repeatedly run out, or nearly."""
 
