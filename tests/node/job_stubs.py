@@ -1,4 +1,4 @@
-"""A stand-in for `nefia queue work` under a guard, for in-memory clusters."""
+"""Stand-ins for services with slow stops under a guard, for in-memory clusters."""
 
 from __future__ import annotations
 
@@ -7,24 +7,28 @@ import math
 import trio
 
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import launcher_of_worker
 from nefia.services.interface import Remains, Tenure
 from tests.node.service_stubs import StubGuard, StubService
 
 
-class StubWorker(StubService):
-    """Once it is told to stop, its job needs `job_seconds` more, unless it is interrupted."""
+class SlowService(StubService):
+    """Once it is told to stop, it needs `job_seconds` more, unless it is killed."""
 
     def __init__(self, config: ServiceConfig, guard: StubGuard) -> None:
         super().__init__(config, guard)
         self.job_seconds = 0.0
-        self.interruptions = 0
+        self.was_cut_short = False
         self._job_ends_at = math.inf
         self._ended = trio.Event()
 
     @property
+    def was_told_to_stop(self) -> bool:
+        """True if it has been told so while it ran, since its last start."""
+        return self._job_ends_at < math.inf
+
+    @property
     def takes_tasks(self) -> bool:
-        return self.runs and self._job_ends_at == math.inf
+        return self.runs and not self.was_told_to_stop
 
     async def start(self, tenure: Tenure) -> None:
         await super().start(tenure)
@@ -33,21 +37,30 @@ class StubWorker(StubService):
         self._guard.remains[self.config.name] = Remains.SERVICE
 
     async def stop(self, reason: str) -> None:
-        self._job_ends_at = min(self._job_ends_at, trio.current_time() + self.job_seconds)
         if self.runs:
+            self._job_ends_at = min(self._job_ends_at, trio.current_time() + self.job_seconds)
             with trio.move_on_at(self._job_ends_at):
                 await self._ended.wait()
         await super().stop(reason)
 
-    def interrupt(self, reason: str) -> None:
-        if self.runs and self.job_seconds:
-            self.interruptions += 1
-        self._ended.set()
+    def fence(self) -> None:
+        if self.runs and trio.current_time() < self._job_ends_at < math.inf:
+            self.was_cut_short = True
+        super().fence()
 
     def end(self) -> None:
         if self.runs:
             self._guard.remains.pop(self.config.name, None)
         super().end()
+        self._ended.set()
+
+
+class StubWorker(SlowService):
+    interruptions = 0
+
+    def interrupt(self, reason: str) -> None:
+        if self.runs and self.job_seconds:
+            self.interruptions += 1
         self._ended.set()
 
 
@@ -57,7 +70,7 @@ class GuardWithWorkers(StubGuard):
         for config in configs:
             self.service(config)
 
-    def service(self, config: ServiceConfig) -> StubService:
-        kind = StubWorker if launcher_of_worker(config) else StubService
+    def service(self, config: ServiceConfig) -> SlowService:
+        kind = StubWorker if config.is_worker else SlowService
         self.services.append(kind(config, self))
         return self.services[-1]

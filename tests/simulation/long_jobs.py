@@ -1,20 +1,25 @@
-"""Long jobs, planned stops and failing services, in random order (`--kind jobs`).
+"""Slow stops, planned moves and failing services, in random order (`--kind jobs`).
 
-Each round gives the leader's workers jobs, and draws what an operator does, what fails, and when.
-Some rounds have no job, and all have the same bounds. `Client` checks these all the time:
+Each round gives the leader's workers jobs, and may make the stop of any other service slow. It then
+draws what an operator does, what fails and when, and which nodes cannot run `app`. All rounds have
+the same bounds, however long the stops take. `Client` checks these all the time:
 
-* A failed service is restarted or moved as quickly as without a job.
+* A failed service whose own stop has not begun is restarted as quickly as ever.
+* A worker's job delays the move of a failed service by nothing.
 * What is reported as running runs.
-* Recorded downtime is real downtime.
+* Recorded downtime is real downtime. The wait for a job is none, but any other slow stop is.
 
-After a round, no job may have been interrupted without a failure, and the workers take tasks again.
+After a round, no job may have been interrupted without a failure, no other stop may have been cut
+short, and the workers take tasks again. A failure of `app` never moves it where it cannot run.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from random import Random
 
 import trio
@@ -22,12 +27,13 @@ from attrs import evolve
 
 from nefia.api.history import Failover
 from nefia.base.errors import NefiaError
-from nefia.config.schema.services import AddressConfig, CommandConfig
+from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.schema.systemd import SystemdConfig
 from nefia.raft.leader_preference import Ability
 from nefia.raft.timing import Options
 from nefia.state.cluster.events import what_happened
-from tests.node.job_stubs import GuardWithWorkers, StubWorker
-from tests.node.service_stubs import ServiceCluster, StubService
+from tests.node.job_stubs import GuardWithWorkers, SlowService
+from tests.node.service_stubs import ServiceCluster
 from tests.simulation.checkers import require
 from tests.simulation.daemon_journal import Journal
 from tests.simulation.daemon_scenario import Scenario
@@ -37,14 +43,30 @@ from tests.simulation.report import Report
 
 CHECK = {"can_run": ("true",), "check_interval": 0.25, "can_run_failures": 1}
 IP = AddressConfig(name="ip", address="192.0.2.10/24", interface="eth0")
-APP = CommandConfig(name="app", run=("true",))
+APPS = (CommandConfig(name="app", run=("true",)), SystemdConfig(name="app", unit="app.service"))
+DATABASES = (
+    CommandConfig(name="db", run=("true",), stop_timeout=600),
+    SystemdConfig(name="db", unit="db.service", stop_timeout=600),
+    HookConfig(name="db", stop_timeout=600),
+    WireguardConfig(name="db", config=Path("wg0.conf"), stop_timeout=600),
+)
+"""No client uses it, and it is no worker. It stands for any service whose stop may be slow."""
+WORKERS = (
+    CommandConfig(name="worker", run=("nefia", "queue", "work"), stop_timeout=600),
+    CommandConfig(name="worker", run=("celery",), finishes_jobs=True, stop_timeout=600),
+    SystemdConfig(name="worker", unit="celery.service", finishes_jobs=True, stop_timeout=600),
+)
 PREFERENCE = CommandConfig(name="preference", run=("true",), can_run_weight=-10, **CHECK)
-WORKER = CommandConfig(name="worker", run=("nefia", "queue", "work"), stop_timeout=600)
+CHECK_OF_APP = CommandConfig(name="app", run=("true",), can_run_weight=-20, **CHECK)
+UNDECLARED = ("ip", "app", "db")
 SERVED = ("ip", "app")
 """The services that clients use."""
 
 JOB_SECONDS = (0.0, 1.0, 8.0, 8.0, 12.0)
+SLOW_STOP_SECONDS = {"ip": (0.0, 0.0, 0.0, 2.0), "app": (0.0, 0.0, 2.0), "db": (0.0, 5.0)}
 STAGGER_SECONDS = 3.0
+CHECK_SECONDS = 1.0
+"""After this long, the leader knows that a check fails."""
 SETTLE_SECONDS = 30.0
 LOOK_SECONDS = 0.02
 REPORT_SECONDS = 0.3
@@ -57,7 +79,7 @@ GIVE_UP_SECONDS = 1.5
 ELECTION_SECONDS = 3.0
 
 
-def stub_of(world: World, node: str, service: str) -> StubService:
+def stub_of(world: World, node: str, service: str) -> SlowService:
     """Return the one that runs, or else the newest. Each reload of a service makes another."""
     stubs = [each for each in world.services.guards[node].services if each.config.name == service]
     return next((each for each in stubs if each.runs), stubs[-1])
@@ -66,20 +88,23 @@ def stub_of(world: World, node: str, service: str) -> StubService:
 class Client:
     """Compares what the nodes say with what runs."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, order: list[str]) -> None:
         self.patience = MOVE_SECONDS
-        """For how long it may go unserved in this round."""
+        """For how long it may go unserved in this round, beside the slow stops that excuse it."""
         self.tolerance = REPORT_SECONDS
         """For recorded downtimes. A dead worker counts in those, although no client misses it."""
         self._world = world
-        self._first_served: dict[int, float] = {}
-        self._last_served: dict[int, float] = {}
-        """Both are by term."""
+        self._order = order
+        self._unserved_seconds = 0.0
+        self._first_up: dict[int, float] = {}
+        self._last_up: dict[int, float] = {}
+        """Both are by term. All services but the workers ran then, and none was stopping."""
 
     async def run(self) -> None:
         while True:
             self._check_reports()
             self._check_outage()
+            self._note_uptime()
             await trio.sleep(LOOK_SECONDS)
 
     def _check_reports(self) -> None:
@@ -91,16 +116,36 @@ class Client:
                     require(is_true, f"{node} reports {each.name} as running, but it is dead")
 
     def _check_outage(self) -> None:
-        now = trio.current_time()
-        running = self._world.services.lives.running()
-        lives = [it for it in running if it.service in SERVED and it.node in self._world.up]
-        if len(lives) == len(SERVED):
-            self._first_served.setdefault(lives[0].term, now)
-            self._last_served[lives[0].term] = now
+        world = self._world
+        if any(all(stub_of(world, node, name).runs for name in SERVED) for node in world.up):
+            self._unserved_seconds = 0.0
+        elif not any(map(self._is_excused, world.up)):
+            self._unserved_seconds += LOOK_SECONDS
         require(
-            now - max(self._last_served.values()) <= self.patience,
+            self._unserved_seconds <= self.patience,
             f"a service is neither restarted nor moved within {self.patience:g} s",
         )
+
+    def _is_excused(self, node: str) -> bool:
+        """Return whether all that is down here has to wait for a slow stop that is not a job."""
+        stubs = [stub_of(self._world, node, name) for name in UNDECLARED]
+        down = [each for each in stubs if each.config.name in SERVED and not each.runs]
+        stopping = [each for each in stubs if each.runs and each.was_told_to_stop]
+        return any(all(self._waits_for(it, slow, node) for it in down) for slow in stopping)
+
+    def _waits_for(self, service: SlowService, slow: SlowService, node: str) -> bool:
+        cannot_start = service.broken or self._world.services.links_down[node].is_on
+        turns = self._order.index(service.config.name), self._order.index(slow.config.name)
+        has_had_its_turn = service.was_told_to_stop or turns[0] > turns[1]
+        is_replacement = service.life is None  # Its predecessor has had its turn.
+        return bool(cannot_start or has_had_its_turn or is_replacement)
+
+    def _note_uptime(self) -> None:
+        for node in self._world.up:
+            if all(stub_of(self._world, node, name).takes_tasks for name in UNDECLARED):
+                term = stub_of(self._world, node, IP.name).life.term
+                self._first_up.setdefault(term, trio.current_time())
+                self._last_up[term] = trio.current_time()
 
     def check_downtimes(self, leader: str) -> None:
         """Compare each record with the time from one term's last service to the next term's first.
@@ -110,9 +155,9 @@ class Client:
         """
         for event in self._world.up[leader].machine.history_after(0):
             record = what_happened(event)
-            before = [at for term, at in self._last_served.items() if term < event.term]
-            if isinstance(record, Failover) and before and event.term in self._first_served:
-                real = self._first_served[event.term] - max(before)
+            before = [at for term, at in self._last_up.items() if term < event.term]
+            if isinstance(record, Failover) and before and event.term in self._first_up:
+                real = self._first_up[event.term] - max(before)
                 recorded = math.inf if record.downtime_ms is None else record.downtime_ms / 1000
                 require(
                     abs(recorded - real) <= self.tolerance,
@@ -121,13 +166,16 @@ class Client:
 
 
 class LongJobs(Simulation):
-    """Three servers with a virtual IP, a command and one or two workers, in any order."""
+    """Three servers with a virtual IP, an application, a database and one or two workers."""
 
     def __init__(self, scenario: Scenario, report: Report, journal: Journal) -> None:
         self.random = random = Random(f"jobs {scenario.seed}")
+        self.failed = ""
+        """The service that this round has killed or broken."""
         self.workers = ["worker", "other"][: random.randint(1, 2)]
-        app = evolve(APP, on_failure=random.choice(["auto", "auto", "yield"]))
-        self.configs = [IP, app, *(evolve(WORKER, name=name) for name in self.workers)]
+        app = evolve(random.choice(APPS), on_failure=random.choice(["auto", "auto", "yield"]))
+        self.configs = [IP, app, random.choice(DATABASES)]
+        self.configs += [evolve(random.choice(WORKERS), name=name) for name in self.workers]
         random.shuffle(self.configs)
         calm = evolve(
             scenario,
@@ -145,8 +193,8 @@ class LongJobs(Simulation):
         self.world = world = super()._new_world(nursery)
         new_guard = partial(GuardWithWorkers, self.configs)
         world.services = ServiceCluster(world, nursery, names=(), new_guard=new_guard)
-        world.services.needs = [IP, PREFERENCE]
-        self.client = Client(world)
+        world.services.needs = [IP, PREFERENCE, CHECK_OF_APP]
+        self.client = Client(world, [each.name for each in self.configs])
         return world
 
     async def _phases(self, world: World) -> None:
@@ -164,32 +212,67 @@ class LongJobs(Simulation):
     async def _round(self) -> None:
         random = self.random
         leader = await self.world.new_leader()
-        workers = self._workers_of(leader)
-        for each in workers:
-            each.job_seconds = random.choice(JOB_SECONDS)
-            each.interruptions = 0
-        longest_job = max(each.job_seconds for each in workers)
-        self.journal.record(leader, f"has jobs of {[each.job_seconds for each in workers]} s")
-        plans = [self._switch_over, self._hang_up, self._drain, self._drain_and_resume, self._exit]
-        plans += [self._lose_preference, self._restart_worker, self._reload]
+        seconds = self._make_stops_slow(leader)
+        stubs = [stub_of(self.world, leader, each.name) for each in self.configs]
+        moves = [self._switch_over, self._hang_up, self._drain, self._exit]
+        plans = [*moves, self._cancel, self._drain_and_resume, self._lose_preference]
+        plans += [self._restart_worker, self._reload]
         steps = random.sample(plans, random.choice([0, 1, 1, 1, 2]))
         failures = [self._kill_service, self._break_service, self._pull_cable, self._crash]
         failures.append(self._kill_worker)
         failure = random.choice([None, None, *failures, self._kill_service, self._break_service])
         self.client.patience = MOVE_SECONDS
+        self.failed = ""
+        unable = await self._disable_standbys(leader)
+        starts = self._starts_of_app(unable)
         async with trio.open_nursery() as nursery:
             for step in filter(None, [*steps, failure]):
                 nursery.start_soon(self._take, step, leader, random.uniform(0, STAGGER_SECONDS))
-            await trio.sleep(STAGGER_SECONDS + longest_job + ELECTION_SECONDS)
-            for each in workers:
+            await trio.sleep(STAGGER_SECONDS + seconds + ELECTION_SECONDS)
+            for each in stubs:
                 each.job_seconds = 0.0
+        cut_short = {each.config.name for each in stubs if each.was_cut_short}
+        require(cut_short <= {*self.workers}, "the stop of an undeclared service is cut short")
         if failure is None:
-            require(not any(each.interruptions for each in workers), "a job ends for no reason")
-            moves = (self._switch_over, self._hang_up, self._drain, self._exit)
-            if len(steps) == 1 and steps[0] in moves:
+            require(not cut_short, "a job ends for no reason")
+            if len(steps) == 1 and steps[0] in moves and not unable:
                 require(self.world.leader != leader, "a planned move does not happen")
+        if not steps and self.failed == "app":
+            is_spared = self._starts_of_app(unable) == starts
+            require(is_spared, "app moves to a node that cannot run it")
         await self._repair(leader)
         self.client.check_downtimes(await self.world.new_leader())
+
+    def _make_stops_slow(self, node: str) -> float:
+        """Return how long a planned stop of all services then takes."""
+        workers = self._workers_of(node)
+        others = [stub_of(self.world, node, name) for name in UNDECLARED]
+        for each in (*workers, *others):
+            name = each.config.name
+            each.job_seconds = self.random.choice(SLOW_STOP_SECONDS.get(name, JOB_SECONDS))
+            each.was_cut_short = False
+            self.journal.record(node, f"{name} needs {each.job_seconds:g} s to stop")
+        return max(it.job_seconds for it in workers) + sum(it.job_seconds for it in others)
+
+    async def _disable_standbys(self, leader: str) -> list[str]:
+        """Return the standbys that cannot run `app` in this round, and whose check says so."""
+        standbys = [each for each in self.world.names if each != leader]
+        unable = self.random.sample(standbys, self.random.choice([0, 0, 0, 1, 2]))
+        for node in unable:
+            self.journal.record(node, "cannot run app")
+            self.journal.count("fault cannot run app")
+            self.world.services.failing[node].add("app")
+            stub_of(self.world, node, "app").broken = "it cannot run here"
+        if unable:
+            # An operator may name such a node, which then has to give up first.
+            self.client.patience += GIVE_UP_SECONDS + MOVE_SECONDS
+            await trio.sleep(CHECK_SECONDS)
+        if len(unable) == len(standbys):
+            self.client.patience = math.inf
+        return unable
+
+    def _starts_of_app(self, nodes: list[str]) -> list[int]:
+        return [len(stub_of(self.world, node, "app").tenures) for node in nodes]
 
     async def _take(self, step: Callable[[str], Awaitable[None]], node: str, delay: float) -> None:
         await trio.sleep(delay)
@@ -202,7 +285,7 @@ class LongJobs(Simulation):
             except NefiaError as error:  # The other steps may make this one impossible.
                 self.journal.record("op", f"{what}: {error.message}")
 
-    def _workers_of(self, node: str) -> list[StubWorker]:
+    def _workers_of(self, node: str) -> list[SlowService]:
         return [stub_of(self.world, node, name) for name in self.workers]
 
     def _other_than(self, node: str) -> str:
@@ -213,10 +296,11 @@ class LongJobs(Simulation):
         world = self.world
         guard = world.services.guards[node]
         guard.services = [stub_of(world, node, each.name) for each in self.configs]
-        for each in guard.services:
-            each.broken = ""
+        for name in world.names:
+            for each in world.services.guards[name].services:
+                each.broken = ""
+            world.services.failing[name].clear()
         world.services.links_down[node].set(False)
-        world.services.failing[node].clear()
         await world.bring_up(node)
         await world.order(await self._settle(), "resume", id=node)
         for target in (*world.names, self.random.choice(world.names)):
@@ -249,6 +333,14 @@ class LongJobs(Simulation):
         with trio.move_on_after(self.random.uniform(0.5, STAGGER_SECONDS)):
             await self._switch_over(node)
 
+    async def _cancel(self, node: str) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._take, self._switch_over, node, 0)
+            await trio.sleep(self.random.uniform(0.1, STAGGER_SECONDS))
+            with suppress(NefiaError):  # It may be too late.
+                if node in self.world.up:
+                    await self.world.order(node, "cancel_transfer")
+
     async def _drain(self, node: str) -> None:
         await self.world.order(node, "drain", id=node)
 
@@ -269,9 +361,9 @@ class LongJobs(Simulation):
         await self.world.ask(node, "service_restart", name=self.random.choice(self.workers))
 
     async def _reload(self, node: str) -> None:
-        """Change a worker's settings, and perhaps those of the command."""
+        """Change the settings of a worker, of the others, or of both."""
         self.client.patience += GIVE_UP_SECONDS  # A failing service gets new attempts.
-        changed = self.random.choice([["worker"], ["worker", "app"]])
+        changed = self.random.sample(["worker", "app", "db"], self.random.randint(1, 3))
         configs = [stub_of(self.world, node, each.name).config for each in self.configs]
         for number, config in enumerate(configs):
             if config.name in changed:
@@ -282,7 +374,8 @@ class LongJobs(Simulation):
 
     async def _kill_service(self, node: str) -> None:
         self.client.patience += RESTART_SECONDS
-        stub_of(self.world, node, self.random.choice(SERVED)).fail()
+        self.failed = self.random.choice(SERVED)
+        stub_of(self.world, node, self.failed).fail()
 
     async def _kill_worker(self, node: str) -> None:
         self.client.tolerance = REPORT_SECONDS + RESTART_SECONDS
@@ -290,7 +383,8 @@ class LongJobs(Simulation):
 
     async def _break_service(self, node: str) -> None:
         self.client.patience += GIVE_UP_SECONDS
-        service = stub_of(self.world, node, self.random.choice(SERVED))
+        self.failed = self.random.choice(SERVED)
+        service = stub_of(self.world, node, self.failed)
         service.broken = "it is broken"
         service.fail()
 

@@ -5,7 +5,7 @@ seeds at half the length, and ends with a table. `--kind` selects one simulator,
 seeds and seconds. `hostile` is the core with a member that lies, `hostile-member` the daemon with
 one, and `hostile-clients` the daemon with clients that send arbitrary requests. `availability`
 checks that the daemon's services move when another node would do better, and only then.
-`jobs` lets services fail while planned stops wait for the workers' jobs.
+`jobs` lets services fail while others stop slowly, or finish their jobs.
 `kv` is the daemon with clients of the key-value store.
 `provisioning` is the daemon with mTLS, pushes, renewals, CA rotations and invitations.
 
