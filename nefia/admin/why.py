@@ -336,7 +336,7 @@ def _obstacles(status: Status) -> Sentences:
     node = status.node_id
     voters = evidence.voters
     # A node whose corrupt log has lost the list of members does not know whether it votes.
-    if node not in voters and (voters or not evidence.healing):
+    if status.state == "Learner" and (voters or not evidence.healing):
         yield _fault(
             NotAVoter, f"{node} is a learner: it receives the log, but cannot vote or lead yet."
         )

@@ -195,7 +195,8 @@ class Raft:
             return "Removed"
         if not self.is_initialized:
             return "Uninitialized"
-        if self.node_id not in self.log.configuration.voters:
+        # A voter whose removal is not known to be committed may still campaign.
+        if self.node_id not in self.log.configuration.voters and not self.removal.is_left_out:
             return "Learner"
         return "Follower" if self.role is Role.FOLLOWER else "Candidate"
 

@@ -34,6 +34,11 @@ class RemovalTracker:
         return self._raft.log.newest_configuration_with(self._raft.node_id, self._raft.instance)
 
     @property
+    def is_left_out(self) -> bool:
+        """True if the newest configuration, committed or not, omits this former member."""
+        return 0 < self._newest_own_index < self._raft.log.configuration_index
+
+    @property
     def removed_by_own_log(self) -> bool:
         """True if this node's own log shows its removal."""
         removed_by = self._raft.hard_state.removed_by
@@ -89,7 +94,8 @@ class RemovalTracker:
     def _on_committed(self, index: int) -> None:
         """Record whether the configuration committed at `index` removes this node."""
         newest = self._newest_own_index
-        if newest >= index:
-            self._raft.update_hard_state(removed_by=0)
-        elif newest:
+        if 0 < newest < index:
             self._raft.update_hard_state(removed_by=index)
+        elif newest >= index and not self.is_left_out:
+            # After a restart the commit index lags, so an older configuration proves nothing.
+            self._raft.update_hard_state(removed_by=0)

@@ -470,3 +470,12 @@ async def test_a_removal_warns_once_no_voter_may_fail(nodes: Cluster) -> None:
     assert "its services stop if n1 or n2 fails" in removed["warning"]
     assert preview["warning"] == removed["warning"]
     assert "stop if n1 fails" in (await nodes.ask("n1", "remove_peer", id="n2"))["warning"]
+
+
+@pytest.mark.parametrize("removed", ["n1", "n3"], ids=["leader", "follower"])
+async def test_a_removed_node_knows_it_after_a_restart(cluster: Cluster, removed: str) -> None:
+    await cluster.ask("n1", "remove_peer", id=removed)
+    await trio.sleep(1)
+    cluster.isolate(removed)
+    await cluster.restart(removed)
+    assert (await cluster.ask(removed, "status"))["state"] == "Removed"

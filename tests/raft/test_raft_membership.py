@@ -200,6 +200,7 @@ def test_a_node_whose_removal_is_uncommitted_may_still_be_needed() -> None:
     cluster.perform("a")
     assert raft.log.configuration == members("b")
     assert raft.election.may_campaign
+    assert raft.state_name == "Follower"
 
 
 def test_the_removed_learn_it_from_the_leader() -> None:
