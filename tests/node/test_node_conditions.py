@@ -20,7 +20,7 @@ from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.remarks.rechecks import RecheckOverdue
 from nefia.api.remarks.tasks import TasksDead
 from nefia.node.conditions import recorder
-from nefia.node.conditions.present import PresentCondition, fitted
+from nefia.node.conditions.present import fitted, located
 from nefia.services.reactor.cluster_events import event_of, is_news
 from nefia.state.cluster.events import decode_detail, encode_detail
 from nefia.state.limits import MAX_EVENTS
@@ -78,7 +78,7 @@ def test_a_condition_about_another_member_is_the_same_whoever_reports_it() -> No
 @pytest.mark.parametrize("text", ["x" * 5000, "\x01" * 5000, "\udcff\n"], ids=len)
 def test_any_condition_fits_an_event_and_can_be_worded_from_it(text: str) -> None:
     for code, kind in ALERTING.items():
-        found = PresentCondition.of(example(kind, text).coded(), "n1", is_lasting=True)
+        found = located(example(kind, text).coded(), "n1", is_lasting=True)
         began = fitted(ConditionBegan(found.condition, found.subject, True, found.event))
         read = decode_detail(began.stored_kind, found.node_id, encode_detail(began, 7))
         assert isinstance(read, ConditionBegan), code

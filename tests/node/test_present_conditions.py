@@ -4,14 +4,14 @@ import msgspec
 import pytest
 
 from nefia.api.remarks import Coded
-from nefia.node.conditions.present import CUTS, PresentCondition, shortened
+from nefia.node.conditions.present import CUTS, located, shortened
 from nefia.node.conditions.reports import Report, ReportEntry, _decode
 from nefia.state.codec import Malformed
 
 
 def test_a_condition_of_the_cluster_concerns_the_member_that_it_names_not_its_reporter():
     condition = Coded("member_unreachable", "fault", "b does not answer", {"node": "b"})
-    assert PresentCondition.of(condition, "a", is_lasting=True).node_id == "b"
+    assert located(condition, "a", is_lasting=True).node_id == "b"
 
 
 def test_a_text_is_cut_only_beyond_the_limit_and_then_has_just_that_length():

@@ -6,19 +6,20 @@ Suppose that the disk of node-2 is nearly full. This is the way from there to an
    `node.conditions.add_source`. That is a `Remark`: a class in `api.remarks`, which declares the
    code, the fields, the sentence and the remedy.
 2. `sources` turns it into a `Coded`: the code, the sentence and plain data. Only this form is sent
-   and stored, since the reader may run a version that lacks the class. Status, `why` and the
-   metrics show it at once.
+   and stored, since the reader may run a version that lacks the class. Its node shows it at
+   once.
 3. `reports` notes that it is about node-2, times it, and tells the leader. It is now a
-   `PresentCondition`: one that a member sees at this moment.
+   `LocatedCondition`: a `Coded`, and what it is about.
 4. Once it has lasted, the leader's `recorder` writes its beginning into the history. Until the
-   history has its end too, it is an `OpenCondition`. The admin API shows that as a `Condition`.
-5. The Reactor and `nefia.alerts` read the history, and tell somebody.
+   history has its end too, it is an `OpenCondition`, which adds its place in the history.
+5. The Reactor and `nefia.alerts` read the history, and tell somebody. A client gets the `Coded`
+   with its node and its remedy as a `Condition`, and `admin.verdict` judges the cluster by those.
 
 A condition can be present and not yet open, or open and no longer present, so an alert compares the
-two. It needs only their base class, `LocatedCondition`: a `Coded`, and what it is about.
+two.
 
     sources         this node's list
-    present         a condition that holds now (pure)
+    present         locates a condition that holds now, and cuts it to size (pure)
     reports         times this node's conditions, and exchanges them with the leader
     member_faults   the leader's own verdict on whether a member is unreachable or ineligible
     recorder        decides when a condition has begun or ended, and records that

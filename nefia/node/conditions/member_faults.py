@@ -14,10 +14,10 @@ from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.api.status import Status
 from nefia.base.clock import NodeClock
 from nefia.node.cluster import followers
-from nefia.node.conditions.present import PresentCondition
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN, Ability
+from nefia.state.cluster.conditions import LocatedCondition
 
 SILENT_TIMEOUTS = 5
 """A member is unreachable after this many heartbeat timeouts, which is longer than a restart."""
@@ -50,7 +50,7 @@ class MemberFaults:
         """Return the members that answer, if only to say that their disks have stalled."""
         return followers.answering(self._raft, self._clock.now()) | self._health.stalled
 
-    def holding(self) -> Iterator[PresentCondition]:
+    def holding(self) -> Iterator[LocatedCondition]:
         alive = self.alive()
         self._silent_since = {it: at for it, at in self._silent_since.items() if it not in alive}
         self._stopped -= alive
@@ -67,7 +67,7 @@ class MemberFaults:
         is_sound = eligibility.ability.is_eligible or eligibility.lacks_only_role
         return is_sound and health.is_examined(node_id) and node_id not in health.stalled
 
-    def _unreachable(self, node_id: str) -> PresentCondition:
+    def _unreachable(self, node_id: str) -> LocatedCondition:
         limit = SILENT_TIMEOUTS * self._raft.options.heartbeat_timeout
         links = {each.id: each for each in self._read_facts().evidence.peers}
         fault = unreachable(links[node_id]) if node_id in links else MemberUnreachable(node_id)
@@ -75,7 +75,7 @@ class MemberFaults:
         since = self._silent_since.setdefault(node_id, now)
         if fault.is_stopped:
             self._stopped.add(node_id)
-        return PresentCondition(
+        return LocatedCondition(
             condition=fault.coded(),
             node_id=node_id,
             subject=(node_id,),
@@ -89,7 +89,7 @@ class MemberFaults:
             return MAINTENANCE_SECONDS
         return STOPPED_SECONDS if node_id in self._stopped else 0.0
 
-    def _unfit(self, node_id: str) -> PresentCondition | None:
+    def _unfit(self, node_id: str) -> LocatedCondition | None:
         report = self._health.report_of(node_id)
         eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
         is_fault = eligibility.ability is Ability.UNFIT and not eligibility.lacks_only_role
@@ -100,7 +100,7 @@ class MemberFaults:
         now = self._clock.now()
         since = self._unfit_since.setdefault(node_id, now)
         has_failed = cause is not None and self._health.has_failed(node_id)
-        return PresentCondition(
+        return LocatedCondition(
             condition=NodeUnfit(node_id, (cause or DiskStalled()).coded()).coded(),
             node_id=node_id,
             subject=(node_id,),

@@ -1,4 +1,4 @@
-"""A condition that holds now, and how it is cut to fit into an event of the history."""
+"""Locates a condition that holds now, and cuts it to fit into an event of the history."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from hashlib import blake2b
 from typing import Any, TypeVar
 
 import msgspec
-from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.history import ConditionChange, OwnEvent
-from nefia.api.remarks import Coded, declaration_of
+from nefia.api.conditions import concerned_node, subject_of
+from nefia.api.history import ConditionChange
+from nefia.api.remarks import Coded
 from nefia.node.conditions.own_events import beginning_of
 from nefia.state.cluster.conditions import LocatedCondition
 from nefia.state.limits import MAX_CODED_CHARACTERS
@@ -22,35 +22,17 @@ CUTS = ((400, 20), (200, 10), (100, 5), (MAX_NAME_CHARACTERS, 2))
 C = TypeVar("C", bound=ConditionChange)
 
 
-@frozen(kw_only=True)
-class PresentCondition(LocatedCondition):
-    """A member sees it now. The history may not have it yet."""
-
-    event: OwnEvent | None
-    """The event that earlier releases record for its beginning."""
-    is_lasting: bool
-    """False while it may be only a step of a restart or a switchover."""
-    alerts: bool
-    """False if it is ignored, or if a member's silence is still excused as maintenance."""
-
-    @classmethod
-    def of(cls, condition: Coded, reporter: str, *, is_lasting: bool) -> PresentCondition:
-        """Work out what the condition is about. `reporter` is the member that has seen it."""
-        kind = declaration_of(condition)
-        data = condition.data
-        names = [str(data[field]) for field in kind.subject_fields if field in data]
-        node_id = _name(str(data.get("node", "")))
-        if kind.scope == "node":
-            node_id = reporter
-            names.insert(0, reporter)
-        return cls(
-            condition=condition,
-            node_id=node_id,
-            subject=tuple(dict.fromkeys(map(_name, names))),
-            event=beginning_of(condition, node_id),
-            is_lasting=is_lasting,
-            alerts=condition.level != "ignored",
-        )
+def located(condition: Coded, reporter: str, *, is_lasting: bool) -> LocatedCondition:
+    """Work out what the condition is about. `reporter` is the member that has seen it."""
+    node_id = _name(concerned_node(condition, reporter))
+    return LocatedCondition(
+        condition=condition,
+        node_id=node_id,
+        subject=tuple(map(_name, subject_of(condition, reporter))),
+        event=beginning_of(condition, node_id),
+        is_lasting=is_lasting,
+        alerts=condition.level != "ignored",
+    )
 
 
 def _name(text: str) -> str:

@@ -20,12 +20,12 @@ from nefia.base.clock import next_tick
 from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.node.conditions import own_events
 from nefia.node.conditions.member_faults import MemberFaults
-from nefia.node.conditions.present import PresentCondition, fitted
+from nefia.node.conditions.present import fitted
 from nefia.node.conditions.reports import CHECK_SECONDS, JUDGED_BY_LEADER, ConditionReports
 from nefia.node.conditions.survey import Survey
 from nefia.node.history import EventRecorder
 from nefia.node.placement.member_health import MemberHealth
-from nefia.state.cluster.conditions import OpenCondition, OpenConditions
+from nefia.state.cluster.conditions import LocatedCondition, OpenCondition, OpenConditions
 from nefia.state.limits import MAX_EVENTS
 
 CLEAR_SECONDS = 10.0
@@ -131,7 +131,7 @@ class ConditionRecorder:
             for key in [key for key, ends in self._ends_ms.items() if ends[-1] < oldest_ms]:
                 del self._ends_ms[key]
 
-    def _holding(self) -> dict[ConditionKey, PresentCondition]:
+    def _holding(self) -> dict[ConditionKey, LocatedCondition]:
         """Return what holds now. Among reports of the same condition, the leader's wins."""
         own = self._replica.raft.node_id
         found = {each.key: each for each in self._members.holding()}
@@ -142,12 +142,12 @@ class ConditionRecorder:
 
     # Beginnings.
 
-    def _is_consequence(self, present: PresentCondition) -> bool:
+    def _is_consequence(self, present: LocatedCondition) -> bool:
         since = self._clock.now() - AFTERMATH_SECONDS
         causes = present.kind.follows_from
         return any(self._code_seen_at.get(code, -math.inf) >= since for code in causes)
 
-    async def _begin(self, present: PresentCondition) -> None:
+    async def _begin(self, present: LocatedCondition) -> None:
         is_judged = present.condition.code in JUDGED_BY_LEADER
         if not (self._keeps_conditions or is_judged):
             await self._announce(present)
@@ -162,10 +162,10 @@ class ConditionRecorder:
             self._last_seen[present.key] = present.condition, self._now_ms
             await self._record(began, self._node_of(present))
 
-    async def _continue(self, present: PresentCondition, known: OpenCondition) -> None:
+    async def _continue(self, present: LocatedCondition, known: OpenCondition) -> None:
         """A condition that was ignored, or excused as a restart, may have to alert after all."""
         is_due = self._now_ms >= known.time_ms + SPREAD_MS
-        is_untold = not known.has_alerted or (is_due and _has_spread(present.condition, known))
+        is_untold = not known.alerts or (is_due and _has_spread(present.condition, known))
         if present.alerts and present.is_lasting and is_untold:
             await self._repeat(known, present.condition, alerts=True)
         elif present.condition.level != known.condition.level:
@@ -178,11 +178,11 @@ class ConditionRecorder:
             known.subject,
             alerts,
             since_utc_ms=known.since_utc_ms,
-            has_alerted=known.has_alerted,
+            has_alerted=known.alerts,
         )
         await self._record(began, known.node_id)
 
-    async def _announce(self, present: PresentCondition) -> None:
+    async def _announce(self, present: LocatedCondition) -> None:
         """Record only the condition's own event, at first sight and then as a reminder."""
         now = self._clock.now()
         is_due = now - self._announced_at.get(present.key, -math.inf) >= REMINDER_SECONDS
@@ -191,11 +191,11 @@ class ConditionRecorder:
         if await self._history.record(present.event, self._node_of(present)):
             self._announced_at[present.key] = now
 
-    def _node_of(self, present: PresentCondition) -> str:
+    def _node_of(self, present: LocatedCondition) -> str:
         """An own event always names a node."""
         return present.node_id or (self._replica.raft.node_id if present.event else "")
 
-    def _is_recent(self, present: PresentCondition) -> bool:
+    def _is_recent(self, present: LocatedCondition) -> bool:
         """Return whether the condition's own event was recorded within `REPEAT_MS`."""
         if present.event is None:
             return False
@@ -240,7 +240,7 @@ class ConditionRecorder:
         last, seen_ms = self._last_seen.get(key, (known.condition, known.time_ms))
         remark = last.read(declaration_of(last))
         has_lapsed = remark is not None and remark.has_lapsed((self._now_ms - seen_ms) / 1000)
-        alerts = known.has_alerted and last.level != "ignored" and not has_lapsed
+        alerts = known.alerts and last.level != "ignored" and not has_lapsed
         event = own_events.end_of(last, known.node_id)
         if event and known.node_id not in self._health.members:  # It was removed meanwhile.
             event = None

@@ -23,11 +23,12 @@ from nefia.base.text import nesting
 from nefia.net.call import Call, Form
 from nefia.net.calls import Calls
 from nefia.node.conditions import own_events
-from nefia.node.conditions.present import PresentCondition, shortened
+from nefia.node.conditions.present import located, shortened
 from nefia.node.conditions.sources import Conditions
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.replication.replica import Replica
+from nefia.state.cluster.conditions import LocatedCondition
 from nefia.state.codec import Malformed
 
 CHECK_SECONDS = 2.0
@@ -45,7 +46,7 @@ _log = structlog.get_logger("nefia.node")
 
 
 class ReportEntry(Struct):
-    """The part of a `PresentCondition` that is sent. The leader works out the rest."""
+    """The part of a `LocatedCondition` that is sent. The leader works out the rest."""
 
     condition: Coded
     is_lasting: bool
@@ -91,7 +92,7 @@ class ConditionReports:
         self._limiter = limiter
         self._since: dict[ConditionKey, float] = {}
         """When each of this node's conditions was first seen."""
-        self._holding: dict[str, tuple[int, list[PresentCondition]]] = {}
+        self._holding: dict[str, tuple[int, list[LocatedCondition]]] = {}
         """For each member, the term of its newest report and the conditions in that report."""
         self._sent: object = None
         """A summary of the last report to the leader, or None if a report has to be sent."""
@@ -99,7 +100,7 @@ class ConditionReports:
 
     async def run(self) -> None:
         """Keep the leader informed until cancelled."""
-        holding: list[PresentCondition] = []
+        holding: list[LocatedCondition] = []
         while True:
             is_idle = all(each.is_lasting for each in holding)
             await tick(self._clock, IDLE_CHECK_SECONDS if is_idle else CHECK_SECONDS)
@@ -107,7 +108,7 @@ class ConditionReports:
             self._tell_all_members(holding)
             await self._tell_leader(holding)
 
-    def renew_own(self) -> list[PresentCondition]:
+    def renew_own(self) -> list[LocatedCondition]:
         """Ask this node's sources now."""
         holding = self._examine()
         self._store(self._raft.node_id, self._raft.term, holding)
@@ -129,7 +130,7 @@ class ConditionReports:
         if peer == self._raft.leader_id:
             self._sent = None
 
-    def holding_on(self, node_id: str) -> list[PresentCondition] | None:
+    def holding_on(self, node_id: str) -> list[LocatedCondition] | None:
         """Return a member's conditions, or None if it has not reported them in this term."""
         member = self._raft.log.configuration.get(node_id)
         term, holding = self._holding.get(node_id, (None, []))
@@ -139,12 +140,12 @@ class ConditionReports:
             return [*self._holding_on_earlier_release(node_id)]
         return None
 
-    def _holding_on_earlier_release(self, node_id: str) -> Iterator[PresentCondition]:
+    def _holding_on_earlier_release(self, node_id: str) -> Iterator[LocatedCondition]:
         report = self._health.report_of(node_id)
         for event in own_events.events_in(report.problems if report else {}, node_id):
             if event.stored_kind != MemoryLow.kind():  # The leader itself warns of that.
                 condition = Coded(event.stored_kind, "warning", str(event))
-                yield PresentCondition(
+                yield LocatedCondition(
                     node_id=node_id,
                     condition=condition,
                     subject=(node_id,),
@@ -153,7 +154,7 @@ class ConditionReports:
                     alerts=False,
                 )
 
-    def _examine(self) -> list[PresentCondition]:
+    def _examine(self) -> list[LocatedCondition]:
         now = self._clock.now()
         node_id = self._raft.node_id
         since: dict[ConditionKey, float] = {}
@@ -164,23 +165,23 @@ class ConditionReports:
                 continue
             if kind.is_replicated and self._raft.leader_id != node_id:
                 continue  # The leader reads it from the state. This node's report would go stale.
-            key = PresentCondition.of(condition, node_id, is_lasting=False).key
+            key = located(condition, node_id, is_lasting=False).key
             if key not in since:
                 since[key] = self._since.get(key, now)
                 remark = condition.read(kind)
                 is_lasting = remark is None or remark.has_lasted(now - since[key])
-                holding.append(PresentCondition.of(condition, node_id, is_lasting=is_lasting))
+                holding.append(located(condition, node_id, is_lasting=is_lasting))
         self._since = since
         return holding[:MAX_CONDITIONS]
 
-    def _tell_all_members(self, holding: list[PresentCondition]) -> None:
+    def _tell_all_members(self, holding: list[LocatedCondition]) -> None:
         """Put some problems into the health report, so that others warn even without a leader."""
         node_id = self._raft.node_id
         own = (each.event for each in holding if each.is_lasting and each.node_id == node_id)
         problems = own_events.problems_of(own, self._replica.feature_level)
         self._health.update(problems=problems | self._limiter.differing_limit())
 
-    async def _tell_leader(self, holding: list[PresentCondition]) -> None:
+    async def _tell_leader(self, holding: list[LocatedCondition]) -> None:
         leader = self._raft.leader_id
         term = self._raft.term
         summary = leader, term, _summary(holding)
@@ -198,19 +199,19 @@ class ConditionReports:
 
     def _receive(self, peer: str, report: Report) -> bool:
         holding = [
-            PresentCondition.of(shortened(each.condition), peer, is_lasting=each.is_lasting)
+            located(shortened(each.condition), peer, is_lasting=each.is_lasting)
             for each in report.conditions
             if each.condition.code not in JUDGED_BY_LEADER
         ]
         self._store(peer, report.term, holding)
         return True
 
-    def _store(self, node_id: str, term: int, holding: list[PresentCondition]) -> None:
+    def _store(self, node_id: str, term: int, holding: list[LocatedCondition]) -> None:
         _, former = self._holding.get(node_id, (None, []))
         self._holding[node_id] = term, holding
         if _summary(holding) != _summary(former):
             self._health.notify()  # This wakes the recorder.
 
 
-def _summary(holding: list[PresentCondition]) -> list[tuple[ConditionKey, bool, bool]]:
+def _summary(holding: list[LocatedCondition]) -> list[tuple[ConditionKey, bool, bool]]:
     return [(each.key, each.is_lasting, each.alerts) for each in holding]

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from attrs import field, frozen
 
 from nefia.api.history import ConditionKey
-from nefia.node.conditions.present import PresentCondition
+from nefia.state.cluster.conditions import LocatedCondition
 
 
 @frozen
@@ -18,7 +18,7 @@ class Survey:
     leader's detector has only just started. On a follower, both are empty.
     """
 
-    holding: Mapping[ConditionKey, PresentCondition] = field(factory=dict)
+    holding: Mapping[ConditionKey, LocatedCondition] = field(factory=dict)
     """All that holds now, whether it is recorded or not."""
     gone: frozenset[ConditionKey] = frozenset()
     """The open conditions that are known not to hold now."""

@@ -13,7 +13,13 @@ from msgspec.structs import replace
 
 from nefia.api import history
 from nefia.api.conditions import Condition
-from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
+from nefia.api.history import (
+    ConditionBegan,
+    ConditionChange,
+    ConditionEnded,
+    ConditionKey,
+    OwnEvent,
+)
 from nefia.api.remarks import Coded, Fault, Remark, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.text import format_instant
@@ -30,6 +36,13 @@ class LocatedCondition:
     condition: Coded
     subject: tuple[str, ...] = ()
     """The names that tell it from other conditions with its code, such as `("node-1", "wg0")`."""
+    is_lasting: bool = True
+    """False while it may be only a step of a restart or a switchover, and so is not recorded."""
+    alerts: bool = True
+    """False if it is ignored, or if a member's silence is still excused as maintenance. For an open
+    condition: whether somebody was told of it, and so has to be told of its end."""
+    event: OwnEvent | None = None
+    """The event that earlier releases record for its beginning. An open condition has none."""
 
     @property
     def key(self) -> ConditionKey:
@@ -50,8 +63,6 @@ class OpenCondition(LocatedCondition):
     """The history has its beginning, and no end yet. It may not hold any more."""
 
     since_utc_ms: int
-    has_alerted: bool
-    """True if somebody was told of it, and so has to be told of its end."""
     number: int
     """The number of its newest event."""
     time_ms: int
@@ -102,7 +113,7 @@ class OpenConditions:
             condition=began.condition,
             subject=began.subject,
             since_utc_ms=began.since_utc_ms or line.utc_ms,
-            has_alerted=began.alerts or began.has_alerted or bool(known and known.has_alerted),
+            alerts=began.alerts or began.has_alerted or bool(known and known.alerts),
             number=line.number,
             time_ms=line.time_ms,
         )
