@@ -1,4 +1,4 @@
-"""An example of every condition that alerts, and ways to report one and to see it recorded."""
+"""An example of every condition, and ways to report one and to see it recorded."""
 
 from __future__ import annotations
 
@@ -15,12 +15,8 @@ from nefia.node.conditions.reports import JUDGED_BY_LEADER, MAX_CONDITIONS
 from nefia.state.cluster.conditions import change_of
 from tests.node.cluster import Cluster, Process
 
-ALERTING = {
-    code: kind
-    for base in (Fault, StatusWarning, Notice)
-    for code, kind in declared(base).items()
-    if kind.alerts
-}
+DECLARED = declared(Fault) | declared(StatusWarning) | declared(Notice)
+ALERTING = {code: kind for code, kind in DECLARED.items() if kind.alerts}
 NOT_REPORTED = (*JUDGED_BY_LEADER, "no_leader")
 """No source can report these. The leader judges two, and no leader can record the third."""
 
@@ -44,6 +40,8 @@ def _value(info: inspect.Type, text: str) -> Any:
             return [_value(item, text)]
         case inspect.VarTupleType(item_type=item):
             return (_value(item, text),)
+        case inspect.TupleType(item_types=items):
+            return tuple(_value(each, text) for each in items)
         case inspect.DictType(value_type=item):
             return {"n1": _value(item, text)}
         case inspect.LiteralType(values=values):

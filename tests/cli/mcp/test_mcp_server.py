@@ -15,7 +15,7 @@ from msgspec import to_builtins
 
 from nefia.admin.client import Answer
 from nefia.admin.verdict import verdict_of
-from nefia.api.cluster import Init
+from nefia.api.cluster import Init, ServiceRestart
 from nefia.api.conditions import Condition
 from nefia.base.errors import (
     Internal,
@@ -28,11 +28,12 @@ from nefia.base.errors import (
     UnknownAction,
     WouldLoseQuorum,
 )
+from nefia.cli.framework import Setup
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
 from tests.admin.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
-from tests.cli.fake_daemon import TASK
+from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.cli.mcp.tools import MEMBERSHIP, MENDING, READING
 
 CHANGING = MEMBERSHIP | MENDING
@@ -381,3 +382,12 @@ class TestTexts:
         assert named <= offered
         assert named >= {"nefia_cluster_status"} | (changing & offered)
         assert "nefia.cluster." not in text
+
+
+@pytest.mark.parametrize("answers", [{"identify": {}}, {}], ids=["today", "0.7.0"])
+def test_a_change_names_mcp_to_a_daemon_that_knows_how(tmp_path, answers) -> None:
+    setup = Setup()
+    setup.via = "MCP"
+    with FakeDaemon(tmp_path, service_restart={}, **answers) as daemon:
+        setup.answer(ServiceRestart("vpn"))
+    assert [each.action for each in daemon.requests] == [*answers, "service_restart"]
