@@ -44,9 +44,10 @@ class Verdict(Struct, kw_only=True):
     """The state of the whole cluster, as far as one node can know it."""
 
     is_ok: bool
-    """No member is known to have a fault or a warning, and nobody is affected."""
+    """No member is known to have a fault or a warning, and this node could tell."""
     affected: Affected
-    """Whether a fault hits clients. It is `unknown` if it may, or if this node cannot tell."""
+    """Whether clients are not served, even if only because an operator has stopped their service.
+    It is `unknown` if that may be so, or if this node cannot tell."""
     summary: str
     """The same as a sentence, which names the services."""
     next_step: str
@@ -66,8 +67,8 @@ def verdict_of(
     services = status.services if status.is_leader else leader_services
     still_open = [each for each in recorded if not _is_over(each, services)]
     conditions = _merged(status, why.own_conditions(status, leader_services), still_open)
-    affected, summary = _who_is_affected(status, leader_services, conditions)
-    is_ok = affected == "nobody" and not any(each.is_problem for each in conditions)
+    affected, summary = _who_is_affected(status, services, conditions)
+    is_ok = affected != "unknown" and not any(each.is_problem for each in conditions)
 
     explanation = [] if is_ok else [Sentence(summary)]
     explanation += why.explanation(status, leader_services)
@@ -171,7 +172,7 @@ def _hits_clients(condition: Condition, status: Status) -> bool:
 
 
 def _who_is_affected(
-    status: Status, leader_services: LeaderServices, conditions: Sequence[Condition]
+    status: Status, services: LeaderServices, conditions: Sequence[Condition]
 ) -> tuple[Affected, str]:
     node = status.node_id
     if not _is_member(status):
@@ -192,8 +193,11 @@ def _who_is_affected(
         return "clients", "Clients that make changes are affected."
     if outages:
         return "unknown", f"Clients{_of_services(outages)} may be affected."
-    if status.services and leader_services is None and not status.is_leader:
+    if status.services and services is None:
         return "unknown", f"{node} cannot tell whether clients are served."
+    if stopped := [each.name for each in services or () if not each.wanted]:
+        names = ", ".join(stopped)
+        return "clients", f"An operator has stopped {names}, whose clients are not served."
     if any(each.is_problem for each in conditions):
         return "nobody", "No client is known to be affected, but the cluster needs attention."
     return "nobody", "No member is known to have a fault or a warning."

@@ -75,6 +75,13 @@ def test_who_is_affected(condition, affected, summary):
     assert verdict.explanation[0].text == verdict.summary
 
 
+def test_a_stopped_service_is_no_fault_but_affects_its_clients():
+    verdict = verdict_of(FOLLOWER, [failed(state="stopped", wanted=False)])
+    assert verdict.is_ok
+    assert verdict.affected == "clients"
+    assert verdict.summary.startswith("An operator has stopped vpn")
+
+
 def test_a_silent_leader_is_no_all_clear():
     verdict = verdict_of(FOLLOWER, leader_services=None)
     assert (verdict.is_ok, verdict.affected) == (False, "unknown")

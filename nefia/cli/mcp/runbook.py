@@ -32,8 +32,8 @@ def runbook(
 
 1. Call {status}. Its `verdict` says who is affected, lists the conditions of all members with
    their remedies, and gives the `next_step`. `why` says the same in sentences. If `verdict.is_ok`
-   is true, say so, pass on any notice, and stop. Do not go by `healthy`: it covers neither the
-   services nor any warning. Another member's warning can take 15 s to appear.
+   is true, pass on its `summary` and any notice, and stop. Do not go by `healthy`: it covers
+   neither the services nor any warning. Another member's warning can take 15 s to appear.
 2. If `leader_id` is null, nothing can change until a majority of the voters reach each other. An
    election takes about a second, so wait five and ask again. If there is still no leader, {members}
    shows who is `Unreachable`. Those daemons must be started, or the network fixed. Do not remove a
