@@ -64,6 +64,7 @@ RIGHT_BY_ACTION = {
     "person_assign_many": ASSIGNMENTS,
     "portal_assign_many": ASSIGNMENTS,
     "portal_invite_person": {"person": '"1"'},
+    "identify": {"via": '"MCP"'},
     "queue_remove_all": {"state": '"done"'},
     "tunnel_access_check": {"address": '"10.1.0.1"', "ports": '"53/udp"'},
     "tunnel_access_apply": {"policy": '{"default":"none","names":{"a":["::1"]}}'},
