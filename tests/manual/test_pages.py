@@ -194,4 +194,4 @@ class TestTheseTestsCanFail:
         [("sh", "scripts/test\nls\n"), ("python", '"""new.py is new."""'), ("toml", ""), ("", "")],
     )
     def test_a_new_block_has_to_be_run(self, kind, text):
-        assert is_run_here(Block("README.md", 1, kind, text))
+        assert is_run_here(Block("docs/new.md", 1, kind, text))

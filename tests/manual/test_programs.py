@@ -218,3 +218,37 @@ def test_a_worker_finishes_its_task_in_a_switchover(pair, workdir, name):
     assert client.wait(slow, timeout=60).result == {"squared": 49}
     assert client.wait(push({"number": 8}), timeout=60).result == {"squared": 64}
     assert pair.leader() is new
+
+
+def test_the_readme_has_the_importer_of_the_guide():
+    assert program("README.md", "importer.py") == program("docs/guides/kv.md", "importer.py")
+
+
+@pytest.mark.end_to_end
+@pytest.mark.parametrize(
+    ("page", "name"), [("README.md", "importer.py"), ("docs/start/python.md", "async_importer.py")]
+)
+def test_an_importer_goes_on_where_it_has_stopped(pair, workdir, page, name):
+    rows, marker = workdir / "rows", workdir / "has-failed"
+    work = f"""\
+    import os
+    if number == 3 and not os.path.exists({str(marker)!r}):
+        open({str(marker)!r}, "w").close()
+        raise RuntimeError("no database")
+    with open({str(rows)!r}, "a") as rows:
+        print(os.environ["NEFIA_NODE_ID"], number, file=rows)
+"""
+    text = changed(program(page, name), '    print(f"imported row {number}", flush=True)\n', work)
+    pair.observer.waive(Check.TRACEBACK, because="the test raises an exception")
+    old, new = formed(pair, service_of(page, name, text, workdir))
+    kv = nefia.Client(new.socket).kv
+    until(lambda: int(kv.get("importer/cursor", default="0").value) > 3, "it has started again")
+    pair.lead_with(new)
+    until(lambda: new.node_id in rows.read_text(), "the successor imports")
+
+    numbers = [int(each) for each in re.findall(r" (\d+)\n", rows.read_text())]
+    assert marker.exists()
+    assert old.node_id in rows.read_text()
+    assert numbers == sorted(numbers)
+    assert set(numbers) == set(range(1, numbers[-1] + 1))
+    assert len(numbers) <= numbers[-1] + 1, "only the row of the switchover may be repeated"
