@@ -9,6 +9,8 @@ COMMAND = "nefia/cli/tasks/task_command.py"
 RUNNER = "nefia/base/command_runner.py"
 ATTEMPT_TESTS = "tests/base/test_attempts.py"
 JOB_TESTS = "tests/node/test_node_running_job.py"
+STOP_TESTS = "tests/node/test_node_slow_stops.py"
+SUPERVISOR = "nefia/services/supervisor.py"
 PROCESS_TESTS = "tests/end_to_end/test_queue_work.py"
 
 
@@ -49,7 +51,7 @@ WORKER_MUTANTS = (
     ),
     _mutant(
         "a job prolongs an outage",
-        "nefia/services/supervisor.py",
+        SUPERVISOR,
         "each.service.interrupt(reason)",
         "pass",
         f"{JOB_TESTS}::test_an_outage_ends_a_wait_that_has_begun",
@@ -70,10 +72,31 @@ WORKER_MUTANTS = (
     ),
     _mutant(
         "no service starts again during the wait for jobs",
-        "nefia/services/supervisor.py",
+        SUPERVISOR,
         "self._pause_reason is not None and each.is_worker",
         "self._pause_reason is not None",
         f"{JOB_TESTS}::test_a_service_that_dies_during_the_wait_is_reported_and_restarted",
+    ),
+    _mutant(
+        "no service starts again during a planned stop",
+        SUPERVISOR,
+        "if each in self._to_start and (self._to_stop or each is not",
+        "if self._to_stop or (each in self._to_start and each is not",
+        f"{STOP_TESTS}::test_a_crash_is_repaired_during_an_undeclared_stop_which_is_downtime",
+    ),
+    _mutant(
+        "a command's finishes_jobs is ignored",
+        "nefia/config/schema/services.py",
+        "self.finishes_jobs or self.is_queue_worker",
+        "self.is_queue_worker",
+        f"{STOP_TESTS}::test_a_failure_ends_the_wait_for_a_declared_worker",
+    ),
+    _mutant(
+        "a unit's finishes_jobs is ignored",
+        "nefia/config/schema/systemd.py",
+        "return self.finishes_jobs",
+        "return False",
+        f"{STOP_TESTS}::test_the_wait_for_a_declared_worker_is_no_downtime",
     ),
     _mutant(
         "an orphan leaves its attempt",

@@ -11,7 +11,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from nefia.api.services import ServiceDetail
 from nefia.base.commitment import SECRET_BYTES, commitment_of
-from nefia.base.errors import GuardLost
+from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.node.fence_proofs import FenceProofs
 from nefia.raft.effects import Role
@@ -44,6 +44,7 @@ class StagedService:
     def __init__(self, config):
         self.config = config
         self.start_seconds = self.stop_seconds = 0.0
+        self.runs_for = None
         self.tenures = []
         self.stops = []
         self.fenced_at = []
@@ -53,7 +54,8 @@ class StagedService:
         await trio.sleep(self.start_seconds)
 
     async def failed(self):
-        await trio.sleep_forever()
+        await trio.sleep(self.runs_for or math.inf)
+        return ServiceFailed("it has crashed")
 
     async def stop(self, reason):
         self.stops.append(reason)

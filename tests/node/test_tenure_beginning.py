@@ -1,7 +1,11 @@
 """The steps before a leader runs its services, and what it shows meanwhile."""
 
+import cProfile
+import pstats
+
 import pytest
 import trio
+from attrs import evolve
 from structlog.testing import capture_logs
 
 from nefia.api.history import ServiceRuns
@@ -212,3 +216,14 @@ async def test_a_guard_that_refuses_to_join_ends_the_tenure(nursery):
     lost = [it["error"] for it in logs if it["event"] == "guard_lost"]
     assert lost == ["it has refused to join the tenure"]
     assert not node.services.is_held
+
+
+async def test_the_work_of_a_start_grows_only_with_the_number_of_services(nursery):
+    async def calls_to_start(count):
+        node = ServingNode(nursery, *(evolve(COMMAND, name=f"s{n}") for n in range(count)))
+        with cProfile.Profile() as profile:
+            await node.lead()
+        assert node.services.supervisor.all_run
+        return pstats.Stats(profile).total_calls
+
+    assert await calls_to_start(128) < 4.4 * await calls_to_start(32)

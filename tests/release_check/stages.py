@@ -152,6 +152,16 @@ DAEMONS = (
     trial("failovers", "test_failovers.py", NETWORK),
     trial("addresses", "test_virtual_ips.py", NETWORK),
     trial("interruption", "test_running_job.py", NETWORK),
+    trial(
+        "declared-workers",
+        "test_declared_workers.py",
+        (
+            *NETWORK,
+            debian("systemd", "systemctl"),
+            debian("dbus", "dbus-daemon"),
+            library("python3-celery"),
+        ),
+    ),
     trial("tunnels", "test_tunnel_peers.py", NETWORK),
     trial(
         "paths-broken",
