@@ -13,6 +13,7 @@ from nefia.base.errors import UnknownAction
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 from nefia.cli.paging import all_pages
+from nefia.hub.access import published_names
 from nefia.state.codec import RECORDS
 from nefia.state.differences import Difference, differences, is_restored, restored
 from nefia.state.records import Record, TunnelRecord
@@ -39,6 +40,8 @@ def changes(
     sent: list[Record] = [each for each in saved if not isinstance(each, TunnelRecord)]
     sent += with_rights(of_tunnels, kept, saved_ms)
     after = restored(present, sent)
+    for warning in published_names.warnings_in(after):
+        note(f"warning: After the restore, {warning}.")
     return [*_sentences(differences(present, after))]
 
 

@@ -289,3 +289,58 @@ def test_the_daily_jobs_take_effect_on_a_real_client(tmp_path, timeouts, width):
         desk.renew_an_expired_device()
         freeze(company)
         company.assert_nowhere([], [private_key_in(file)])
+
+
+OFFICE_POLICY = f"""
+default: none
+names: {{office: 10.88.0.0/24, payroll: {PAYROLL}, dc: [10.89.0.10, 10.89.0.11]}}
+includes: {{finance: staff}}
+rules:
+  - {{group: staff, to: office, except: payroll}}
+  - {{group: staff, to: 10.77.0.1, ports: [53/udp, 53/tcp]}}
+  - group: staff
+    to: dc
+    ports: [88/tcp, 88/udp, 135/tcp, 389/tcp, 445/tcp, 464/tcp, 636/tcp]
+    comment: Signing in to Windows
+  - {{group: finance, to: payroll, ports: 443/tcp}}
+  - {{group: guests, to: internet}}
+  - {{group: ops, to: [office, dc], except: payroll, ports: [22/tcp, icmp]}}
+"""
+
+
+def test_a_new_group_never_gets_payroll_unannounced(tmp_path, timeouts):
+    with company_at(tmp_path, timeouts) as company, Browser(company) as browser:
+        company.portal["edit_access"] = True
+        company.form()
+        watch_portal(company.site)
+        company.server.run("ip", "address", "add", f"{PAYROLL}/24", "dev", "eth0")
+        file = tmp_path / "access.yaml"
+        file.write_text(OFFICE_POLICY)
+        company.nefia("tunnel", "access", "apply", str(file))
+        company.nefia("tunnel", "defaults", "--dns", "10.77.0.1")
+        company.connect_phone(company.nefia("tunnel", "add", "ida", "--group=interns", "--dns="))
+        company.nefia("tunnel", "set", "ida", "--unset", "dns")
+        desk = HelpDesk(browser, "phone")
+        desk.follow("Access")
+        desk.sees("Signing in to Windows", "six-rules")
+        expect(desk.page.locator("#rules").get_by_role("link", name="Change")).to_have_count(8)
+
+        desk.follow("Add rule")
+        desk.submit("Show the effect", {"Group": "interns", "May reach": "office"})
+        desk.sees(f"This opens {PAYROLL} (payroll)", "opens-payroll")
+        file.write_text(OFFICE_POLICY + "expectations: [{only: finance, reaches: payroll}]")
+        company.nefia("tunnel", "access", "apply", str(file))
+        click(desk.page, "Confirm")
+        desk.sees("only finance may reach payroll", "refused")
+        desk.submit("Show the effect", {"Except": "payroll", "Comment": "Until September"})
+        desk.sees("drop for the group interns", "missing-rule")
+        click(desk.page, "Let interns ask 10.77.0.1")
+        desk.sees("Gains 10.77.0.1 on 53/tcp, 53/udp", "with-missing-rule")
+        click(desk.page, "Confirm")
+        desk.sees("The access rules were changed", "eight-rules")
+
+        until(company.phone_reaches, "the intern reaches the office")
+        assert not connects(company.phone, PAYROLL, WEB)
+        assert "comment: Until September" in company.nefia("tunnel", "access", "export").replace(
+            '"', ""
+        )
