@@ -86,7 +86,7 @@ async def test_a_rule_is_shown_and_changed_as_it_was_written(web, admin):
     preview = await admin.press(form, "Show the effect", group="office", **typed)
     assert preview.text.count("Rule added") == 1
     rules = await admin.press(preview, "Confirm")
-    assert "10.2.0.1, wiki on 88/tcp, 389/tcp, 88/udp <b>Sign-in" in rules.text
+    assert "10.2.0.1, wiki (88/tcp, 389/tcp, 88/udp) <b>Sign-in" in rules.text
 
     form = await admin.follow(rules, "Change office: 10.2.0.1, wiki (88/tcp, 389/tcp, 88/udp)")
     assert {field: form.one(id=field).attrs["value"] for field in typed} == typed
@@ -110,7 +110,7 @@ async def test_a_preview_warns_of_what_it_causes_and_offers_the_missing_rule(web
     preview = await admin.press(preview, "Let interns ask 10.98.0.53")
     assert "drop" not in preview.text
     rules = await admin.press(preview, "Confirm")
-    assert "10.98.0.53 on 53/tcp, 53/udp" in rules.text
+    assert "10.98.0.53 (53/tcp, 53/udp)" in rules.text
     preview = await admin.press(rules, "Let office ask 10.98.0.53")
     assert "drop" not in (await admin.press(preview, "Confirm")).text
 

@@ -12,12 +12,13 @@ from typing import NamedTuple
 
 from nefia.api import access as api
 from nefia.api.access_answers import GuardedGain
+from nefia.base.text import listed
 from nefia.hub.access.blocks import ALL_PORTS, Block, within, without
 from nefia.hub.access.questions import Difference
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import Wording
-from nefia.state.records import AccessPolicy
+from nefia.state.records import AccessPolicy, flatten
 
 
 class Guard(NamedTuple):
@@ -82,3 +83,35 @@ def _by_addresses(blocks: Iterable[Block]) -> list[Block]:
     for block in blocks:
         ports[block.addresses] |= block.ports
     return [Block(*each) for each in ports.items()]
+
+
+def moved_into_reach(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
+    """Warn if a guarded name gets an address at which a group reaches more of it than before.
+
+    Payroll moves into the network of the lab. Contractors have had that network all along, so they
+    gain no address, but they do gain payroll.
+    """
+    guarded = {each.place for each in _guards(after)}
+    old = before.networks_by_name
+    for each in after.names:
+        if each.name not in guarded or old.get(each.name, each.networks) == each.networks:
+            continue
+        had = _open_ports(terrain, before, each.name)
+        has = _open_ports(terrain, after, each.name)
+        gaining = [
+            api.group_in_words(group)
+            for group, ports in sorted(has.items())
+            if ports - had.get(group, Spans())
+        ]
+        if gaining and before.is_restricted:
+            yield f"At its new address, {each.name} is more open than before to {listed(gaining)}."
+
+
+def _open_ports(terrain: Terrain, policy: AccessPolicy, name: str) -> dict[str, Spans]:
+    """Return for each group the ports on which it reaches some address of a name."""
+    wanted = Block(terrain.addresses_in(policy, name), ALL_PORTS)
+    found = {}
+    for group, rules in flatten(policy).by_group.items():
+        if leading := terrain.leading_to(wanted, rules):
+            found[group] = Spans.union(terrain.block(rule).ports for rule in leading)
+    return found

@@ -26,7 +26,7 @@ from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.access import advice, edits, ip_versions, published_names, questions
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
-from nefia.hub.access.guarded import guarded_gains
+from nefia.hub.access.guarded import guarded_gains, moved_into_reach
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
@@ -137,7 +137,8 @@ class Survey:
         guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
         groups = [each.group for each in first] + [each.group or "" for each in guarded]
         in_dns = published_names.changes(self.directory.dns, before, after)
-        of_change = [*self._unknown_name_servers(first, wording)]
+        of_change = [*islice(moved_into_reach(self.terrain, before, after), MAX_WARNINGS)]
+        of_change += self._unknown_name_servers(first, wording)
         lasting, caused = self._advice_on_change(before, after)
         return answers.Effect(
             edits=[*islice(chain(edits.changes(before, after), in_dns), answers.MAX_DIFFERENCES)],

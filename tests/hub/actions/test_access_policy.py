@@ -304,3 +304,15 @@ async def test_a_comment_stays_with_its_rule_and_changes_nobodys_access(office):
     for wrong in ("two\nlines", "\x1b[2J", "ü" * 101):
         with pytest.raises(InvalidArgument, match="cannot be a comment"):
             await allow(comment=wrong)
+
+
+async def test_a_server_that_moves_into_another_groups_network_is_announced(office):
+    async def warnings(address: str) -> list[str]:
+        result = await office.tunnel("access_name", name="payroll", networks=[address])
+        return [each["text"] for each in result["effect"]["caused"]]
+
+    await office.tunnel("access_apply", policy=POLICY | {"expectations": []})
+    await office.tunnel("access_allow", group="contractors", to=["10.98.0.0/24"])
+    assert await warnings("10.99.0.21") == []
+    opened = "At its new address, payroll is more open than before to contractors."
+    assert opened in await warnings("10.98.0.20")
