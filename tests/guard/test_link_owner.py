@@ -44,6 +44,7 @@ def test_a_foreign_tunnel_outlasts_the_clean_up_a_start_and_a_fence(
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.smoke
 def test_a_tunnel_that_has_replaced_the_hub_outlasts_its_fence(
     network: TunnelEnds, tmp_path: Path
 ) -> None:
@@ -121,15 +122,16 @@ def test_the_mark_outlasts_the_records_and_the_key(network: TunnelEnds) -> None:
     assert described(host) == ""
 
 
-@pytest.mark.release
-def test_a_link_that_may_be_the_hub_keeps_its_lease(network: TunnelEnds) -> None:
-    """A container of 0.5.0 has left it, and the tunnel's file is lost."""
+@pytest.mark.parametrize("harm", ["rm", "echo mistake >>"])
+@pytest.mark.smoke
+def test_a_link_that_may_be_the_hub_keeps_its_lease(network: TunnelEnds, harm: str) -> None:
+    """A container of 0.5.0 has left it, and the tunnel's file is lost or wrong."""
     host = network.hub
     with hub(network) as run, hub(network) as next_guard:
         run("start")
         assert next_guard("present")  # The runner has read the file by now.
         host.run("sh", "-ec", "rm -r /run/nefia-tunnels; ip link set wg0 alias ''")
-        network.hub_file.unlink()
+        host.shell(f"{harm} {network.hub_file}")
         next_guard("leftovers")
         assert described(host)
         assert "nefia_wg0" in host.run("nft", "list", "tables")
