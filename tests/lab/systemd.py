@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.lab.daemon import STOP_SECONDS
 from tests.lab.hosts import Host
+from tests.lab.machines.namespace import NamespaceMachine
 from tests.lab.machines.nspawn import end_group, own_group
 from tests.processes import lives
 from tests.waiting import until
@@ -48,7 +52,36 @@ def systemd_on(host: Host, units: Path) -> Iterator[tuple[str, ...]]:
         until(has_booted, "systemd has booted")
         yield prefix
     finally:
+        # nsenter stops whenever its command does. PID 1 cannot end until that command is reaped.
+        host.signal_all(signal.SIGCONT, "nsenter")
         end_group(group)
+
+
+class MachineInSystemd(NamespaceMachine):
+    """A machine whose `prefix` is that of `systemd_on`, and whose daemon is started by hand.
+
+    To enter a PID namespace, nsenter forks. So the daemon is the child of `process`, which passes
+    no signal on, and which stays stopped after the daemon has been frozen.
+    """
+
+    @property
+    def pid(self) -> int:
+        return only_child(super().pid)
+
+    def kill(self) -> None:
+        self._end_by(signal.SIGKILL)
+
+    def stop(self) -> int:
+        return self._end_by(signal.SIGTERM)
+
+    def _end_by(self, number: signal.Signals) -> int:
+        def is_reaped() -> bool:
+            self.process.send_signal(signal.SIGCONT)
+            return self.process.poll() is not None
+
+        os.kill(self.pid, number)
+        until(is_reaped, f"the daemon of {self} has ended", STOP_SECONDS)
+        return self.process.returncode
 
 
 def only_child(pid: int) -> int:

@@ -3,9 +3,6 @@
 The daemon is started by hand here. The trials have the shipped units, nginx and HAProxy.
 """
 
-import os
-import signal
-
 import pytest
 from ruamel.yaml import YAML
 
@@ -13,7 +10,7 @@ from nefia.services.systemd_units import DROP_INS
 from tests.lab import faults
 from tests.lab.hosts import TOOLS, needs
 from tests.lab.site import Site
-from tests.lab.systemd import only_child, systemd_on
+from tests.lab.systemd import MachineInSystemd, systemd_on
 from tests.manual.pages import blocks
 from tests.waiting import until
 
@@ -27,7 +24,7 @@ UNIT = "[Service]\nExecStart=/bin/sleep 1000\n"
 
 @pytest.fixture
 def site(workdir):
-    with Site(workdir, count=1) as one:
+    with Site(workdir, MachineInSystemd, count=1) as one:
         yield one
 
 
@@ -64,11 +61,10 @@ def test_a_systemd_unit(site):
     machine.ok("service", "restart", "web")
     next_invocation(machine, "nginx", first, second)
 
-    daemon = only_child(machine.pid)
-    os.kill(daemon, signal.SIGSTOP)
+    machine.pause()
     with faults.kill_guard(machine):
         until(lambda: not invocation(machine, "nginx"), "it ends with the guard")
-    os.kill(daemon, signal.SIGKILL)
+    machine.kill()
     machine.type("systemctl start nginx")
     assert not invocation(machine, "nginx"), "it was started by hand"
 
@@ -84,7 +80,7 @@ def test_an_edited_file_reloads_its_unit(site):
     before = next_invocation(machine, "haproxy")
 
     (etc / "haproxy.cfg").write_text("new")
-    os.kill(only_child(machine.pid), signal.SIGHUP)
+    machine.reload()
 
     until(lambda: served.exists() and served.read_text() == "new", "the unit has reloaded")
     assert invocation(machine, "haproxy") == before
