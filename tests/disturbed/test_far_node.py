@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from tests.disturbed.hubs import NefiaHubs
+from tests.lab import faults
 from tests.lab.hosts import needs_hosts
 from tests.lab.network import VIRTUAL_IP
 from tests.waiting import until
@@ -17,7 +19,7 @@ pytestmark = [pytest.mark.release, pytest.mark.netns]
 BOUND_SECONDS = 15
 STEADY_SECONDS = 5
 LIMIT_MS = 400
-ATTEMPTS = 3
+ELECTED = re.compile(r"event=role_changed .*new=leader", re.IGNORECASE)
 
 
 def wait_for_steady_services(hubs: NefiaHubs):
@@ -39,35 +41,24 @@ def wait_for_steady_services(hubs: NefiaHubs):
     pytest.fail(f"no node runs the services {BOUND_SECONDS} s after the leader's return")
 
 
-def stop_and_see_who_leads(old, others):
-    before = {each: len(each.log_text) for each in others}
-    old.stop()
-
-    def successor():
-        winners = (it for it in others if "leadership_begins" in it.log_text[before[it] :])
-        return next(winners, None)
-
-    return until(successor, "another node leads")
-
-
 @contextmanager
 def far_node_elected(hubs: NefiaHubs, round_trip_ms):
-    """The leader stops, and hands over to a node that has just become far.
+    """The leader stops, and a node that has just become far is elected.
 
-    That takes most of the time that a handover may take. If one more entry has to reach the far
-    node first, the near one is elected instead, and another attempt is needed.
+    nefia would prefer the near node. So that node misses an entry, and then only the far one can
+    win, however long anything takes.
     """
     old, far, near = hubs.site.machines
-    for _ in range(ATTEMPTS):
-        hubs.site.cluster.lead_with(old)
-        hubs.wait_ready()
-        with hubs.links.far_away(far, round_trip_ms / 1000):
-            if stop_and_see_who_leads(old, (far, near)) is far:
-                yield
-                return
-        old.start()
-        old.wait_ready()
-    pytest.fail(f"the far node was not elected in {ATTEMPTS} attempts")
+    hubs.site.cluster.lead_with(old)
+    hubs.wait_ready()
+    with ExitStack() as distance:
+        with faults.partition(near):
+            until(lambda: old.ask("queue_push", payload=None, forward=True), "an entry commits")
+            before = len(far.log_text)
+            distance.enter_context(hubs.links.far_away(far, round_trip_ms / 1000))
+            old.stop()
+        until(lambda: ELECTED.search(far.log_text[before:]), "the far node is elected")
+        yield
 
 
 @needs_hosts
