@@ -71,6 +71,6 @@ def _known(error: BaseException) -> Failure | None:
             return Failure("the server's name cannot be resolved")
         case TimeoutError():
             return Failure("the server does not answer")
-        case OSError(errno=int(number)):
+        case OSError(errno=int(number), filename=None):  # A file's error has its name.
             return Failure(f"the connection has failed: {os.strerror(number).lower()}")
     return None

@@ -37,7 +37,7 @@ NOT_INSTALLED = "Apprise is not installed; install nefia with its extra, as nefi
 UNKNOWN_URL = "Apprise does not understand the URL; docs/operate/alerts.md has examples"
 
 _STATUS = re.compile(r"(?:error=|status(?: code)?[ =:]+|HTTP )([1-5]\d\d)\b", re.IGNORECASE)
-"""How Apprise's plugins log the status of a refusal."""
+"""How Apprise's plugins log a refusal that the status of HTTP does not show."""
 
 
 def main() -> Receipt:
@@ -83,7 +83,9 @@ def _load_apprise() -> None:
 class _Attempt(logging.Handler):
     """Sends one message, and finds out why that fails, which Apprise only logs.
 
-    Its log may quote the URL and the server's answer, so no text is taken from there.
+    Each of its warnings is explained by the HTTP request before it, or by the exception that it is
+    handling. Its other records concern troubles that it overcomes, such as a missing file. The log
+    may quote the URL and the server's answer, so no text is taken from there.
     """
 
     def __init__(self, order: Order) -> None:
@@ -94,6 +96,8 @@ class _Attempt(logging.Handler):
         """One of `mail.MODES`, or "" for any other service."""
         self._targets = Targets(order.url, order.reached, self._print_progress)
         self._failures: list[Failure] = []
+        self._last_request: Failure | None = None
+        """How the last HTTP request has failed, until a warning has been explained by it."""
         self._mistakes: list[Failure] = []
         """What keeps a mail from a recipient, although Apprise may report success."""
 
@@ -117,19 +121,47 @@ class _Attempt(logging.Handler):
             self._mistakes += self._mail_url.lost_recipients()
         else:
             self._targets.follow_plugin(service)
+            self._follow_requests()
         is_sent = apprise.Apprise(service, asset=asset).notify(
             message.body, message.title, message.tone, body_format=apprise.NotifyFormat.TEXT
         )
         found = [*self._mistakes]
         if not is_sent:
             found += self._refusals() + self._failures
+            if self._last_request and not found:  # The plugin has given no warning.
+                found.append(self._last_request)
             found = found or [Failure("the service has not accepted the message")]
         return self._receipt(str(service.service_name), found)
 
+    def _follow_requests(self) -> None:
+        """Note the real outcome of each request. A plugin may log the service's own code."""
+        import requests
+
+        send = requests.Session.send
+
+        def noting(session: requests.Session, *args: Any, **options: Any) -> requests.Response:
+            try:
+                response = send(session, *args, **options)
+            except Exception as error:
+                self._last_request = failures.of_exception(error)
+                raise
+            self._last_request = None if response.ok else failures.of_status(response.status_code)
+            return response
+
+        requests.Session.send = noting  # type: ignore[method-assign,assignment]
+
     def emit(self, record: logging.LogRecord) -> None:
         error = sys.exception()
-        warning = record.getMessage() if record.levelno >= logging.WARNING else ""
-        failure = self._mail_url.failure(error, self._mail_mode) or failures.of_exception(error)
+        is_warning = record.levelno >= logging.WARNING
+        if not (is_warning or self._mail_mode):  # A mail's refusal is only logged for debugging.
+            return
+        warning = record.getMessage() if is_warning else ""
+        failure = (
+            self._last_request
+            or self._mail_url.failure(error, self._mail_mode)
+            or failures.of_exception(error)
+        )
+        self._last_request = None
         if failure:
             self._failures.append(failure)
         elif mistake := mail.invalid_address(warning):

@@ -92,7 +92,8 @@ class WebServer(Opened):
     """A Mattermost with one incoming webhook, and a Healthchecks with one check.
 
     By Mattermost's "Incoming webhooks", a client POSTs JSON with `text` to /hooks/KEY, and gets 200
-    and `ok`. Healthchecks answers a GET of /ping/ID with 200.
+    and `ok`. Healthchecks answers a GET of /ping/ID with 200. It is also an ntfy whose topics are
+    all private: that answers a POST to / with 403, and with a longer code of its own in JSON.
     """
 
     def __init__(self, host: str = "127.0.0.1", tls=None) -> None:
@@ -109,6 +110,10 @@ class WebServer(Opened):
         return f"{scheme}://{self.host}:{self.port}/{HOOK}"
 
     @property
+    def private_topic_url(self) -> str:
+        return f"ntfy://{self.host}:{self.port}/{HOOK}?mode=private"
+
+    @property
     def ping_url(self) -> str:
         scheme = "https" if self._tls else "http"
         return f"{scheme}://{self.host}:{self.port}/ping/{PING}"
@@ -119,16 +124,19 @@ class WebServer(Opened):
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["Content-Length"]))
-                self.answer(outer._post(self.path, self.headers["Content-Type"], body))
+                if self.path == "/":
+                    self.answer(403, b'{"code": 40301, "http": 403, "error": "forbidden"}')
+                else:
+                    self.answer(outer._post(self.path, self.headers["Content-Type"], body))
 
             def do_GET(self) -> None:
                 self.answer(outer._get(self.path))
 
-            def answer(self, status: int) -> None:
+            def answer(self, status: int, body: bytes = b"") -> None:
                 self.send_response(status)
                 self.end_headers()
                 # Many servers quote the path in an error, and so the secret.
-                self.wfile.write(b"ok" if status == 200 else f"no {self.path}".encode())
+                self.wfile.write(body or (b"ok" if status == 200 else f"no {self.path}".encode()))
 
             def log_message(self, *_: object) -> None:
                 pass

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import socket
+import sys
 import tempfile
 import threading
 from pathlib import Path
@@ -60,6 +61,30 @@ def test_an_error_names_the_cause_and_no_secret() -> None:
         "the connection has failed: connection refused"
     )
     assert error_of(f"nosuchservice://127.0.0.1/{HOOK}").startswith("Apprise does not understand")
+
+
+@pytest.mark.release
+def test_a_private_topic_shows_its_status() -> None:
+    with WebServer() as server:
+        receipt = Delivery(server.private_topic_url, MESSAGE).run()
+    assert receipt.error == "the server has answered with the status 403"
+    assert receipt.is_final
+
+
+@pytest.mark.release
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+def test_an_installation_that_nobody_cannot_read_is_not_taken_for_the_cause(tmp_path, monkeypatch):
+    """So it is under root's home with pipx."""
+    tmp_path.chmod(0o700)
+    (tmp_path / "venv").symlink_to(sys.prefix)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "venv/bin/python"))
+    with WebServer() as web, MailServer() as mail:
+        refused = Delivery(f"{web.chat_url}x", MESSAGE).run()
+        assert refused.error == "the server has answered with the status 404"
+        assert refused.is_final
+        assert error_of(mail.url("wrong")) == "the mail server refuses the user or the password"
+        assert error_of(web.private_topic_url) == "the server has answered with the status 403"
+        assert error_of(web.chat_url) == ""
 
 
 @pytest.mark.release
