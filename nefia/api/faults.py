@@ -142,4 +142,6 @@ def hung_disk(status: Status) -> DiskHangs | None:
     pending_ms = status.evidence.write_out_ms
     if pending_ms is None or pending_ms < status.evidence.heartbeat_timeout_ms:
         return None
+    if status.node_id in status.evidence.starved:  # A warning names that cause.
+        return None
     return DiskHangs(status.node_id, pending_ms)

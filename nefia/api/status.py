@@ -121,6 +121,8 @@ class Evidence(Struct, kw_only=True, omit_defaults=True):
     """The links to the other nodes."""
     stalled: tuple[str, ...] = always_sent(())
     """The members whose disks are stalled."""
+    starved: tuple[str, ...] = ()
+    """The members that get too little CPU time. That can make a disk seem stalled."""
     not_storing: tuple[str, ...] = ()
     """The members that answer, but have stopped storing new entries."""
     repair: Repair | None = None

@@ -84,5 +84,7 @@ ROLES_LEVEL = 8
 
 FINISHES_JOBS_LEVEL = 9
 """A member can load a configuration with the key `finishes_jobs`."""
+STARVATION_LEVEL = 9
+"""A member reports that it gets too little CPU time, and knows the cause `LacksCpu`."""
 
 NEWEST_LEVEL = 9

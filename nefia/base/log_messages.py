@@ -51,7 +51,7 @@ MESSAGES = {
     "leader_makes_way": "Transferring leadership to a better node.",
     "leader_cannot_commit": "Resigning: commits fail or are slow here, and another node does "
     "better.",
-    "large_messages_lost": "Only small messages reach a member; suspect the MTU.",
+    "large_messages_lost": "Only small messages reach a member; suspect the MTU or the CPU.",
     "handed_over": "Leadership was handed to another node.",
     "hand_over_failed": "The switchover failed.",
     "transfer_failed": "The leadership transfer failed.",

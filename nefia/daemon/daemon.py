@@ -98,6 +98,7 @@ from nefia.node.cluster.bootstrap import (
 )
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.monitors.dead_actions import dead_actions
+from nefia.node.monitors.starvation import StarvationMonitor
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
@@ -276,6 +277,10 @@ class Daemon:
             await self.start(nursery)
             self._manager.tell("READY=1")
             nursery.start_soon(self._manager.feed_watchdog, self._pulse)
+            if self._config.cluster.enabled:  # Not if embedded, where the program may block.
+                lease_seconds = self._config.cluster.raft.leader_lease
+                monitor = StarvationMonitor(self._clock, time.process_time, lease_seconds)
+                nursery.start_soon(monitor.run, self._report_lateness)
             nursery.start_soon(collect_periodically, self._state_bytes, self._may_pause)
 
     @asynccontextmanager
@@ -360,6 +365,10 @@ class Daemon:
         """Return once the node has shown that it makes progress, or at once while it restarts."""
         if self._node is not None and self._dispatcher is not None:
             await self._node.replica.pulse()
+
+    def _report_lateness(self, late_ms: int) -> None:
+        if self._node is not None:
+            self._node.report_lateness(late_ms)
 
     def _state_limit(self) -> int | None:
         return self._node.replica.applier.machine.budget.limit_bytes if self._node else None

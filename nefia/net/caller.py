@@ -51,7 +51,7 @@ STALL_CHECKS = 4
 """The connection has stalled if this many checks found it silent while a lane answered."""
 BLACK_HOLE_SECONDS = 5.0
 """A stall this soon after another is taken for an MTU black hole."""
-_BLACK_HOLE = "large messages seem to be lost; suspect the MTU"
+_BLACK_HOLE = "large messages seem to be lost; suspect the MTU or the CPU"
 
 
 class CallerOwner(Protocol):

@@ -205,7 +205,7 @@ class Link:
             self._context.events.on_connect_failed()
         message = error.message.removesuffix(ASK_FOR_TLS)
         if self.heard_at > began + MIN_BLOCKED_SECONDS:
-            message += ", although the existing connections work; suspect the MTU"
+            message += ", although the existing connections work; suspect the MTU or the CPU"
         return PeerUnreachable(message)
 
     def status(self) -> PeerStatus:

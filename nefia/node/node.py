@@ -19,7 +19,7 @@ from nefia.api.legacy.history import read_unfitness
 from nefia.api.members import Members
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import DaemonStopping
-from nefia.api.remarks.node import LowDisk
+from nefia.api.remarks.node import CpuStarved, LowDisk
 from nefia.api.status import Disk, Garbage, Status
 from nefia.api.watch import FitnessEvent
 from nefia.base.build import build_id
@@ -480,6 +480,10 @@ class Node:
         """Reconnect to all peers with the current certificates (`Mesh.renew`)."""
         await self._mesh.renew()
 
+    def report_lateness(self, late_ms: int) -> None:
+        """Take a result of the daemon's `StarvationMonitor`."""
+        self._survey.report_lateness(late_ms)
+
     # Queries.
 
     @property
@@ -568,6 +572,7 @@ class Node:
             not_storing=health.not_storing,
             peers=self._mesh.status(),
         )
+        facts.evidence.starved = tuple(sorted(self._findings.starved))
         facts.services = self.services.status()
         missing = health.missing_services(health.own)
         facts.services_left_out = sorted({*missing} - health.placement.stopped)
@@ -577,10 +582,13 @@ class Node:
     def _own_conditions(self) -> Iterator[Remark | None]:
         """Yield the warnings and notices of this node's parts. Most are None."""
         now, room, lease = self._clock.now(), self._store.space, self.replica.lease_monitor
-        yield stalled_disks_warning(self._raft, self.member_health.stalled)
+        starved = self._findings.starved
+        yield from (CpuStarved(*each) for each in sorted(self._findings.late_ms.items()))
+        yield stalled_disks_warning(self._raft, self.member_health.stalled - starved)
         yield from self._standbys.remarks()
         yield from self.clock_judge.remarks()
-        yield report.slow_voters_warning(self._raft)
+        if self.node_id not in starved:  # Otherwise it is this node that reads the answers late.
+            yield report.slow_voters_warning(self._raft)
         yield from self._findings.warnings(self.member_health.stalled)
         yield lease.warning(now)
         yield lease.interruptions_warning(now)

@@ -154,6 +154,13 @@ class DiskStalled(Cause, tag="own_disk_stalled"):
     says = "its disk has stalled"
 
 
+class LacksCpu(Cause, tag="lacks_cpu"):
+    """These members wait for the processor, so their writes and large messages take too long."""
+
+    says = "CPU time is too short on {nodes}"
+    nodes: Public[tuple[str, ...]]
+
+
 class NoWorkingMajority(Cause, tag="no_working_majority"):
     """The node's large messages reach no majority of voters whose disks work."""
 

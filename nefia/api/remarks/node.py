@@ -128,6 +128,27 @@ class LogWasRepaired(Notice, tag="log_was_repaired"):
         return True
 
 
+# The processor.
+
+
+class CpuStarved(StatusWarning, tag="cpu_starved"):
+    """A member's daemon repeatedly waits for the processor, as on a throttled machine."""
+
+    headline = "{node} gets too little CPU time"
+    remedy = (
+        "Look for a CPU limit on that machine, its container or `nefia.service`, for used-up CPU "
+        "credits, for other busy programs, and for swapping. `top` shows stolen time as `st`."
+    )
+    says = (
+        "{node} gets too little CPU time: its daemon has waited {late_ms} ms for the processor, "
+        "again and again, so it answers late; look for a CPU limit or an overloaded machine"
+    )
+    scope = "cluster"
+    node: Public[str]
+    late_ms: int
+    """A typical wait when the warning began."""
+
+
 # The network and the lease.
 
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 
 from nefia.api import history as events
 from nefia.api.faults import unreachable
-from nefia.api.remarks.causes import DiskStalled
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.api.status import Status
 from nefia.base.clock import NodeClock
@@ -100,11 +99,12 @@ class MemberFaults:
         now = self._clock.now()
         since = self._unfit_since.setdefault(node_id, now)
         has_failed = cause is not None and self._health.has_failed(node_id)
+        cause = cause or self._health.why_stalled(node_id)
         return LocatedCondition(
-            condition=NodeUnfit(node_id, (cause or DiskStalled()).coded()).coded(),
+            condition=NodeUnfit(node_id, cause.coded()).coded(),
             node_id=node_id,
             subject=(node_id,),
-            event=events.Unfit(cause or DiskStalled()),
+            event=events.Unfit(cause),
             is_lasting=has_failed or now >= since + LACKING_SECONDS,
             alerts=True,
         )

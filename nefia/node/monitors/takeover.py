@@ -92,7 +92,7 @@ class Takeover:
         found: dict[str, Cause] = {}
         for each in self._others:
             if each in stalled:
-                found[each] = causes.DiskStalled()
+                found[each] = self._health.why_stalled(each)
             elif each not in answering:
                 found[each] = causes.NotAnswering()
             elif each not in counting:

@@ -62,9 +62,11 @@ class Failures:
         if not raft.disk_is_stalled:
             return None
         if self._findings.is_disk_stalled:
-            return Failure(causes.WriteStalled(), self._steady_offerers())
+            return Failure(self._findings.why_write_is_late(), self._steady_offerers())
         if overtaken_seconds >= self._patience / 2 and self._is_slower_than_majority():
-            return Failure(causes.WriteStalled(), self._steady_offerers(), is_only_slow=True)
+            return Failure(
+                self._findings.why_write_is_late(), self._steady_offerers(), is_only_slow=True
+            )
         return None  # The other disks are just as slow.
 
     def _is_slower_than_majority(self) -> bool:

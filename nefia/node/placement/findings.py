@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from attrs import frozen
 
 from nefia.api.remarks import Cause, StatusWarning
-from nefia.api.remarks.causes import EntriesNotStored, NoWorkingMajority
+from nefia.api.remarks.causes import EntriesNotStored, LacksCpu, NoWorkingMajority, WriteStalled
 from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
 from nefia.base.clock import NodeClock
+from nefia.base.feature_levels import STARVATION_LEVEL
 from nefia.node.placement.survey_messages import Reach
 from nefia.raft.core import Raft
 from nefia.raft.quorum import majority
@@ -30,6 +31,8 @@ VALID_SURVEYS = 2.5
 TEST_WRITE_TIMEOUTS = 0.5
 """A disk has stalled if a test write takes this many heartbeat timeouts, plus `SYNCS_PER_WRITE`
 syncs of the slowest disk that works."""
+STARVED_SECONDS = 20.0
+"""How long a member counts as starved after it has said so. It may be slow to repeat that."""
 
 
 @frozen
@@ -56,6 +59,8 @@ class Findings:
         self.valid_seconds = VALID_SURVEYS * (self.probe_seconds + PAUSE_SECONDS)
         self._raft = raft
         self._clock = clock
+        self._lateness: dict[str, tuple[int, float]] = {}
+        """The `late_ms` that each member has last reported, and when."""
         self._heard: dict[str, Heard] = {}
 
     def store(self, peer: str, reach: Reach, longest_pause: float) -> None:
@@ -104,7 +109,16 @@ class Findings:
             return None
         lost = self._members_in(reach.black_holes)
         stalled = self._members_in(reach.stalled)
+        starved = self.starved
+        if node_id in starved:
+            return LacksCpu((node_id,))
+        if (blamed := {*lost, *stalled}) and blamed <= starved:
+            return LacksCpu(tuple(sorted(blamed)))
         return NoWorkingMajority(node_id, lost, stalled)
+
+    def why_write_is_late(self) -> Cause:
+        node_id = self._raft.node_id
+        return LacksCpu((node_id,)) if node_id in self.starved else WriteStalled()
 
     def slowest_sync_to_elect(self, successor: str) -> float:
         """Return the longest sync that the election of this leader's successor may wait for.
@@ -149,12 +163,36 @@ class Findings:
             tuple(sorted((node_id, peer)))
             for node_id, reach in self._results.items()
             for peer in self._members_in(reach.black_holes)
+            if self.starved.isdisjoint((node_id, peer))
         }
         if links:
             yield LargeMessagesLost([list(pair) for pair in sorted(links)])
 
     def _members_in(self, named: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(sorted(self._members.intersection(named)))
+
+    # Processors.
+
+    def store_lateness(self, node_id: str, late_ms: int) -> None:
+        if node_id in self._members or node_id == self._raft.node_id:
+            self._lateness[node_id] = late_ms, self._clock.now()
+
+    @property
+    def late_ms(self) -> dict[str, int]:
+        """For each node that gets too little CPU time, how long it waits for the processor."""
+        since = self._clock.now() - STARVED_SECONDS
+        return {each: ms for each, (ms, at) in self._lateness.items() if ms > 0 and at >= since}
+
+    @property
+    def starved(self) -> frozenset[str]:
+        """The members whose lack of CPU time explains late writes and lost messages.
+
+        It is empty until all members know that cause, since the history may store it.
+        """
+        late_ms = self.late_ms
+        if not late_ms or self._raft.log.configuration.features < STARVATION_LEVEL:
+            return frozenset()
+        return frozenset(late_ms)
 
     # Disks.
 

@@ -373,6 +373,12 @@ class MemberHealth:
             reported |= raft.leader.stalled_voters
         return frozenset(reported | ({self.node_id} if raft.disk_is_stalled else set()))
 
+    def why_stalled(self, node_id: str) -> Cause:
+        """Return why the writes of a member in `stalled` do not finish."""
+        if node_id in self._findings.starved:
+            return causes.LacksCpu((node_id,))
+        return causes.DiskStalled()
+
     @property
     def not_storing(self) -> frozenset[str]:
         """The members that answer the leader, but store none of the entries that they lack."""

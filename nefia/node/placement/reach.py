@@ -23,7 +23,7 @@ from attrs import asdict, evolve, fields_dict
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import NOTE_LEVEL, SURVEY_LEVEL
+from nefia.base.feature_levels import NOTE_LEVEL, STARVATION_LEVEL, SURVEY_LEVEL
 from nefia.net.call import UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.findings import PAUSE_SECONDS, Findings
@@ -39,6 +39,7 @@ from nefia.node.placement.survey_messages import (
     Level4Reach,
     Probe,
     Reach,
+    Starved,
     VoterState,
 )
 from nefia.raft.leader_preference import UNKNOWN
@@ -118,8 +119,26 @@ class ReachSurvey:
         decoded = NOTES.decode(note)
         if isinstance(decoded, Level4Reach):
             self._store_result(peer, Reach(**asdict(decoded, recurse=False)))
+        elif isinstance(decoded, Starved):
+            self._store_lateness(peer, decoded.late_ms)
         elif peer in self._health.members:
             self._round_trips.receive(peer, decoded)
+
+    def report_lateness(self, late_ms: int) -> None:
+        """Take the latest result of this node's `StarvationMonitor`."""
+        node_id = self._raft.node_id
+        if not (late_ms or node_id in self._findings.late_ms):
+            return
+        self._store_lateness(node_id, late_ms)
+        for peer in sorted(self._health.members):
+            if self._mesh.shared_level(peer) >= STARVATION_LEVEL:
+                self._mesh.send_note(peer, NOTES.encode(Starved(late_ms)))
+
+    def _store_lateness(self, node_id: str, late_ms: int) -> None:
+        is_news = late_ms != self._findings.late_ms.get(node_id, 0)
+        self._findings.store_lateness(node_id, late_ms)
+        if is_news:
+            self._health.refresh()
 
     def _store_result(self, peer: str, reach: Reach) -> None:
         was_needed = self._is_needed

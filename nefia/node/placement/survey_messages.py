@@ -88,6 +88,17 @@ class Pong:
     sent_ms: int
 
 
+@frozen
+class Starved:
+    """The sender gets too little CPU time (`monitors.starvation`), and repeats this meanwhile.
+
+    It is a note, because a health report may need a new connection, which such a node cannot make.
+    """
+
+    late_ms: int
+    """How long it waits for the processor. 0 says that this is over."""
+
+
 PROBE = Call(
     14,
     Probe,
@@ -97,6 +108,6 @@ PROBE = Call(
     max_answer_bytes=MAX_MESSAGE_BYTES,
     alone=True,
 )
-NOTES: Codec[Level4Reach | Ping | Pong] = Codec(
-    {1: Level4Reach, 2: Reach, 3: Ping, 4: Pong}, MAX_MESSAGE_BYTES
+NOTES: Codec[Level4Reach | Ping | Pong | Starved] = Codec(
+    {1: Level4Reach, 2: Reach, 3: Ping, 4: Pong, 5: Starved}, MAX_MESSAGE_BYTES
 )

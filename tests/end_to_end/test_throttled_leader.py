@@ -1,0 +1,53 @@
+"""A leader with a small share of a core names the processor, and neither the MTU nor its disk."""
+
+import json
+from functools import partial
+
+import pytest
+
+from tests.lab.cluster import new_cluster
+from tests.lab.node import CALL_SECONDS
+from tests.lab.throttling import needs_throttling, throttled
+from tests.waiting import until
+
+pytestmark = [pytest.mark.realtime, needs_throttling]
+
+GUESSES = {"large_messages_lost", "disks_stalled", "disk_hangs"}
+LOOKS = 5
+
+
+def conditions(daemon):
+    status = daemon.ask("status", CALL_SECONDS) or {}
+    return [*status.get("faults", ()), *status.get("remarks", ())]
+
+
+def is_named(victim, *, by, codes=("cpu_starved",)):
+    found = [each for each in conditions(by) if each["code"] in codes]
+    return victim.node_id in [each["data"]["node"] for each in found]
+
+
+is_explained = partial(is_named, codes=("cpu_starved", "member_unreachable"))
+
+
+@pytest.mark.parametrize("percent", [3, 1])
+def test_a_throttled_leader_names_the_processor(workdir, percent):
+    with new_cluster(workdir, tls=True) as cluster:
+        leader = cluster.form().wait_healthy()
+
+        def works_and_knows():
+            leader.ask("queue_push", payload="work")
+            return is_named(leader, by=leader)
+
+        with throttled(leader.pid, percent=percent):
+            until(works_and_knows, "the leader names its processor", 120)
+            # The others know it too, unless the leader cannot even keep its connections.
+            for daemon in cluster.daemons:
+                until(partial(is_explained, leader, by=daemon), f"{daemon.node_id} knows it", 60)
+            for _ in range(LOOKS):
+                leader.ask("queue_push", payload="work")
+                for daemon in cluster.daemons:
+                    found = conditions(daemon)
+                    assert GUESSES.isdisjoint(each["code"] for each in found), json.dumps(found)
+        for daemon in cluster.daemons:
+            until(lambda by=daemon: not is_named(leader, by=by), "the warning ends", 120)
+        cluster.wait_healthy()

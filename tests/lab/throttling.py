@@ -1,0 +1,51 @@
+"""Gives a daemon only a share of a core, as a throttled virtual machine or container gets."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+CGROUPS = Path("/sys/fs/cgroup")
+PERIOD_US = 100_000
+IS_VERSION_1 = (CGROUPS / "cpu/cpu.cfs_quota_us").exists()
+ROOT = CGROUPS / "cpu" if IS_VERSION_1 else CGROUPS
+
+
+def _has_controller() -> bool:
+    with suppress(OSError):
+        return IS_VERSION_1 or "cpu" in (ROOT / "cgroup.subtree_control").read_text().split()
+    return False
+
+
+needs_throttling = pytest.mark.skipif(
+    not (_has_controller() and os.access(ROOT, os.W_OK)),
+    reason="it needs root and the cgroup controller cpu",
+)
+
+
+@contextmanager
+def throttled(pid: int, *, percent: int) -> Iterator[None]:
+    """Keep the process in a new cgroup with that quota, and then put it back."""
+    lines = (each.split(":", 2) for each in Path(f"/proc/{pid}/cgroup").read_text().splitlines())
+    wanted = "cpu" if IS_VERSION_1 else ""
+    [former] = (path for _, controllers, path in lines if wanted in controllers.split(","))
+    group = ROOT / f"nefia-test-{pid}"
+    quota_us = PERIOD_US * percent // 100
+    group.mkdir()
+    try:
+        if IS_VERSION_1:
+            (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
+            (group / "cpu.cfs_quota_us").write_text(str(quota_us))
+        else:
+            (group / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
+        (group / "cgroup.procs").write_text(str(pid))
+        yield
+    finally:
+        for each in (group / "cgroup.procs").read_text().split():
+            with suppress(ProcessLookupError):
+                (ROOT / former.lstrip("/") / "cgroup.procs").write_text(each)
+        group.rmdir()

@@ -1,0 +1,124 @@
+"""A member that gets too little CPU time is named, instead of its disk or the MTU."""
+
+from itertools import chain, repeat
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.api.remarks.causes import DiskStalled, LacksCpu, NoWorkingMajority, WriteStalled
+from nefia.api.remarks.node import LargeMessagesLost
+from nefia.base.clock import TrioNodeClock
+from nefia.base.feature_levels import STARVATION_LEVEL
+from nefia.node.monitors.starvation import HOLD_SECONDS, StarvationMonitor
+from nefia.node.placement.findings import STARVED_SECONDS
+from nefia.node.placement.survey_messages import NOTES, Starved
+from nefia.raft.configuration import Configuration
+from tests.node.staged import StagedNode
+
+
+class LateClock(TrioNodeClock):
+    """Its timers are late by these delays, and then punctual."""
+
+    def __init__(self, delays, *, is_own_work):
+        self.cpu_seconds = 0.0
+        self._delays = chain(delays, repeat(0))
+        self._is_own_work = is_own_work
+
+    async def sleep_until(self, when):
+        delay = next(self._delays)
+        await trio.sleep_until(when + delay)
+        if self._is_own_work:
+            self.cpu_seconds += delay
+
+
+async def reports(delays, *, lease=0.5, is_own_work=False):
+    """Return when each new result is reported."""
+    clock = LateClock(delays, is_own_work=is_own_work)
+    changes = [(0, 0)]
+
+    def report(late_ms):
+        if late_ms != changes[-1][1]:
+            changes.append((clock.now(), late_ms))
+
+    with trio.move_on_after(100):
+        await StarvationMonitor(clock, lambda: clock.cpu_seconds, lease).run(report)
+    return changes[1:]
+
+
+async def test_repeated_waits_are_reported_once_and_for_a_while():
+    (began, late_ms), (ended, afterwards) = await reports([0.2, 0, 0.3, 0.4, 0.45, 0.2])
+    assert (late_ms, afterwards) == (300, 0)
+    assert began < 4
+    assert HOLD_SECONDS < ended - began < HOLD_SECONDS + 6
+
+
+async def test_two_long_waits_are_enough():
+    (began, late_ms), _ = await reports([5, 5])
+    assert late_ms == 5000
+    assert began < 12
+
+
+@pytest.mark.parametrize(
+    "scene",
+    [
+        {"delays": [30]},
+        {"delays": [0.3, 0, 0, 0, 0] * 5},
+        {"delays": [0.05] * 20},
+        {"delays": [0.2] * 20, "lease": 1.5},
+        {"delays": [0.6] * 20, "is_own_work": True},
+    ],
+    ids=["one pause", "rare waits", "short waits", "long timeouts", "its own work"],
+)
+async def test_this_is_no_starvation(scene):
+    assert await reports(**scene) == []
+
+
+async def test_the_cpu_is_blamed_only_for_what_concerns_the_starved_member():
+    node = StagedNode()
+    node.survey.receive("b", NOTES.encode(Starved(300)))
+    node.surveyed("b", black_holes=("a", "c"), can_commit=False)
+    node.surveyed("c", black_holes=("a", "b"), can_commit=False)
+    assert node.findings.late_ms == {"b": 300}
+    assert [*node.findings.warnings(frozenset())] == [LargeMessagesLost([["a", "c"]])]
+    assert node.findings.why_no_commit("b") == LacksCpu(("b",))
+    assert node.findings.why_no_commit("c") == NoWorkingMajority("c", ("a", "b"))
+    node.surveyed("c", stalled=("b",), can_commit=False)
+    assert node.findings.why_no_commit("c") == LacksCpu(("b",))
+    assert node.health.why_stalled("b") == LacksCpu(("b",))
+    assert node.health.why_stalled("c") == DiskStalled()
+
+
+async def test_a_starved_node_does_not_blame_its_own_disk():
+    node = StagedNode()
+    assert node.findings.why_write_is_late() == WriteStalled()
+    node.survey.report_lateness(300)
+    assert node.findings.why_write_is_late() == LacksCpu(("a",))
+
+
+async def test_no_new_cause_is_given_while_a_member_could_not_read_it():
+    node = StagedNode()
+    members = node.raft.log.configuration.members
+    node.raft.log.configuration = Configuration(
+        evolve(each, features=STARVATION_LEVEL - 1) for each in members
+    )
+    node.survey.receive("b", NOTES.encode(Starved(300)))
+    assert node.findings.late_ms == {"b": 300}
+    assert node.health.why_stalled("b") == DiskStalled()
+
+
+async def test_only_members_that_know_the_note_are_told_and_only_while_there_is_news():
+    node = StagedNode()
+    node.mesh.levels.update(b=STARVATION_LEVEL - 1)
+    for late_ms in (0, 300, 300, 0, 0):
+        node.survey.report_lateness(late_ms)
+    assert node.mesh.notes == [("c", Starved(300)), ("c", Starved(300)), ("c", Starved(0))]
+
+
+async def test_a_member_that_stops_saying_so_is_no_longer_starved():
+    node = StagedNode()
+    for sender in ("b", "stranger"):
+        node.survey.receive(sender, NOTES.encode(Starved(300)))
+    assert node.findings.starved == {"b"}
+    await trio.sleep(STARVED_SECONDS + 1)
+    assert node.findings.late_ms == {}
