@@ -91,6 +91,7 @@ MESSAGES = {
     "garbage": "Closed a connection that sent invalid data.",
     "stranger_cut": "Closed a connection from a node that is not a member, to stay within limits.",
     # Certificates and invitations.
+    "listens_on_loopback": "The name in bind_addr stands for a loopback address here.",
     "no_tls": "TLS is off: anyone who can reach the Raft port can take part in the cluster.",
     "tls_refused": "A TLS handshake failed.",
     "names_not_required": "Certificates that name no node are accepted.",

@@ -91,6 +91,9 @@ def check(setup: Setup, file: str | None) -> None:
     if missing := _links_of_hooks(config):
         verdict = "is valid, but a hook does not fit this machine"
         warnings += missing
+    if unreachable := _loopback_names(config):
+        verdict = "is valid, but other machines cannot reach this one"
+        warnings += unreachable
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
     show(found, f"{config.path} {verdict}.")
@@ -443,8 +446,14 @@ def _confirm() -> None:
 def note_lacking(config: Config) -> None:
     for sentence in _lacking(config):
         note(sentence)
-    for sentence in _links_of_hooks(config):
+    for sentence in (*_links_of_hooks(config), *_loopback_names(config)):
         note(f"warning: {sentence}")
+
+
+def _loopback_names(config: Config) -> list[str]:
+    from nefia.config.validation import loopback_names
+
+    return [f"{each}." for each in loopback_names.warnings(config)]
 
 
 def _links_of_hooks(config: Config) -> list[str]:

@@ -46,6 +46,7 @@ from nefia.alerts.feature import Alerts
 from nefia.api.action import Request
 from nefia.api.cluster import AddPeer
 from nefia.api.remarks import Remark
+from nefia.api.remarks.net import ListensOnLoopback
 from nefia.api.services import stop_seconds
 from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
@@ -71,6 +72,7 @@ from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.config.service_files import channels_file
 from nefia.config.validation.cluster import is_open_without_tls
+from nefia.config.validation.loopback_names import are_on_this_machine, loopback_name
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
@@ -216,6 +218,7 @@ class Daemon:
         self._resolver = Resolver(self._clock)
         self._known_addresses = KnownAddresses(config.state_dir, self._resolver, self._addresses)
         self._network: Network = ResolvingNetwork(self._plain_network, self._resolver, self._clock)
+        self._on_loopback: ListensOnLoopback | None = None
         self._guard: GuardClient | None = None
         self._service_factory: ServiceFactory | None = None
         self._features = LoadedFeatures.needed_by(config.services)
@@ -589,10 +592,13 @@ class Daemon:
         cluster = self._config.cluster
         if not cluster.enabled:
             return []
-        listeners = await ports.listen(
-            self._network, "cluster.bind_addr", cluster.bind_addr, self._set_unavailable
-        )
-        if is_open_without_tls(cluster):
+        key = "cluster.bind_addr"
+        listeners = await ports.listen(self._network, key, cluster.bind_addr, self._set_unavailable)
+        # The listeners keep their address, whatever the name stands for later.
+        self._on_loopback = loopback_name(key, cluster.bind_addr, self._resolver.known)
+        if self._on_loopback is not None:
+            _log.warning("listens_on_loopback", reason=str(self._on_loopback))
+        elif is_open_without_tls(cluster):
             _log.warning(
                 "no_tls",
                 bind_addr=cluster.bind_addr,
@@ -687,10 +693,17 @@ class Daemon:
         if self._provisioner is not None:
             yield from self._provisioner.remarks()
         yield from self._known_addresses.notices()
+        if self._on_loopback is not None and not self._is_local_trial():
+            yield self._on_loopback
         yield self._reloader.warning
         yield self._worker_socket.warning
         if self._node is not None and self._node.replica.applier.failure is None:
             yield dead_actions(self._node.replica.applier.machine)
+
+    def _is_local_trial(self) -> bool:
+        members = self._node.configuration.members if self._node else ()
+        others = [each.address for each in members if each.id != self._config.node_id]
+        return are_on_this_machine(others, self._resolver.known)
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
         """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""

@@ -36,6 +36,11 @@ from nefia.net.handshake import (
 from nefia.net.interfaces import DialContext
 from nefia.state.codec import Malformed
 
+_REFUSED = (
+    "start that node's daemon; if it runs, nefia cluster why there says whether it listens at "
+    "another address, and otherwise a firewall rejects the connection"
+)
+
 
 class PeerRefused(PeerUnreachable):
     """The host refused the connection: nothing listens at that address."""
@@ -78,7 +83,7 @@ async def reach(
         try:
             stream = await context.network.dial(address)
         except ConnectionRefusedError as error:
-            raise PeerRefused(f"{address}: nothing listens there") from error
+            raise PeerRefused(f"{address}: nothing listens there", hint=_REFUSED) from error
         except OSError as error:
             raise PeerUnreachable(f"{address}: {error.strerror or error}") from error
         max_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES

@@ -1,5 +1,6 @@
 """The output of `nefia config check` for a valid file."""
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -52,3 +53,33 @@ def test_a_reactor_without_a_token_is_named(tmp_path, host, is_open):
     (tmp_path / "token").touch(mode=0o600)
     (tmp_path / "token").write_text("0123456789abcdef0123\n")
     assert "no token" not in check(tmp_path, f"{reactor}  token_file: token\n").stderr
+
+
+@pytest.fixture
+def debian(monkeypatch):
+    """The machine's own name is 127.0.1.1."""
+    ips = {"own": "127.0.1.1", "localhost": "127.0.0.1", "other": "192.0.2.2"}
+
+    def look_up(host, port, **options):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ips.get(host, host), 0))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        (cluster("own", advertised="own"), "cluster.bind_addr"),
+        (cluster("own", advertised="own", peer="other"), "cluster.bind_addr"),
+        ("http: {listen: 'own:9700'}", "http.listen"),
+        ("services: [{name: a, kind: reactor, listen: 'own:9700'}]", "services[0].listen"),
+        (cluster("own", advertised="own", peer="own"), None),
+        (cluster("0.0.0.0", advertised="own"), None),
+        (cluster("localhost", advertised="localhost"), None),
+        (cluster("other"), None),
+    ],
+)
+def test_a_name_that_stands_for_loopback_is_named(tmp_path, debian, text, key):
+    result = check(tmp_path, text)
+    assert ("is correct" in result.stdout) == (key is None)
+    assert (f"own in {key} is 127.0.1.1 on this machine" in result.stderr) == (key is not None)

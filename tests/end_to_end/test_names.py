@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 
 import pytest
@@ -127,3 +128,43 @@ def test_no_tunnel_peer_gets_a_members_last_address(workdir, host):
         key = public_key_of(new_private_key())
         with pytest.raises(NefiaError, match="the member b"):
             hub.call("tunnel_add", name="site", public_key=key, allowed_ips=["192.0.2.0/24"])
+
+
+def test_a_name_that_stands_for_loopback_is_named_at_each_step(workdir, host):
+    """On Debian, a machine's own name is 127.0.1.1, and the others know its real address."""
+    host.run("ip", "address", "add", "192.0.2.1/32", "dev", "lo")
+    host.run("ip", "address", "add", "192.0.2.2/32", "dev", "lo")
+    publish(workdir, a="192.0.2.1", b="127.0.1.1")
+    first, second = (member(workdir, host, name, services=()) for name in "ab")
+    cause = "b.example.org in cluster.bind_addr is 127.0.1.1 on this machine"
+    with Cluster([first, second]) as cluster:
+        assert cause in host.run("sh", "-c", f"{shlex.join(second.argv('config', 'check'))} 2>&1")
+        first.ok("cluster", "init")
+        for daemon in cluster.daemons:
+            daemon.start()
+            daemon.wait_ready()
+        cluster.wait_leader()
+        assert cause in second.cli("cluster", "why").stdout
+        with pytest.raises(NefiaError, match="nothing listens there") as refused:
+            first.call("add_peer", timeout=90, id="b", addr="192.0.2.2:9700")
+        assert "whether it listens at another address" in refused.value.hint
+        second.kill()
+        second.configure(cluster={"bind_addr": "192.0.2.2:9700"})
+        second.start()
+        second.wait_ready()
+        assert cause not in second.cli("cluster", "why").stdout
+        assert first.call("add_peer", timeout=90, id="b", addr="192.0.2.2:9700")["changed"]
+
+
+def test_add_peer_says_at_once_that_the_leader_listens_on_loopback(workdir, host):
+    host.run("ip", "address", "add", "192.0.2.2/32", "dev", "lo")
+    publish(workdir, a="127.0.1.1", b="192.0.2.2")
+    first, second = (member(workdir, host, name, services=()) for name in "ab")
+    with Cluster([first, second]) as cluster:
+        first.ok("cluster", "init")
+        for daemon in cluster.daemons:
+            daemon.start()
+            daemon.wait_ready()
+        cluster.wait_leader()
+        tried = first.cli("cluster", "add-peer", "b", "--addr", second.address, "--dry-run")
+        assert "a.example.org in cluster.bind_addr is 127.0.1.1" in tried.stderr

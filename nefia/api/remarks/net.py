@@ -27,6 +27,25 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
     """The member's recorded address."""
 
 
+class ListensOnLoopback(StatusWarning, tag="listens_on_loopback"):
+    """The name in this node's `bind_addr` stands for a loopback address on its own machine."""
+
+    headline = "no other machine can reach the Raft port"
+    remedy = (
+        "Write 0.0.0.0 or the machine's IP address in that node's `bind_addr`, and restart its "
+        "daemon. `advertise_addr` may keep the name."
+    )
+    says = (
+        "no other machine can reach port {port}, because {host} in {key} is {ip} on this machine; "
+        "write 0.0.0.0:{port} or this machine's IP address there"
+    )
+    key: Public[str]
+    """The key in nefia.yaml."""
+    host: Public[str]
+    ip: Public[str]
+    port: int
+
+
 class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
     """A tunnel without access rules runs although the kernel has refused its table."""
 

@@ -15,6 +15,7 @@ from nefia.api.certificates import CertificateSurvey
 from nefia.api.cluster import AddPeer, GetMembers, GetStatus, RemovePeer
 from nefia.api.members import MembershipChanged, PeerRemoved
 from nefia.api.remarks.daemon import CaKeyMissing
+from nefia.api.remarks.net import ListensOnLoopback
 from nefia.base.errors import ChangeInProgress, NefiaError
 from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
@@ -58,6 +59,10 @@ def add_peer(
     member takes the command.
     """
     request = AddPeer(node_id, preflight=not no_preflight, wait=not no_wait, **params)
+    with suppress(NefiaError):  # The addition reports whatever stands in its way.
+        # The new node could not connect back, and that would show only after a minute.
+        for warning in setup.call(GetStatus()).find(ListensOnLoopback):
+            note(f"warning: {warning}.")
     with Spinner(f"adding {node_id}", lambda: _progress_of(setup, node_id)):
         answer = _change(setup, request, if_needed=request.if_needed)
     if show_data(answer) or _show_preview(answer.result):

@@ -1,0 +1,59 @@
+"""Finds a host name in a listening address that stands for loopback on this machine.
+
+Debian puts a machine's own name into /etc/hosts as 127.0.1.1. Other machines look that name up
+elsewhere and get the real address, at which nothing listens.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+
+from nefia.api.remarks.net import ListensOnLoopback
+from nefia.base.text import is_loopback, parse_address
+from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.validation.findings import services_of_kind
+
+LookUp = Callable[[str], Sequence[str]]
+"""Returns a host's IP addresses, or none if they are unknown."""
+
+
+def loopback_name(key: str, address: str, look_up: LookUp) -> ListensOnLoopback | None:
+    """Return the warning if `address` is on loopback without saying so."""
+    host, port = parse_address(address)
+    if is_loopback(host) or not _is_local(address, look_up):
+        return None
+    return ListensOnLoopback(key, host, look_up(host)[0], port)
+
+
+def are_on_this_machine(others: Sequence[str], look_up: LookUp) -> bool:
+    """Return whether there are other nodes, and all are on loopback too, as in a local trial."""
+    return bool(others) and all(_is_local(each, look_up) for each in others)
+
+
+def _is_local(address: str, look_up: LookUp) -> bool:
+    ips = look_up(parse_address(address)[0])
+    return bool(ips) and all(map(is_loopback, ips))
+
+
+def warnings(config: Config) -> list[ListensOnLoopback]:
+    """Look at all of the file's listeners. This blocks while names are looked up."""
+    cluster = config.cluster
+    peers = [each.address for each in cluster.peers if each.id != cluster.node_id]
+    listening = {
+        "cluster.bind_addr": cluster.bind_addr if cluster.enabled else "",
+        "http.listen": config.http.listen,
+    }
+    for number, reactor in services_of_kind(config, ReactorConfig):
+        listening[f"services[{number}].listen"] = reactor.listen
+    looked_at = (loopback_name(key, it, _look_up) for key, it in listening.items() if it)
+    found = [*filter(None, looked_at)]
+    return [] if found and are_on_this_machine(peers, _look_up) else found
+
+
+def _look_up(host: str) -> list[str]:
+    try:
+        return [str(each[4][0]) for each in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError):
+        return []
