@@ -28,8 +28,8 @@ _LINE = re.compile(
 """Splits a line into its indentation with any dashes, its key, and its value without anchors or
 tags.
 """
-_GOES_ON = re.compile(r"[\[{,]( +#.*)?$")
-"""Matches the end of a line after which a list or mapping in brackets must continue."""
+_STRING = rf"(?<![\w\"'\\]){_QUOTED}"
+_STRING_OR_COMMENT = re.compile(rf"({_STRING})|[ \t]+#.*")
 _FOREIGN_LINES = {
     r"//|/\*|;|<!--": "only # begins a comment; use # instead",
     "<{7}|={7}( |$)|>{7}": "this is the mark of a merge conflict; resolve it",
@@ -64,6 +64,11 @@ class _Line:
     @property
     def is_item(self) -> bool:
         return self.column > self.indentation
+
+
+def _without_comment(text: str) -> str:
+    """A comment may hold any bracket, quote or colon, and causes no error."""
+    return _STRING_OR_COMMENT.sub(lambda found: found[1] or "", text).rstrip(" ")
 
 
 def explain(text: str, error: MarkedYAMLError) -> tuple[int, str]:
@@ -113,7 +118,8 @@ def _continues(entry: list[_Line], line: _Line) -> bool:
     is_below = line.indentation > (first.column if first.key else first.indentation)
     if first.value or len(entry) > 1:
         is_json = not (first.key or first.is_item) and first.value.startswith("{")
-        is_open = first.value.startswith(("[", "{")) and bool(_GOES_ON.search(entry[-1].text))
+        goes_on = _without_comment(entry[-1].text).endswith(("[", "{", ","))
+        is_open = first.value.startswith(("[", "{")) and goes_on
         return is_below or is_json or is_open or line.text.lstrip().startswith(("]", "}"))
     return is_below and not (line.key or line.is_item)  # A value may begin on the next line.
 
@@ -122,7 +128,7 @@ def _fault_of(entry: list[_Line], last: int) -> tuple[int, str] | None:
     """Return what is wrong with an entry. The parser has not read beyond the line `last`."""
     first = entry[0]
     is_stray = not (first.key or first.is_item or first.value.startswith("{"))
-    if why := _why_foreign(first, first.value if is_stray else first.key):
+    if why := _why_foreign(first, _without_comment(first.value) if is_stray else first.key):
         return first.number, why
     if is_stray:
         return first.number, _why_no_key(first)
@@ -130,8 +136,8 @@ def _fault_of(entry: list[_Line], last: int) -> tuple[int, str] | None:
         return None
     start = next((line for line in entry if line.value), first)
     if start.value.startswith(("[", "{", '"', "'")):
-        value = " ".join([start.value, *(it.text for it in entry if it.number > start.number)])
-        return start.number, _why_enclosed(value, problem)
+        texts = [start.value, *(it.text for it in entry if it.number > start.number)]
+        return start.number, _why_enclosed(" ".join(map(_without_comment, texts)), problem)
     entry = [line for line in entry if line.number <= last]
     if not start.value or _problem_of(entry) is None:
         return None
@@ -143,9 +149,9 @@ def _fault_of(entry: list[_Line], last: int) -> tuple[int, str] | None:
             f"this line is indented below line {first.number}, which already has a value; align "
             "the two, or remove that value"
         )
-    if tabbed := next((line for line in entry if "\t" in line.text), None):
+    if tabbed := next((line for line in entry if "\t" in line.text.partition(" #")[0]), None):
         return tabbed.number, "the line has a tab; use spaces"
-    if re.search(r":( |$)", start.value):
+    if re.search(r":( |$)", _without_comment(start.value)):
         return (
             start.number,
             f"the value has a colon that YAML reads as the end of a key; {_IN_QUOTES}",
@@ -177,15 +183,16 @@ def _why_foreign(line: _Line, words: str) -> str | None:
 
 
 def _why_no_key(line: _Line) -> str:
-    return next(why for form, why in _LINES_WITHOUT_KEY.items() if re.match(form, line.value))
+    value = _without_comment(line.value)
+    return next(why for form, why in _LINES_WITHOUT_KEY.items() if re.match(form, value))
 
 
 def _why_enclosed(value: str, problem: str) -> str:
     """Explain a value that begins with a quote or a bracket."""
     if "escape" in problem:
         return "a backslash in double quotes begins an escape; use single quotes, or write \\\\"
-    # Blank out complete strings and comments. A quote that remains has no partner.
-    bare = re.sub(rf"(?<![\w\"'\\]){_QUOTED}|(?<= )#.*", "_", value)
+    # Blank out complete strings. A quote that remains has no partner.
+    bare = re.sub(_STRING, "_", value)
     if re.search(r"""(?<![\w"'])["']""", bare):
         is_typographic = any(quote in bare for quote in TYPOGRAPHIC_QUOTES)
         remedy = "replace the typographic quote by a plain one" if is_typographic else "close it"
