@@ -181,7 +181,8 @@ def test_a_node_that_was_reloaded_alone_is_warned_of(workdir: Path) -> None:
 
         assert "warning" not in second.call("status")
         reload([reactor])
-        until(lambda: "services[0]." in second.call("status").get("warning", ""), "they differ", 60)
+        counts = "the number of services (1, and 0 on the leader)"
+        until(lambda: counts in second.call("status").get("warning", ""), "they differ", 60)
         reload([])
         until(lambda: "warning" not in second.call("status"), "they are alike again")
 

@@ -29,6 +29,20 @@ async def services(nodes, nursery):
     return made
 
 
+async def test_missing_services_are_counted_instead_of_their_keys(services):
+    cluster = services.cluster
+    bare = {"cluster.raft.max_pool": "3"}
+    more = OLD | {"services[1].name": "b", "services[1].run": "b"}
+    await configure(cluster, n2=bare, n3=more)
+    answer = await cluster.ask("n1", "members")
+    assert [each["config_drift"] for each in answer["members"]] == [
+        None,
+        "the number of services (0, and 1 on the leader)",
+        "the number of services (2, and 1 on the leader), services[0].address",
+    ]
+    assert "nefia config push" in answer["warning"]
+
+
 async def test_the_leader_and_members_name_the_forgotten_node(services):
     cluster = services.cluster
     [problem] = degradations(received(await cluster.ask("n1", "status")))

@@ -19,8 +19,9 @@ for the secrets.
 
 from __future__ import annotations
 
+import re
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 
 import structlog
@@ -50,6 +51,7 @@ MAX_DIGESTS_BYTES = 4 * 1024 * 1024
 NOT_COMPARED = "its settings are not compared yet"
 _OF_WITNESSES = "cluster."
 """A witness runs no services, so only its keys with this prefix count."""
+_SERVICE = re.compile(r"services\[\d+\]\.")
 _STAMP = "+"
 
 _log = structlog.get_logger("nefia.node")
@@ -238,12 +240,13 @@ class DriftMonitor:
         prefix = "" if all(each is None or each.may_lead for each in reports) else _OF_WITNESSES
         # A file that only one side names is no drift. Either the other side's version does not
         # compare it, or it is a flag of one node. If a service names another path, its key differs.
-        return [
+        keys = [
             key
             for key in differing(own, leaders)
             if key.startswith(prefix) and key != PIN
             if not _is_file(key) or (key in own and key in leaders)
         ]
+        return _with_whole_services(keys, own, leaders)
 
     def drift_of(self, node_id: str) -> str:
         """Return in words how the member's settings differ from the leader's, or ""."""
@@ -304,6 +307,25 @@ class DriftMonitor:
 
 def _is_file(key: str) -> bool:
     return key.startswith("/")
+
+
+def _with_whole_services(
+    keys: list[str], own: Mapping[str, str], leaders: Mapping[str, str]
+) -> list[str]:
+    """Replace the many keys of the services that only one side has by the two numbers."""
+    own_services = _services_in(own)
+    leaders_services = _services_in(leaders)
+    one_sided = tuple(own_services ^ leaders_services)
+    rest = [key for key in keys if not key.startswith(one_sided)]
+    if rest == keys:
+        return keys
+    counts = f"{len(own_services)}, and {len(leaders_services)} on the leader"
+    return [f"the number of services ({counts})", *rest]
+
+
+def _services_in(keys: Iterable[str]) -> set[str]:
+    """Return the prefix of each service's keys, such as `services[0].`."""
+    return {found[0] for key in keys if (found := _SERVICE.match(key))}
 
 
 def _in_words(keys: list[str]) -> str:
