@@ -253,7 +253,8 @@ def _machine(situation: Situation, located: LocatedCondition) -> _Item:
     elif fault and fault.is_stopped:
         said = f"{node} is down: its daemon was stopped. Start the daemon, or the machine."
     else:
-        said = f"{node} is down, or cut off from {situation.leader}. {MemberUnreachable.remedy}"
+        remedy = MemberUnreachable.remedy.replace("`", "")
+        said = f"{node} is down, or cut off from {situation.leader}. {remedy}"
     return _Item(_brief(situation, located), f"{said} [{located.condition.code}]")
 
 

@@ -597,7 +597,7 @@ class Node:
         yield self.duplicates.warning
         yield self._split_brain.warning
         yield from self._mesh.clone_warnings()
-        yield LowDisk(room.free_bytes, room.size_bytes) if room.is_low else None
+        yield LowDisk(room.free_bytes, room.size_bytes, room.path) if room.is_low else None
         yield from self.limiter.warnings()
         yield self.fence_proofs.warning
         yield self._digest_checker.warning

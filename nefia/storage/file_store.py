@@ -121,7 +121,8 @@ class FileStore:
 
     def _measure_space(self) -> None:
         found = os.statvfs(self._data_dir)
-        room = DiskSpace(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
+        free_bytes = found.f_bavail * found.f_frsize
+        room = DiskSpace(free_bytes, found.f_blocks * found.f_frsize, str(self._data_dir))
         if room.is_low and not self._space.is_low:
             _log.warning("disk_low", data_dir=str(self._data_dir), free_bytes=room.free_bytes)
         self._space = room

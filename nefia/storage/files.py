@@ -238,7 +238,11 @@ def disk_failed(path: Path, error: OSError | MemoryError) -> errors.DiskFailed:
             full=False,
         )
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return errors.DiskFailed(f"No room left on the disk of {path}", full=True)
+        return errors.DiskFailed(
+            f"No room left on the disk of {path}",
+            hint="Free space on that disk, but delete nothing in nefia's data directory.",
+            full=True,
+        )
     return errors.DiskFailed(f"The disk of {path} failed: {error}", full=False)
 
 

@@ -46,6 +46,8 @@ class DiskSpace:
 
     free_bytes: int
     size_bytes: int
+    path: str = ""
+    """The data directory."""
 
     @property
     def is_low(self) -> bool:

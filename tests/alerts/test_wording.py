@@ -57,8 +57,9 @@ def test_a_failover_and_its_dead_machine() -> None:
         "office: node-1 is down",
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
-        f"node-1 is down, or cut off from node-2. {MemberUnreachable.remedy} "
-        "[member_unreachable]\n\n"
+        "node-1 is down, or cut off from node-2. If that machine is up, nefia cluster why there "
+        "names a full disk, a lack of CPU or a stopped daemon. Otherwise check its power and "
+        "network. If it is gone for good, replace it. [member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -43,6 +44,11 @@ def push_until_refused(daemon: Daemon) -> tuple[list[str], dict[str, Any]]:
         except NefiaError as error:
             return pushed, error.to_json()
     raise AssertionError("the disk never filled")
+
+
+def why(daemon: Daemon) -> str:
+    answer = daemon.cli("cluster", "why")
+    return answer.stdout + answer.stderr
 
 
 @needs_mount
@@ -97,10 +103,14 @@ def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(workdir: Path
             cluster.form()
             ballast = last.state_dir / "cluster" / "ballast"
             ballast.write_bytes(b"\0" * (16 << 20))
+            assert re.search(rf"{ballast.parent} has only \S+ of \S+MiB free", why(last))
             leader = cluster.wait_leader()
             assert leader in others
             pushed = [leader.call("queue_push", payload=PAYLOAD)["task"]["id"] for _ in range(200)]
             until(lambda: "No room left" in last.log_text, "its disk is full")
+            # The node restarts again and again, so `why` gets either its error or its warning.
+            until(lambda: "Free space on that disk" in why(last), "the node says what to do")
+            until(lambda: "a full disk" in why(leader), "the leader sends the operator there")
             assert cluster.leader() is leader
             pushed.append(leader.call("queue_push", payload="still")["task"]["id"])
             ballast.unlink()

@@ -50,6 +50,12 @@ RELEASED_EVENTS = [
     (h.Unreachable(5.0), "unreachable", "silent for more than 5s"),
     (h.Unfit(c.ChecksFail("eth0 is down")), "unfit", "eth0 is down"),
     (
+        h.DiskLow(0, 16 << 20),
+        "disk_low",
+        "the disk with the data directory has only 0B of 16MiB free, and this node stops working "
+        "when it is full",
+    ),
+    (
         h.DiskLow(GIB // 2, 20 * GIB),
         "disk_low",
         "the disk with the data directory has only 0.5 of 20.0 GiB free, and this node stops "

@@ -262,7 +262,7 @@ async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.Monke
             while not store.space.is_low:  # noqa: ASYNC110, a thread looks at it
                 await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
-    assert store.space == DiskSpace(5 * 4096, 1000 * 4096)
+    assert store.space == DiskSpace(5 * 4096, 1000 * 4096, str(store._data_dir))
     await store.close()
 
 

@@ -37,7 +37,10 @@ _RELEASED: dict[type[Worded], tuple[str, ...]] = {
     ),
     history.Unreachable: ("silent for more than {seconds}",),
     history.StateLimitSet: ("set to {limit_bytes}",),
-    history.DiskLow: ("{}has only {free_bytes} of {size_bytes} GiB free{}",),
+    history.DiskLow: (
+        "{}has only {free_bytes} of {size_bytes} GiB free{}",
+        "{}has only {free_bytes} of {size_bytes} free{}",
+    ),
     history.StateFull: (
         "the state is at {ratio}% of its state_limit of {limit_bytes} ({parts}), and {}",
         "the state is at {ratio}% of a fixed bound{limit_bytes} ({parts}), and {}",
@@ -187,7 +190,8 @@ def _value(kind: type[Worded], name: str, text: str) -> object:
     if name.endswith("_bytes"):
         if not text:
             return None
-        return parse_size(f"{text}GiB" if kind is history.DiskLow else text)
+        lacks_unit = kind is history.DiskLow and not text.endswith("B")
+        return parse_size(f"{text}GiB" if lacks_unit else text)
     if name == "ratio":
         return float(text) / 100
     if kind is history.Unreachable:

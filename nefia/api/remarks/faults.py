@@ -45,8 +45,8 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
     remedy = (
-        "Check that machine's power and network, and that its daemon runs. If the machine is gone "
-        "for good, replace it."
+        "If that machine is up, `nefia cluster why` there names a full disk, a lack of CPU or a "
+        "stopped daemon. Otherwise check its power and network. If it is gone for good, replace it."
     )
     scope = "cluster"
     node: Public[str]

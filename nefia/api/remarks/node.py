@@ -56,12 +56,18 @@ class LowDisk(StatusWarning, tag="low_disk"):
     lasts_seconds = 0.0
     free_bytes: int
     size_bytes: int
+    path: Public[str] = ""
+    """The data directory. Empty if an older version has reported it."""
 
     def __str__(self) -> str:
-        free, size = self.free_bytes / 2**30, self.size_bytes / 2**30
+        if self.size_bytes >= 2**30:
+            room = f"{self.free_bytes / 2**30:.1f} of {self.size_bytes / 2**30:.1f} GiB"
+        else:
+            room = f"{format_size(self.free_bytes)} of {format_size(self.size_bytes)}"
+        directory = f"the data directory {self.path}".rstrip()
         return (
-            f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and "
-            "this node stops working when it is full"
+            f"the disk with {directory} has only {room} free, and this node stops working when it "
+            "is full"
         )
 
 
