@@ -107,24 +107,32 @@ class File:
 
 
 def group_decides(mode: int) -> bool:
-    """Return whether a file's group may read it while other users may not, as with 0640."""
-    return bool(mode & stat.S_IRGRP) and not mode & stat.S_IROTH
+    """Return whether either a file's group or the other users may read it, as with 0640 or 0604."""
+    return bool(mode & stat.S_IRGRP) != bool(mode & stat.S_IROTH)
 
 
 def _narrowed_by(directory: Path, mode: int, gid: int) -> tuple[int, int]:
     """Return the mode and group of a file, without the users whom a directory above keeps out."""
     directory_gid = directory.stat().st_gid
     directory_mode = acl.mode_of(directory)
-    if directory_mode & stat.S_IXOTH:  # Everybody may pass through the directory.
+    group_may_pass = directory_mode & stat.S_IXGRP
+    others_may_pass = directory_mode & stat.S_IXOTH
+    if group_may_pass and others_may_pass:
         return mode, gid
     owner_bits = mode & stat.S_IRWXU
-    if mode & stat.S_IROTH:
+    everybody_may_read = mode & stat.S_IRGRP and mode & stat.S_IROTH
+    if others_may_pass:
+        # A 0644 file in a 0705 directory is readable by all but that directory's group.
+        if everybody_may_read or gid == directory_gid:
+            return mode & ~stat.S_IRWXG, directory_gid
+        return owner_bits, gid  # A mode cannot admit one group and shut out another.
+    if everybody_may_read:
         # A 0644 file in a 0750 directory is readable only by that directory's group.
         others_as_group = (mode & stat.S_IRWXO) << 3
         mode = owner_bits | others_as_group
         gid = directory_gid
-    if gid == directory_gid and directory_mode & stat.S_IXGRP:  # The file's group may pass.
-        return mode, gid
+    if gid == directory_gid and group_may_pass:
+        return mode & ~stat.S_IRWXO, gid
     return owner_bits, gid
 
 

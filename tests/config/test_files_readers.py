@@ -142,6 +142,33 @@ def test_no_copy_has_more_readers_than_its_source(pair: Pair) -> None:
 
 
 @as_root
+def test_no_copy_of_a_file_that_a_key_names_has_more_readers_than_its_source(pair: Pair) -> None:
+    """Such a file, like a `token_file`, is copied without its owner and its directories."""
+    key = pair.source / "a/b/key"
+    key.parent.mkdir(parents=True)
+    key.write_text("secret")
+    for seed in range(200):
+        random = Random(seed)
+        for path in (key, key.parent, key.parent.parent):
+            shutil.chown(path, group=random.choice(ACCOUNTS))
+            mode = random.choice((0o755, 0o755, 0o750, 0o711, 0o705, 0o705, 0o701, 0o700))
+            path.chmod(mode if path.is_dir() else mode & 0o666)
+        File.read(key).write(pair.target / "key")
+        assert readers(pair.target / "key") <= readers(key), seed
+
+
+@as_root
+@pytest.mark.parametrize("closed", ["main.cfg", "."])
+def test_only_the_group_that_was_shut_out_cannot_read_the_copy(pair: Pair, closed: str) -> None:
+    key = pair.source / "main.cfg"
+    everybody = readers(key)
+    shutil.chown(pair.source / closed, group="bin")
+    (pair.source / closed).chmod(0o705)
+    File.read(key).write(pair.target / "key")
+    assert set() < readers(pair.target / "key") == readers(key) < everybody
+
+
+@as_root
 def test_a_directory_is_closed_before_a_key_is_staged_in_it(pair: Pair, monkeypatch) -> None:
     for directory, mode in ((pair.source / "keys", 0o700), (pair.target / "keys", 0o755)):
         directory.mkdir()
