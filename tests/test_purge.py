@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from nefia.cli.cluster.join import PENDING_KEY
+from nefia.config import alert_channels
 from nefia.config.push import DIRECTORY
 from nefia.tls import keystore
 from nefia.tls.ca_rotation import RETIRED_CA_KEY
@@ -15,6 +16,7 @@ from tests import ROOT
 KEYS = (keystore.KEY, keystore.CA_KEY, keystore.OPERATOR_KEY, RETIRED_CA_KEY, PENDING_KEY)
 NEFIAS = (
     *(f"etc/nefia/{name}" for name in (*KEYS, keystore.STATEMENTS, f"{DIRECTORY}/1.bundle")),
+    f"etc/nefia/{alert_channels.FILE_NAME}",
     f"etc/nefia/node-2/{keystore.KEY}",
     "etc/nefia/.nefia.yaml.new",
     "etc/nefia/scripts/.up.sh.push",
