@@ -158,6 +158,9 @@ class ReachingGroup(Struct):
     """The group, and who is in it."""
     ways: list[Way]
     """The rules that let it in."""
+    joined_ways: tuple[Way, ...] = ()
+    """The same for people to read, with one way for the targets and ports that were written
+    together. Its `rule` is the first of those. Empty if `ways` has none to join."""
 
 
 class ReachingDevice(Struct):

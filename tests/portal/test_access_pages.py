@@ -87,6 +87,8 @@ async def test_a_rule_is_shown_and_changed_as_it_was_written(web, admin):
     assert preview.text.count("Rule added") == 1
     rules = await admin.press(preview, "Confirm")
     assert "10.2.0.1, wiki (88/tcp, 389/tcp, 88/udp) <b>Sign-in" in rules.text
+    who = await admin.open("/access/who?to=10.2.0.1")
+    assert "because office may reach 10.2.0.1 on 88/tcp, 389/tcp, 88/udp." in who.text
 
     form = await admin.follow(rules, "Change office: 10.2.0.1, wiki (88/tcp, 389/tcp, 88/udp)")
     assert {field: form.one(id=field).attrs["value"] for field in typed} == typed

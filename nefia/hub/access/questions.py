@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
-from nefia.api.access_answers import AccessDifference, Way
+from nefia.api.access_answers import AccessDifference, GroupMembers, ReachingGroup, Way
 from nefia.hub.access import edits
 from nefia.hub.access.blocks import Block, ports_of, within, without
 from nefia.hub.access.spans import Spans
@@ -35,14 +35,23 @@ class Question:
     def text(self) -> str:
         return self._wording.of(self.wanted, self._targets).text
 
-    def ways_of(self, group: str) -> list[Way]:
-        """Return one way for each rule as it was written."""
+    def reaching(self, members: GroupMembers) -> ReachingGroup:
+        """Return the ways by which this group reaches the target. There may be none."""
+        group = members.group or ""
         by_written: defaultdict[AccessRule | None, list[FlatRule]] = defaultdict(list)
         for rule in self._terrain.leading_to(self.wanted, self._flat.rules_of(group)):
             by_written[rule.written].append(rule)
-        return [self._way(group, rules) for rules in by_written.values()]
+        ways = [self._way(group, rules) for rules in by_written.values()]
+        entries = edits.entries(sorted(filter(None, by_written)))
+        if len(entries) == len(ways):
+            return ReachingGroup(members, ways)
+        joined = []
+        for entry in entries:
+            rules = [rule for each in edits.stored_rules(entry) for rule in by_written[each]]
+            joined.append(self._way(group, rules, str(entry)))
+        return ReachingGroup(members, ways, tuple(joined))
 
-    def _way(self, group: str, rules: list[FlatRule]) -> Way:
+    def _way(self, group: str, rules: list[FlatRule], in_words: str = "") -> Way:
         parts = within(self._terrain.opened(rules), [self.wanted])
         reached = Block(
             addresses=Spans.union(each.addresses for each in parts),
@@ -51,7 +60,7 @@ class Question:
         written = rules[0].written
         return Way(
             rule=edits.shown_rule(written) if written else None,
-            text=why(self._policy, group, rules[0]),
+            text=why(self._policy, group, rules[0], in_words),
             only=None if reached == self.wanted else self._wording.of(reached, self._targets),
         )
 

@@ -97,13 +97,13 @@ def _first(items: Iterable[str]) -> tuple[str, ...]:
     return tuple(islice(items, MAX_LISTED_PLACES + 1))
 
 
-def why(policy: AccessPolicy, group: str, rule: FlatRule) -> str:
-    """Return a clause that says how a group comes to have a rule."""
+def why(policy: AccessPolicy, group: str, rule: FlatRule, in_words: str = "") -> str:
+    """Return a clause that says how a group comes to have a rule, which may be given `in_words`."""
     if not policy.is_restricted:
         return "there are no access rules"
     if rule.written is None:
         return f"the default is {policy.default}"
-    clauses = [str(rule.written)]
+    clauses = [in_words or str(rule.written)]
     ruled = group or api.named_group(policy.default)
     if ruled != rule.written.group:
         clauses.append(f"{ruled} includes {rule.written.group}")

@@ -101,17 +101,15 @@ class Survey:
             raise NotFound(f"{to} has no device", hint="check its spelling")
         warnings = [*target_names.other_meanings(self.directory, policy, to)]
         warnings += filter(None, (each._also_reaching(question.wanted) for each in others))
-        ways = {group: question.ways_of(group) for group in self._groups(policy)}
+        groups = {it: question.reaching(self.census.members(it)) for it in self._groups(policy)}
         first = bisect_right(self.census.active, asked.cursor, key=attrgetter("cursor"))
-        following = [each for each in self.census.active[first:] if ways[each.group]]
+        following = [each for each in self.census.active[first:] if groups[each.group].ways]
         page = [*_fitting(following[: asked.limit])]
         return answers.Reachers(
             service=self.directory.service,
             target=f"{dns_name} at {question.text}" if dns_name else question.text,
-            groups=[
-                answers.ReachingGroup(self.census.members(it), ways[it]) for it in ways if ways[it]
-            ],
-            kept_out=[group or None for group in ways if not ways[group]],
+            groups=[each for each in groups.values() if each.ways],
+            kept_out=[each.members.group for each in groups.values() if not each.ways],
             devices=[_reaching(each) for each in page],
             cursor=page[-1].cursor if len(page) < len(following) else None,
             warnings=tuple(warnings),

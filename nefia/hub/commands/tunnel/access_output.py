@@ -143,7 +143,7 @@ def show_reachers(found: Reachers) -> None:
     line(f"These reach {target}:" if found.groups else f"Nobody reaches {target}.")
     for each in found.groups:
         line(f"{each.members.group or api.NO_GROUP}, with {each.members}")
-        for way in each.ways:
+        for way in each.joined_ways or each.ways:
             only = f"only {way.only.text}, " if way.only else ""
             line(f"  {only}because {way.text}")
     if found.devices:
