@@ -18,6 +18,7 @@ from nefia.state.records import (
     Grant,
     Identity,
     KeyValue,
+    KvOutcome,
     LoggedConnection,
     Outcome,
     PeerProfile,
@@ -58,6 +59,10 @@ ANSWERED_TASK_BYTES = 512
 MAX_NEW_TASK_BYTES = 40 * 1024
 """The most that a pushed task counts besides its payload: with three new buckets, the longest names
 and a request id."""
+MAX_NEW_KEY_BYTES = 8 * 1024
+"""The most that a put counts besides its value: with the longest key and a request id."""
+MAX_CHARACTER_BYTES = 12
+"""The most that one character of a text counts."""
 
 
 def weighted(size_bytes: int) -> int:
@@ -146,6 +151,8 @@ def of_outcome(outcome: Outcome) -> int:
             text_bytes += of_text(f"{task.queue}{task.host}{task.key}{task.worker}")
             text_bytes += len(task.result) + (of_text(task.error) if task.error else 0)
         return REQUEST_BYTES + ANSWERED_TASK_BYTES * len(outcome.tasks) + weighted(text_bytes)
+    if type(outcome) is KvOutcome:  # It is frequent too, and `match` is slow.
+        return REQUEST_BYTES
     match outcome:
         case SessionOutcome(session):
             return REQUEST_BYTES + of_session(session)

@@ -48,15 +48,14 @@ class KvStore:
     def put(self, command: PutValue, _: int) -> Outcome:
         if refusal := self.refusal(command):
             return refusal
-        if not self.has_room_for(command):
+        record = KeyValue(command.key, command.value, self._tokens.last_token + 1)
+        if not self.store(record):
             return KvRefusal(
                 "overloaded",
                 f"The store has {len(self.table.records)} keys, which count {self.footprint_bytes} "
                 f"bytes. At most {MAX_KV_KEYS} and {MAX_KV_BYTES} are allowed.",
             )
-        self._tokens.last_token += 1
-        record = KeyValue(command.key, command.value, self._tokens.last_token)
-        self.store(record)
+        self._tokens.last_token = record.version
         return KvOutcome(record.version)
 
     def delete(self, command: DeleteValue, _: int) -> Outcome:
@@ -69,9 +68,16 @@ class KvStore:
         self.footprint_bytes -= footprint.of_key_value(record)
         return KvOutcome(record.version)
 
-    def store(self, record: KeyValue) -> None:
-        self.footprint_bytes += self.growth_bytes(record)
+    def store(self, record: KeyValue) -> bool:
+        """Store `record` and return True, unless that would exceed the store's fixed bounds."""
+        records = self.table.records
+        footprint_bytes = self.footprint_bytes + self.growth_bytes(record)
+        has_too_many = record.key not in records and len(records) >= MAX_KV_KEYS
+        if has_too_many or footprint_bytes > MAX_KV_BYTES:
+            return False
+        self.footprint_bytes = footprint_bytes
         self.table.put(record.key, record)
+        return True
 
     # The conditions of a write.
 
@@ -115,13 +121,6 @@ class KvStore:
         old = self.table.records.get(new.key)
         old_bytes = footprint.of_key_value(old) if old else 0
         return footprint.of_key_value(new) - old_bytes
-
-    def has_room_for(self, new: KeyValue | PutValue) -> bool:
-        """Return whether the store stays within its fixed bounds with this value."""
-        records = self.table.records
-        if len(records) >= MAX_KV_KEYS and new.key not in records:
-            return False
-        return self.footprint_bytes + self.growth_bytes(new) <= MAX_KV_BYTES
 
     # Reading.
 

@@ -38,7 +38,7 @@ from nefia.base.text import format_size
 from nefia.state import commands, footprint, limits
 from nefia.state.commands import Command, NewTask, PushTasks, PutValue
 from nefia.state.deduplication import RequestCache, without_payloads
-from nefia.state.footprint import MAX_NEW_TASK_BYTES
+from nefia.state.footprint import MAX_CHARACTER_BYTES, MAX_NEW_KEY_BYTES, MAX_NEW_TASK_BYTES
 from nefia.state.kv import KvStore
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import Outcome, Refusal, Session, StateLimit, TaskState, TimeOutcome
@@ -224,7 +224,7 @@ class Budget:
         if type(command) is PushTasks:
             most_bytes = _most_bytes(command.tasks)
         elif type(command) is PutValue:
-            most_bytes = footprint.REQUEST_BYTES + footprint.of_key_value(command)
+            most_bytes = MAX_NEW_KEY_BYTES + MAX_CHARACTER_BYTES * len(command.value)
         elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
             most_bytes = 0
         elif type(command) in _ONGOING_WORK:

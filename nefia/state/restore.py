@@ -308,9 +308,8 @@ class PendingRestore:
         self._consistency.check_key_value(pair)
         if pair.key in self.kv.table.records:
             raise InvalidArgument(f'The key "{pair.key}" is there twice.')
-        if not self.kv.has_room_for(pair):
+        if not self.kv.store(pair):
             raise InvalidArgument("The key-value store is larger than that of any state.")
-        self.kv.store(pair)
 
     def tunnel_records(self) -> list[TunnelRecord]:
         settings: list[TunnelRecord] = [*self._profiles, *self._defaults, *self._access]

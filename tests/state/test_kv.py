@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from nefia.base.errors import DataDamaged, InvalidArgument, LeaseLost, TooLarge
 from nefia.raft.configuration import RECOVERED, Configuration, Member, Note
 from nefia.raft.timing import first_of_next_epoch
-from nefia.state import kv, limits
+from nefia.state import footprint, kv, limits
 from nefia.state.commands import Change, DeleteValue, PutValue, RestoreRecords, validate
 from nefia.state.machine import Machine
 from nefia.state.records import KeyValue, KvOutcome, Refusal
@@ -233,6 +233,14 @@ def test_keys_count_against_the_state_limit(ids):
     assert put(driver, "key-0", "y" * 20_000)
     assert isinstance(driver.do(DeleteValue("key-0"), new_id()), KvOutcome)
     assert put(driver, "more", "x" * 10_000, new_id())
+
+
+def test_the_quick_estimate_of_a_put_is_never_too_low():
+    """A node that admitted by it would disagree with a restarted one, which measures its state."""
+    driver = Driver()
+    value = "é" * 100
+    put(driver, "é".ljust(limits.MAX_KEY_BYTES - 1, "k"), value, new_id())
+    assert used(driver) <= footprint.MAX_NEW_KEY_BYTES + footprint.MAX_CHARACTER_BYTES * len(value)
 
 
 def test_the_store_has_fixed_bounds(monkeypatch):

@@ -186,6 +186,8 @@ class Request(Value, Record, frozen=True):
             for task in outcome.tasks:
                 total += len(task.payload) + len(task.result) + len(task.error)
             return total
+        if type(outcome) is KvOutcome:
+            return OUTCOME_OVERHEAD_BYTES
         match outcome:
             case SessionOutcome(session):
                 return session.size_bytes
