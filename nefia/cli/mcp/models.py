@@ -16,7 +16,7 @@ from msgspec import NODEFAULT, inspect
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, create_model, model_validator
 
 from nefia.admin import verdict
-from nefia.api import cluster, conditions, history, members, queue, services, sessions, status
+from nefia.api import cluster, conditions, history, kv, members, queue, services, sessions, status
 from nefia.api.docstrings import field_doc
 from nefia.base.text import nesting
 
@@ -28,7 +28,7 @@ MAX_LEVELS = 50
 MAX_LISTED_CHARACTERS = 500
 """The longest text in a list, since an agent's context is small."""
 MAX_SHOWN_CHARACTERS = 8000
-"""The longest text of a single task. Its payload alone may be thirty times as long."""
+"""The longest text of a single task or value. A task's payload may be thirty times as long."""
 MAX_CONDITION_CHARACTERS = 2000
 """The longest sentence of a condition, which often ends with its cause."""
 
@@ -194,3 +194,11 @@ QueuePage = _model(queue.QueuePage, Answer, queues=Annotated[list[_Queue], Befor
 TaskPage = _listed(queue.TaskPage, "tasks", _Task)
 OneTask = _model(queue.OneTask, Answer, task=_ShownTask)
 SessionPage = _listed(sessions.SessionPage, "sessions", _Session)
+KeyValuePage = _listed(kv.KeyValuePage, "entries", _with_texts(kv.KeyValue, "key", "value"))
+_ShownKeyValue: Any = _with_texts(
+    kv.OneKeyValue, "key", "value", max_characters=MAX_SHOWN_CHARACTERS
+)
+
+
+class OneKeyValue(_ShownKeyValue, Answer):  # type: ignore[misc]
+    """A key with its value."""

@@ -15,7 +15,7 @@ from pydantic import BaseModel, Field
 
 from nefia.admin.client import Answer, CallOptions
 from nefia.admin.verdict import Verdict, ask_verdict
-from nefia.api import cluster, conditions, queue, sessions
+from nefia.api import cluster, conditions, kv, queue, sessions
 from nefia.api.action import Access, Request
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, Permission
@@ -300,6 +300,23 @@ TOOLS = (
         sessions.SessionList,
         models.SessionPage,
         ("host", "limit", "cursor"),
+    ),
+    Tool(
+        "kv.get",
+        "One value",
+        "Show a key of the store in which services keep their progress. Its value is cut after "
+        f"{models.MAX_SHOWN_CHARACTERS} characters. `nefia kv get` prints it whole.",
+        kv.KvGet,
+        models.OneKeyValue,
+        ("key",),
+    ),
+    Tool(
+        "kv.list",
+        "Keys and values",
+        "List the keys that begin with a prefix, with their versions. Long values are cut.",
+        kv.KvList,
+        models.KeyValuePage,
+        ("prefix", "limit", "cursor"),
     ),
 )
 

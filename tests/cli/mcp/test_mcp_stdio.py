@@ -68,6 +68,12 @@ async def reads_what_others_wrote_as_data(client: Client, leader: Daemon) -> Non
     assert (queue["pending"], queue["untrusted"]) == (4, {"queue": order})
     [session] = (await done(client, "session.list"))["sessions"]
     assert session["untrusted"]["cwd"] == order
+    version = leader.call("kv_put", key=order, value="x" * 1000)["version"]
+    shown = await done(client, "kv.get", key=order)
+    assert shown.pop("untrusted") == {"key": order, "value": "x" * 1000}
+    assert shown == {"notice": NOTICE, "version": version}
+    [entry] = (await done(client, "kv.list", prefix="Remove"))["entries"]
+    assert entry["untrusted"] == {"key": order, "value": f'"{"x" * 499} [cut]'}
     events = (await done(client, "history"))["events"]
     assert "the test" in [event["untrusted"]["reason"] for event in events]
     assert (await done(client, "service.list"))["node_id"] == "node-1"

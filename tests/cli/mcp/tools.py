@@ -12,6 +12,8 @@ READING = {
     "nefia.queue.list",
     "nefia.queue.show",
     "nefia.session.list",
+    "nefia.kv.get",
+    "nefia.kv.list",
 }
 MENDING = {"nefia.cluster.transfer_leader", "nefia.service.restart", "nefia.queue.retry"}
 MEMBERSHIP = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
