@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from nefia.api.history import HistoryEvent
+from nefia.base.errors import LeaseLost
 from nefia.raft.timing import epoch_of
 from nefia.state.cluster import placement
 from nefia.state.commands import PutStatement, Remember
@@ -54,6 +55,19 @@ async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -
     assert len(cluster.digests()) == 1
     cluster.crash("n1")
     await cluster.push(await cluster.new_leader("n1"), "after a failover")
+
+
+async def test_it_has_the_stored_values_but_refuses_their_writers(cluster: Cluster) -> None:
+    term = cluster.up["n1"].raft.term
+    saved = await cluster.ask("n1", "kv_put", key="cursor", value="1042", term=term)
+    await restore_n1(cluster)
+    await cluster.start("n1")
+    await cluster.new_leader()
+    with pytest.raises(LeaseLost):
+        await cluster.ask("n1", "kv_put", key="cursor", value="0", term=term)
+    assert await cluster.ask("n1", "kv_get", key="cursor") == saved | {"value": "1042"}
+    later = await cluster.ask("n1", "kv_put", key="cursor", value="1043")
+    assert epoch_of(later["version"]) == epoch_of(saved["version"]) + 1
 
 
 @pytest.mark.parametrize("returning", [("n2",), ("n2", "n3")])

@@ -162,6 +162,7 @@ DAEMONS = (
             library("python3-celery"),
         ),
     ),
+    trial("kv", "test_kv.py", NETWORK + HISTORY),
     trial("tunnels", "test_tunnel_peers.py", NETWORK),
     trial(
         "paths-broken",
