@@ -62,6 +62,10 @@ The manual.
 .BR NEFIA_CONFIG ", " NEFIA_STATE_DIR
 See above.
 .TP
+.B NEFIA_TERM
+The term that fences the writes of
+.BR "nefia kv" .
+.TP
 .B NEFIA_SOCKET
 A socket to use instead of
 .IR admin.sock ,

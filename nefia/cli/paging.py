@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
@@ -42,7 +43,7 @@ def show_list(
         if not show_data(page):
             show_page(page.result)
             if page.result.cursor:
-                note(f"There are more: add --cursor {page.result.cursor}")
+                note(f"There are more: add --cursor {shlex.quote(page.result.cursor)}")
         return
     opening = f'{{"{name}": [\n'
     separator = ""

@@ -253,6 +253,8 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
     expired = [peer.name for peer in summary.active_peers(summary.utc_ms) if peer not in active]
     line(f"{file} was made on {manifest.node_id}, and has the state of {dated(summary)}.")
     line(f"It has {counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks.")
+    if keys := counts.get("key_value"):
+        line(f"Its key-value store has {keys} keys.")
     line(f"Tunnel peers, besides those in the tunnels' files: {named(sorted(kept))}.")
     if expired:
         line(f"Peers that have expired since, and are dropped: {named(sorted(expired))}.")

@@ -196,7 +196,7 @@ def inspect(file: Path) -> None:
 def restore(
     setup: Setup, file: Path, dry_run: bool, force: bool, old_rights: bool, yes: bool
 ) -> None:
-    """Replace all sessions, tasks and tunnel peers with those in FILE.
+    """Replace all sessions, tasks, kv keys and tunnel peers with those in FILE.
 
     The present people, access rules and groups stay, and a peer gets the earlier of two expiries.
     It shows the date of FILE, the rights and settings that differ and the tunnel peers that would
@@ -204,8 +204,8 @@ def restore(
 
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
-    every later term and task token is larger than any earlier one. Tunnel peers that were removed
-    stay removed.
+    every later term, task token and version of a key is larger than any earlier one. Tunnel peers
+    that were removed stay removed.
     """
     from nefia.cli.snapshot_changes import changes
     from nefia.cli.snapshot_rights import differences
@@ -219,6 +219,8 @@ def restore(
     _check_application(info)
     counts = {each.kind: each.count for each in info.kinds}
     what = f"{counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks of {info.id}"
+    if keys := counts.get("key_value"):
+        what = f"{keys} kv keys, {what}"
     if peers := counts.get("tunnel_peer"):
         what = f"{peers} tunnel peers, {what}"
     tell = line if dry_run else note
@@ -242,11 +244,11 @@ def restore(
             tell(f"  {sentence}")
     result = {"changed": not dry_run, "snapshot": described(summary), "differences": others}
     if dry_run:
-        replaced = "all sessions, tasks and tunnel peers"
+        replaced = "all sessions, tasks, kv keys and tunnel peers"
         show(result, f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
     if not yes and is_terminal():
-        confirm("Replace all sessions, tasks and tunnel peers?")
+        confirm("Replace all sessions, tasks, kv keys and tunnel peers?")
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     level = status.feature_level or 2
     says_so = old_rights and present is not None  # An older daemon lacks the parameter.

@@ -450,7 +450,12 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
         if self.parts.startswith("sessions"):
             return "close sessions with nefia session close"
         if self.parts.startswith("request ids"):
-            return "each request id is kept for an hour, so push and claim in batches"
+            return (
+                "each request id is kept for an hour, so push and claim in batches, and run "
+                "nefia kv put less often"
+            )
+        if self.parts.startswith("kv"):
+            return "remove unused keys with nefia kv delete"
         if self.parts.startswith("tunnel peers"):
             return "remove unused peers with nefia tunnel remove"
         if not self.queue:

@@ -115,7 +115,9 @@ def show_secrets(setup: Setup, node_id: str) -> None:
         if not config.services:
             held.append("the services' keys and tokens, if any: this node has no services")
     _show_list(f"Unless {node_id} was a witness, it held these secrets. Replace them:", held)
-    note("Any member also holds all tasks and sessions. See docs/operate/lost-machine.md.")
+    note(
+        "Any member also holds all tasks, sessions and kv values. See docs/operate/lost-machine.md."
+    )
 
 
 def _secrets_of(service: ServiceConfig) -> Iterator[str]:
