@@ -13,8 +13,8 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
 
     headline = "service {service} keeps failing"
     remedy = (
-        "`nefia cluster history` shows each error, and `journalctl -u nefia-guard` on the leader "
-        "has the service's output. Repair the cause."
+        "`nefia cluster history` shows the first errors, and `journalctl -u nefia-guard` on the "
+        "leader has the service's output. Repair the cause."
     )
     alerts = True
     scope = "cluster"
@@ -26,7 +26,7 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
     within_ms: int
     """The time from the first of them to the last."""
     error: str
-    """The last error."""
+    """The last error in the history."""
 
     def __str__(self) -> str:
         return (

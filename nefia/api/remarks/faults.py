@@ -148,9 +148,9 @@ class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
 
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
     remedy = (
-        "Wait, for the worker's `stop_timeout` at most. Or find the jobs with `nefia queue list`, "
-        "and end them with `nefia queue cancel`. `nefia cluster transfer-leader --cancel` calls "
-        "off a switchover that you have asked for."
+        "Wait, for the worker's `stop_timeout` at most. Or end the jobs; for nefia's queue, use "
+        "`nefia queue list` and `nefia queue cancel`. `nefia cluster transfer-leader --cancel` "
+        "calls off a switchover that you have asked for."
     )
     scope = "cluster"
     lasts_seconds = 3600.0  # It is planned, and the clients are served meanwhile.
