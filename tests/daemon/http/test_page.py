@@ -14,7 +14,7 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from nefia.admin.verdict import verdict_of
-from nefia.admin.why import Sentence, degradations, explanation
+from nefia.admin.why import Sentence, degradations
 from nefia.api.history import LastFailover
 from nefia.api.services import ServiceDetail, Traffic
 from nefia.daemon.http.source import DescribedEvent, Overview
@@ -114,7 +114,7 @@ def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
     shown = status([peer("node-2"), gone("node-3")], WARNING, term=term, healthy=False)
     services = [TUNNEL, FAILED]
     verdict = verdict_of(shown, services)
-    sentences = explanation(shown, services)
+    sentences = verdict.explanation
     event = DescribedEvent(**EVENT, description="x" * 200)
     now = overview(
         12,
@@ -136,7 +136,7 @@ def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
       cut: all.filter((each) => each.scrollWidth > each.clientWidth).length,
       termLines: Math.round(term.offsetHeight / parseFloat(getComputedStyle(term).lineHeight)),
       order: {ORDER},
-      first: [byId("why").firstChild.textContent, byId("why").firstChild.className]}});
+      first: [...byId("why").children].slice(0, 2).map((it) => [it.textContent, it.className])}});
     """
     found = measured(tmp_path, steps, 320)
     text = found.pop("text")
@@ -145,7 +145,10 @@ def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
         "cut": 0,
         "termLines": 1,
         "order": ["why", "vitals", "services-card"],
-        "first": ["Service vpn is down (waiting on node-2): wg-quick ended with 1.", "bad"],
+        "first": [
+            ["Clients of vpn are affected.", ""],
+            ["Service vpn is down (waiting on node-2): wg-quick ended with 1. service_down", "bad"],
+        ],
     }
 
 
