@@ -16,6 +16,7 @@ from nefia.config.alert_channels import Channels
 from nefia.hub.actions import machines
 from nefia.node.cluster import followers
 from nefia.state.records import Event
+from tests.admin.statuses import WARNING
 from tests.alerts.simulated import MAIL, Phone
 from tests.hub.actions.office import PORTAL, refused
 from tests.portal.web import *  # noqa: F403
@@ -220,3 +221,9 @@ async def test_the_newest_backup_is_shown(unformed):
     assert "It lacks a confirmed copy." in (await admin.open("/machines")).text
     await unformed.cluster.ask("n1", "backup_copied", sha256="a" * 64)
     assert "Made on n1, and complete." in (await admin.open("/machines")).text
+
+
+async def test_the_list_of_devices_names_the_warning_of_a_standby(three):
+    three.office.cluster.up["n2"].node.conditions.add_source(lambda: [WARNING])
+    await trio.sleep(5)
+    assert f"n2: {WARNING}" in (await (await three.admin()).open("/")).text
