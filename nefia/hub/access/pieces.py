@@ -1,7 +1,7 @@
 """The sets and expressions of which the access tables are made.
 
 An expression is a string of netlink bytes, and a rule is its expressions joined with `+`. For
-example, `has_ports("22/tcp", IPV4) + decide(DROP)` is nft's `tcp dport 22 drop`. The numbers of
+example, `has_ports("22/tcp", IPV4) + decide(RETURN)` is nft's `tcp dport 22 return`. The numbers of
 attributes and verdicts are from the kernel's netfilter headers.
 """
 

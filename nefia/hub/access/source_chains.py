@@ -45,9 +45,9 @@ class SourceChains:
         self.sets: dict[AddressSet, frozenset[bytes]] = {}
         by_length: defaultdict[tuple[int, Version], dict[bytes, str | None]] = defaultdict(dict)
         for network, chain in chain_by_network.items():
-            address, _, length = network.partition("/")
+            address, _, prefix = network.partition("/")
             version = IPV6 if ":" in address else IPV4
-            by_length[int(length), version][packed(address)] = chain
+            by_length[int(prefix), version][packed(address)] = chain
         for (length, version), chain_by_address in sorted(by_length.items(), reverse=True):
             self._add_prefix_length(length, version, chain_by_address)
 
