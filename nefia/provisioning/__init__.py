@@ -2,7 +2,8 @@
 
 * `statements` decides which of the operator's signed orders in the log a node accepts.
 * `push` gives all members one node's services and their files.
-* `certificates` renews certificates, and takes a node's steps of a CA rotation.
+* `certificates` does what `certificate_needs` says: a renewal by the `ca_holder`, or a step of a CA
+  `rotation`. Both depend on the members' `certificate_reports`.
 * `late_renewal` renews an expired member over a `renewal_connection`, by the date of `wall_clock`.
 * `reloader` loads certificates whose files have changed.
 * `invitations` admits new machines with a `join_answer`, whose files `join_files` writes.

@@ -1,37 +1,28 @@
-"""Keeps a daemon's certificate valid: renews it, and takes this node's steps of a CA rotation.
+"""Keeps a daemon's certificate valid, and renews those of the other members.
 
-* **Renewal.** When the certificate is due, this node looks for the *holder*, which is the member
-  that has the CA key, and asks it for a successor.
-* **A misdated certificate** has expired, is not valid yet, or is only *provisional*, having been
-  issued without a leader. It is replaced by an earlier certificate, or through `late_renewal`.
-* **CA rotation.** The operator signs a plan. Each node trusts the new CA, switches to its new
-  certificate, and distrusts the old CA. It waits for the others between these steps.
+Every second, `certificate_needs` says what this node's certificate needs, and one task does that:
+an ordinary renewal by the member that `ca_holder` has found, a `late_renewal`, or a step of a
+`rotation`. All three only write the node's files, which `reloader` then loads as if an operator had
+written them. Since there is one task, they never write at once.
 
-All three only write the node's files, which `reloader` then loads as if an operator had written
-them. One task does all three, so that they never write at once. Members ask one another through the
-admin actions in `api.certificates`, from feature level 3 on.
-
-In a credential's `path`, the first certificate is the node's own, and the last is its CA.
+Members ask one another through the admin actions in `api.certificates`.
 """
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
 
 import structlog
-import trio
 
 from nefia.admin.actions.action import performs
-from nefia.api.action import R, Request
 from nefia.api.certificates import (
     CertificateReport,
     CertificateSurvey,
-    Progress,
     RenewCertificate,
     Renewed,
     Report,
@@ -42,21 +33,23 @@ from nefia.api.certificates import (
 from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import Remark, StatusWarning
 from nefia.base.clock import tick
-from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
+from nefia.base.errors import NefiaError, NoLeader, NotMember, TLSFailed
 from nefia.base.feature_levels import LATE_LEVEL
-from nefia.base.text import format_second, parse_address, printable
+from nefia.base.text import format_second, printable
 from nefia.net.trust import Trust
 from nefia.node.node import Node
+from nefia.provisioning.ca_holder import HolderSearch
+from nefia.provisioning.certificate_needs import Need, Situation, need_of, warning_of
+from nefia.provisioning.certificate_reports import Reports
 from nefia.provisioning.late_renewal import LateRenewal
 from nefia.provisioning.reloader import CredentialsReloader
+from nefia.provisioning.rotation import Rotation
 from nefia.provisioning.statements import Statements
 from nefia.provisioning.surroundings import Surroundings
-from nefia.raft.configuration import Configuration, Member
-from nefia.state.commands import PutStatement
+from nefia.raft.configuration import Configuration
 from nefia.tls import ca_rotation, own_ca
-from nefia.tls.ca_rotation import RotationPlan, Step, progress_of
-from nefia.tls.certificates import CERTIFICATE_CLOCK_SKEW, NODE_LIFETIME, Description, describe
-from nefia.tls.keystore import CA_KEY
+from nefia.tls.ca_rotation import Step, progress_of
+from nefia.tls.certificates import CERTIFICATE_CLOCK_SKEW, Description, describe
 from nefia.tls.openssl import x509
 from nefia.tls.operator_key import format_public_key, require_pin
 
@@ -64,18 +57,12 @@ TICK_SECONDS = 1.0
 """How often the task checks, without any I/O, whether it has work."""
 STEADY_TICKS = 10
 """No certificate is replaced until the date has run evenly for this many ticks."""
-ASK_SECONDS = 5.0
 LATE_TICKS = 2
 """The pause between two attempts to replace a certificate that is not valid now."""
-RECHECK_SECONDS = 30.0
-"""How often the CA key is looked for, and a failed renewal is retried."""
-UNANSWERED_SECONDS = 2.0
-"""How soon a connected member that has not answered is asked again. It may be starting."""
-RETRIES_PER_LIFETIME = 40
-"""A short-lived certificate is retried sooner, this many times in its life."""
-PATIENCE_SECONDS = 10.0
-"""How long the CA key may be out of reach without a warning, as while its member restarts."""
 MAX_REASON_CHARACTERS = 500
+
+_ORDINARY = (Need.RENEWAL, Need.EITHER_RENEWAL)
+_LATE = (Need.LATE_RENEWAL, Need.EITHER_RENEWAL)
 
 _log = structlog.get_logger("nefia.certificates")
 
@@ -104,23 +91,11 @@ class CertificateManager:
         self._loaded = reloader.credentials
         self._own = progress_of(self._loaded)
         self._issuer = own_ca.own_issuer(self._loaded.certificate, self._loaded.cas)
-        self.holder = ""
-        """The member that last had the key of this node's CA."""
-        self._was_held = False
-        """True once a holder has been found. A CA key that was always offline needs no warning."""
-        self._missed_since = math.inf
-        """Since when no member has been found with that key."""
-        self._next_search = -math.inf
-        self._searched: object = None
-        """The connected members at the last search for the holder, and whether renewal was due.
-        If either changes, the next search starts at once."""
-        self._problem: StatusWarning | None = None
+        self._failure: StatusWarning | None = None
         """Why the latest renewal or step has failed."""
-        self._blockers: list[str] = []
-        """The members for which the next step of a rotation waited at the last attempt."""
-        self._unfinished: set[str] = set()
-        """The other members of a rotation that this daemon has not yet seen finish it."""
-        self._replaced_cas: list[str] = []
+        self._reports = Reports(self._node_id, node, self._own_report)
+        self._search = HolderSearch(outside.clock, self._reports)
+        self._rotation = Rotation(outside, reloader, statements, self._reports)
         self._late = LateRenewal(outside, reloader, node, lambda: self.holder, self._signing_time)
         self._clock = self._late.clock
         reloader.now = self._clock.now  # Its warnings use the date that the voters agree on.
@@ -140,36 +115,67 @@ class CertificateManager:
             await tick(self._outside.clock, TICK_SECONDS)
 
     async def _tick(self) -> None:
-        failed: Callable[[str], StatusWarning] = remarks.RotationFailed
         try:
-            self._refresh()
             await self._late.compare_clocks()
-            plan = self._plan()
-            step = plan.next_step(self._node_id, self._own) if plan else None
-            if plan and step:
-                await self._take(plan, step)
-            elif plan and self._unfinished:
-                await self._follow_others(plan)
-            # Once this node has its new certificate, the rotation does not hold up its renewal.
-            if self._renews and self._issuer and step in (None, Step.DISTRUST):
-                failed = remarks.RenewalFailed
-                self._refresh()
-                if not (self._is_misdated() or own_ca.is_due(self._loaded, self._clock.now())):
-                    self._problem = None  # It was about a date that has turned out wrong.
-                await self._renew_if_due()
-                await self._replace_if_misdated()
-            else:
-                self._problem = None
-                self._missed_since = math.inf
-                self._searched = None
+            situation = self._situation()
+            await self._rotate(situation.step)
         except NefiaError as error:
-            self._note_problem(failed, error)
+            self._note_failure(remarks.RotationFailed, error)
+            return
+        try:
+            await self._meet(need_of(situation))
+        except NefiaError as error:
+            self._note_failure(remarks.RenewalFailed, error)
 
-    def _note_problem(self, kind: Callable[[str], StatusWarning], error: NefiaError) -> None:
-        problem = kind(printable(error.message, MAX_REASON_CHARACTERS))
-        if problem != self._problem:
-            _log.warning("certificate_not_replaced", reason=str(problem))
-        self._problem = problem
+    async def _rotate(self, step: Step | None) -> None:
+        plan = self._rotation.plan()
+        if plan and step:
+            await self._rotation.take(plan, step)
+        elif plan:
+            await self._rotation.follow_others(plan)
+
+    async def _meet(self, need: Need) -> None:
+        """Do what the certificate needs, besides a rotation. Raises NefiaError."""
+        match need:
+            case Need.ROTATION | Need.OPERATOR:
+                self._failure = None
+                self._search.stop()
+            case Need.NOTHING:
+                self._failure = None  # It was about a date that has turned out wrong.
+                await self._find_holder(is_due=False)
+            case Need.PATIENCE:
+                await self._find_holder(is_due=False)
+            case Need.RENEWAL:
+                await self._renew_ordinarily()
+            case Need.LATE_RENEWAL:
+                await self._find_holder(is_due=False)
+                await self._renew_late()
+            case Need.EITHER_RENEWAL:
+                await self._renew_ordinarily()
+                await self._renew_late()
+
+    def _situation(self) -> Situation:
+        """Raises NefiaError."""
+        self._refresh()
+        plan = self._rotation.plan()
+        holder = self._configuration.get(self.holder)
+        renews_late = holder is None or holder.id == self._node_id or holder.features >= LATE_LEVEL
+        return Situation(
+            credentials=self._loaded,
+            now=self._clock.now(),
+            is_date_steady=self._is_steady(),
+            is_in_use=self._loaded is self._reloader.in_use,
+            is_from_own_ca=self._issuer is not None,
+            may_renew=self._renews,
+            holder_renews_late=renews_late,
+            step=plan.next_step(self._node_id, self._own) if plan else None,
+        )
+
+    def _note_failure(self, kind: Callable[[str], StatusWarning], error: NefiaError) -> None:
+        failure = kind(printable(error.message, MAX_REASON_CHARACTERS))
+        if failure != self._failure:
+            _log.warning("certificate_not_replaced", reason=str(failure))
+        self._failure = failure
 
     def _refresh(self) -> None:
         """Adopt the credentials that the reloader has loaded since the last call."""
@@ -177,23 +183,36 @@ class CertificateManager:
             self._loaded = loaded
             self._own = progress_of(loaded)
             self._issuer = own_ca.own_issuer(loaded.certificate, loaded.cas)
-            self._problem = None
-            self._searched = None
+            self._failure = None
+            self._search.search_soon()
+
+    @property
+    def holder(self) -> str:
+        """The member that last had the key of this node's CA."""
+        return self._search.holder
+
+    def replaced_cas(self) -> list[str]:
+        return self._rotation.replaced_cas()
+
+    @property
+    def _configuration(self) -> Configuration:
+        return self._node().configuration
 
     def warnings(self) -> list[Remark]:
         found: list[Remark | None] = []
-        by_hand = None
+        self._refresh()
+        own = self._failure
         with suppress(NefiaError):
-            found += [self._rotation_warning(), self._left_out_warning()]
-            by_hand = self._by_hand_warning()
+            found += [self._rotation.warning(self._own), self._rotation.left_out_warning()]
+            member = self._configuration.get(self._node_id)
+            own = warning_of(self._situation(), self._failure, member, self._files)
             if expired := self._late.expired_members():
                 found.append(remarks.MembersExpired(tuple(expired)))
-        found.append(by_hand or self._problem)
+        found.append(own)
         found.append(self._reloader.credentials.notice(self._clock.now()))
         if error := self._clock.error():
             found.append(remarks.ClockOverruled(round(error.total_seconds() / 3600)))
-        if self._outside.clock.now() >= self._missed_since + PATIENCE_SECONDS:
-            found.append(remarks.CaKeyMissing(CA_KEY))
+        found.append(self._search.warning())
         return [*filter(None, found)]
 
     # The date.
@@ -214,51 +233,77 @@ class CertificateManager:
             )
         return self._clock.now()
 
-    # Asking the members.
+    # Replacing this node's certificate. Each method raises NefiaError.
 
-    @property
-    def _configuration(self) -> Configuration:
-        return self._node().configuration
+    async def _find_holder(self, *, is_due: bool) -> bool:
+        """Return whether a new search has found the holder. Status shows it, due or not."""
+        self._refresh()
+        if self._issuer is None:  # The operator has just installed another CA's certificate.
+            return False
+        return await self._search.search_if_time(self._loaded.path[0], self._issuer, is_due=is_due)
 
-    @property
-    def _may_ask(self) -> bool:
-        """False while a member runs a release that does not know these requests."""
-        return self._node().replica.feature_level >= PutStatement.level
-
-    def _require_may_ask(self) -> None:
-        if not self._may_ask:
-            raise NewerFormat(
-                "a member runs a version of nefia that cannot renew certificates or replace the CA",
-                hint="upgrade all members first; nefia cluster members -o json has their levels",
+    async def _renew_ordinarily(self) -> None:
+        """Ask the holder for a successor, once after each search."""
+        if not await self._find_holder(is_due=True):
+            return
+        await self._late.poll()
+        situation = self._situation()
+        if need_of(situation) not in _ORDINARY:  # The other voters' clocks say otherwise.
+            return
+        old = situation.credentials.certificate
+        request = RenewCertificate(own_ca.pem_of(old).decode())
+        if self.holder == self._node_id:
+            renewed = await self.renew(request)
+        else:
+            renewed = await self._reports.ask(self.holder, request)
+        new = own_ca.parse_certificate(renewed.certificate.encode())
+        if describe(new).not_after <= situation.own.not_after:
+            raise TLSFailed(
+                f"the certificate from {self.holder} expires no later than the present one"
             )
+        await self._install(old, new, "the certificate was renewed")
 
-    async def _report_of(self, node_id: str) -> Report:
-        """Raises NefiaError."""
-        if node_id == self._node_id:
-            return (await self.report(CertificateReport())).report
-        self._require_may_ask()
-        return (await self._ask(node_id, CertificateReport())).report
+    async def _renew_late(self) -> None:
+        """Fall back on an earlier certificate, or get a new one through `late_renewal`."""
+        if need_of(self._situation()) not in _LATE or self._outside.clock.now() < self._next_late:
+            return
+        found = await self._late.poll()
+        self._next_late = self._outside.clock.now() + LATE_TICKS * TICK_SECONDS
+        situation = self._situation()
+        if need_of(situation) not in _LATE:  # The voters' clocks say otherwise.
+            return
+        loaded = situation.credentials
+        now = self._clock.now()
+        first_second = self._configuration.not_before(self._node_id)
+        find = partial(own_ca.fallback, self._files, loaded, now, first_second)
+        if earlier := await self._outside.in_thread(find):
+            await self._install(loaded.certificate, earlier, "the previous certificate is valid")
+            return
+        is_early = (now + CERTIFICATE_CLOCK_SKEW).timestamp() < first_second
+        if is_early or not loaded.path[-1].is_valid_at(now):
+            return  # No certificate could be valid at this date, and a warning names the cause.
+        try:
+            new = own_ca.parse_certificate(await self._late.obtain(loaded.certificate, found))
+        except NoLeader:
+            self._failure = None  # The provisional certificate serves until there is one.
+        except NotMember as error:
+            self._note_failure(remarks.RenewalRefused, error)
+        else:
+            await self._install(loaded.certificate, new, "the certificate was renewed")
 
-    async def _ask(self, node_id: str, request: Request[R]) -> R:
-        return await self._node().forwarder.ask(node_id, request, ASK_SECONDS)
+    async def _install(self, old: x509.Certificate, new: x509.Certificate, reason: str) -> None:
+        install = partial(own_ca.install, self._files, self._node_id)
+        await self._outside.in_thread(install, old, new, self._signing_time())
+        await self._reloader.reload(reason)
 
-    async def _reports_of(self, node_ids: Iterable[str]) -> dict[str, Report | NefiaError]:
-        reports: dict[str, Report | NefiaError] = {}
-
-        async def ask(node_id: str) -> None:
-            try:
-                reports[node_id] = await self._report_of(node_id)
-            except NefiaError as error:
-                reports[node_id] = error
-
-        async with trio.open_nursery() as nursery:
-            for node_id in sorted(node_ids):
-                nursery.start_soon(ask, node_id)
-        return reports
+    # What the members ask.
 
     @performs(CertificateReport)
     async def report(self, request: CertificateReport) -> Reported:
-        return Reported(await self._outside.in_thread(self._read_report, self._invited()))
+        return Reported(await self._own_report())
+
+    async def _own_report(self) -> Report:
+        return await self._outside.in_thread(self._read_report, self._invited())
 
     def _read_report(self, invited: list[str]) -> Report:
         credentials = self._reloader.in_use
@@ -283,80 +328,6 @@ class CertificateManager:
         certificate = own_ca.pem_of(credentials.certificate).decode()
         progress = progress_of(credentials)
         return Report(certificate, progress, signs_for, pin, "; ".join(obstacles), invited)
-
-    # Renewal.
-
-    async def _renew_if_due(self) -> None:
-        node = self._node()
-        loaded = self._loaded
-        is_due = self._is_due()
-        members = self._configuration.ids if self._may_ask else {self._node_id}
-        connected = sorted(each for each in members if node.certificate_of(each))
-        if (connected, is_due) == self._searched and self._outside.clock.now() < self._next_search:
-            return
-        lifetime_seconds = own_ca.lifetime_of(loaded.path[0]).total_seconds()
-        pause = min(RECHECK_SECONDS, lifetime_seconds / RETRIES_PER_LIFETIME)
-        self._searched = (connected, is_due)
-        self._next_search = self._outside.clock.now() + pause
-        await self._find_holder(connected)
-        if not (is_due and self.holder):
-            return
-        await self._late.poll()
-        if not self._is_due():  # The other voters' clocks say otherwise.
-            return
-        pem = own_ca.pem_of(loaded.certificate).decode()
-        if self.holder == self._node_id:
-            renewed = await self.renew(RenewCertificate(pem))
-        else:
-            renewed = await self._ask(self.holder, RenewCertificate(pem))
-        new = own_ca.parse_certificate(renewed.certificate.encode())
-        if describe(new).not_after <= loaded.path[0].not_after:
-            raise TLSFailed(
-                f"the certificate from {self.holder} expires no later than the present one"
-            )
-        await self._install(loaded.certificate, new, "the certificate was renewed")
-
-    def _is_due(self) -> bool:
-        # Until the connections are replaced, this node still reports its previous certificate.
-        is_settled = self._loaded is self._reloader.in_use and self._is_steady()
-        if not is_settled or self._loaded.path[0].is_provisional:
-            return False
-        # The holder may be too old for a late renewal, but can be asked while connections last.
-        if self._is_misdated() and self._may_ask_late:
-            return False
-        return own_ca.is_due(self._loaded, self._clock.now())
-
-    @property
-    def _may_ask_late(self) -> bool:
-        holder = self._configuration.get(self.holder)
-        return holder is None or holder.id == self._node_id or holder.features >= LATE_LEVEL
-
-    async def _install(self, old: x509.Certificate, new: x509.Certificate, reason: str) -> None:
-        install = partial(own_ca.install, self._files, self._node_id)
-        await self._outside.in_thread(install, old, new, self._signing_time())
-        await self._reloader.reload(reason)
-
-    async def _find_holder(self, connected: list[str]) -> None:
-        """Set `holder`. The previous holder is asked first."""
-        previous = self.holder
-        is_certain = self._may_ask
-        for node_id in sorted(connected, key=lambda each: each != previous):
-            try:
-                report = await self._report_of(node_id)
-            except NefiaError:
-                soon = self._outside.clock.now() + UNANSWERED_SECONDS
-                self._next_search = min(self._next_search, soon)
-                is_certain = False
-                continue
-            if report.signs_for == self._own.issuer:
-                self.holder = node_id
-                self._was_held = True
-                self._missed_since = math.inf
-                return
-        self.holder = ""
-        is_expected = self._issuer is not None and own_ca.belongs_on_member(self._issuer)
-        if is_certain and (self._was_held or is_expected):
-            self._missed_since = min(self._missed_since, self._outside.clock.now())
 
     @performs(RenewCertificate)
     async def renew(self, request: RenewCertificate) -> Renewed:
@@ -395,7 +366,7 @@ class CertificateManager:
         if refusal := trust.refuse(node_id, certificate.shown):
             raise TLSFailed(refusal.message)
         # The recorded key may be stale, since the leader's connections outlast a change of key.
-        current = own_ca.parse_certificate((await self._report_of(node_id)).certificate.encode())
+        current = own_ca.parse_certificate((await self._reports.of(node_id)).certificate.encode())
         if own_ca.key_of(current) != certificate.key_fingerprint:
             raise TLSFailed(f"{node_id} uses another key than that of this certificate")
         # The member's report could lie, so the certificate on its connection is checked too. A
@@ -405,177 +376,15 @@ class CertificateManager:
             raise TLSFailed(f"{node_id} is not connected, or has only a provisional certificate")
         return node_id
 
-    # Certificates that are not valid now.
-
-    def _is_misdated(self) -> bool:
-        own = self._loaded.path[0]
-        return own.is_provisional or not own.is_valid_at(self._clock.now())
-
-    async def _replace_if_misdated(self) -> None:
-        """Fall back on an earlier certificate, or get a new one. Raises NefiaError."""
-        self._refresh()
-        if not (self._is_misdated() and self._is_steady()):
-            return
-        if self._outside.clock.now() < self._next_late:
-            return
-        loaded = self._loaded
-        found = await self._late.poll()
-        self._next_late = self._outside.clock.now() + LATE_TICKS * TICK_SECONDS
-        if not (self._is_misdated() and self._is_steady()):  # The voters' clocks say otherwise.
-            return
-        now = self._clock.now()
-        first_second = self._configuration.not_before(self._node_id)
-        find = partial(own_ca.fallback, self._files, loaded, now, first_second)
-        if earlier := await self._outside.in_thread(find):
-            await self._install(loaded.certificate, earlier, "the previous certificate is valid")
-            return
-        is_early = (now + CERTIFICATE_CLOCK_SKEW).timestamp() < first_second
-        if is_early or not loaded.path[-1].is_valid_at(now):
-            return  # No certificate could be valid at this date, and `warning` names the cause.
-        try:
-            new = own_ca.parse_certificate(await self._late.obtain(loaded.certificate, found))
-        except NoLeader:
-            self._problem = None  # The provisional certificate serves until there is one.
-        except NotMember as error:
-            self._note_problem(remarks.RenewalRefused, error)
-        else:
-            await self._install(loaded.certificate, new, "the certificate was renewed")
-
-    def _by_hand_warning(self) -> StatusWarning | None:
-        """Return a warning if this node's certificate has expired, and will stay so."""
-        self._refresh()
-        own = self._loaded.path[0]
-        ca = self._loaded.path[-1]
-        now = self._clock.now()
-        member = self._configuration.get(self._node_id)
-        plan = self._plan()
-        is_shut_out = isinstance(self._problem, remarks.RenewalRefused)
-        if now < self._loaded.expires_at or member is None or is_shut_out:
-            return None
-        step = plan.next_step(self._node_id, self._own) if plan else None
-        is_rotating = step in (Step.TRUST, Step.SWITCH)
-        has_ca_ended = ca.not_after <= now
-        reasons = (
-            (has_ca_ended, "its CA has expired"),
-            (not self._issuer, "nefia has not issued it"),
-            (is_rotating, "a CA rotation is unfinished"),
-            (not self._renews, "tls_auto_renew is false"),
-        )
-        reason = next((why for applies, why in reasons if applies), "")
-        if not reason and isinstance(self._problem, remarks.RenewalFailed):
-            reason = self._problem.reason
-        if not reason:
-            return None
-        # A certificate that ends with its CA was cut short.
-        lifetime = NODE_LIFETIME if has_ca_ended else own_ca.lifetime_of(own)
-        return remarks.RenewByHand(
-            reason=reason,
-            node=self._node_id,
-            host=parse_address(member.address)[0],
-            is_witness=own.is_witness,
-            lifetime_s=int(lifetime.total_seconds()),
-            cert_file=str(self._files.cert),
-            key_file=str(self._files.key),
-            ca_file=str(self._files.ca),
-            is_own_ca=self._issuer is not None,
-            needs_new_ca=has_ca_ended or is_rotating,
-        )
-
-    # CA rotation.
-
-    def _plan(self) -> RotationPlan | None:
-        statement = self._statements.accepted(ca_rotation.KIND)
-        return RotationPlan.decode(statement.body) if statement else None
-
-    def replaced_cas(self) -> list[str]:
-        """Return the CAs that the newest rotation replaces, as last known while no node runs."""
-        with suppress(NefiaError):
-            plan = self._plan()
-            self._replaced_cas = plan.replaces if plan else []
-        return self._replaced_cas
-
-    def _others_in(self, plan: RotationPlan) -> set[str]:
-        return (plan.certificates.keys() & self._configuration.ids) - {self._node_id}
-
-    async def _progress_of(self, node_ids: Iterable[str]) -> dict[str, Progress | None]:
-        reports = await self._reports_of(node_ids)
-        return {
-            node_id: report.progress if isinstance(report, Report) else None
-            for node_id, report in reports.items()
-        }
-
-    async def _follow_others(self, plan: RotationPlan) -> None:
-        """Note who has finished the rotation, after this node has."""
-        self._unfinished &= self._others_in(plan)
-        connected = filter(self._node().certificate_of, self._unfinished)
-        found = await self._progress_of(connected)
-        self._unfinished -= {
-            node_id
-            for node_id, progress in found.items()
-            if progress and plan.is_finished(node_id, progress)
-        }
-
-    async def _take(self, plan: RotationPlan, step: Step) -> None:
-        """Take the step, unless it has to wait for other members."""
-        self._unfinished = self._others_in(plan)
-        others = await self._progress_of(() if step is Step.TRUST else self._unfinished)
-        self._blockers = plan.blockers(step, others)
-        if self._blockers:
-            return
-        if step is Step.DISTRUST:
-            # Connections that this node has dialled may still rest on the peers' old certificates.
-            await self._node().renew_connections()
-        await self._outside.in_thread(
-            plan.take, step, self._files, self._node_id, self._clock.now()
-        )
-        _log.info("ca_rotation_step", step=step.name.lower())
-        await self._reloader.reload("the CA is being replaced")
-
-    def _rotation_warning(self) -> StatusWarning | None:
-        """Describe an unfinished rotation. It asks nobody, since a dead member answers late."""
-        if (plan := self._plan()) is None:
-            return None
-        self._refresh()
-        absent = {each for each in self._others_in(plan) if not self._node().certificate_of(each)}
-        if (step := plan.next_step(self._node_id, self._own)) is None:
-            unfinished = sorted(absent & self._unfinished)
-            return remarks.RotationUnconfirmed(unfinished) if unfinished else None
-        if blockers := sorted({*self._blockers, *absent}):
-            end = self._reloader.expires_at if step is Step.SWITCH else None
-            return remarks.RotationWaits(blockers, end)
-        return remarks.RotationInProgress()
-
-    def _left_out_warning(self) -> StatusWarning | None:
-        """Name the members that cannot connect because the rotation has not certified them."""
-        if (statement := self._statements.accepted(ca_rotation.KIND)) is None:
-            return None
-        plan = RotationPlan.decode(statement.body)
-        configuration = self._configuration
-
-        def is_left_out(member: Member) -> bool:
-            newest_key = member.keys[-1] if member.keys else ""
-            if plan.left_out.get(member.id) == newest_key:
-                return True
-            # A node that was invited before the rotation may have been added after it.
-            invited_s = configuration.not_before(member.id)
-            return member.id not in plan.certificates and 0 < invited_s < statement.signed_s
-
-        left_out = [
-            member.id
-            for member in configuration.members
-            if is_left_out(member) and not self._node().certificate_of(member.id)
-        ]
-        return remarks.RotationLeftOut(left_out) if left_out else None
-
     @performs(CertificateSurvey)
     async def survey(self, request: CertificateSurvey) -> Survey:
         """Ask all members for their reports. Raises NefiaError."""
         node = self._node()
         node.replica.require_member()
-        self._require_may_ask()
+        self._reports.require_may_ask()
         configuration = self._configuration
-        plan = self._plan()
-        reports = await self._reports_of(configuration.ids)
+        plan = self._rotation.plan()
+        reports = await self._reports.of_all(configuration.ids)
         members = []
         for member in configuration.members:
             report = reports[member.id]

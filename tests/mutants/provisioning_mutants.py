@@ -29,7 +29,7 @@ PROVISIONING_MUTANTS = (
     ),
     _mutant(
         "a step of a CA rotation waits for nobody",
-        "nefia/provisioning/certificates.py",
+        "nefia/provisioning/rotation.py",
         "plan.blockers(step, others)",
         "[]",
         "tests/tls/test_ca_rotation.py"

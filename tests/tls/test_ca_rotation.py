@@ -197,8 +197,8 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
 async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, monkeypatch):
     async with tls_cluster() as cluster:
         leader, follower, _ = cluster.members
-        manager, reached = leader.daemon._provisioner.certificates, trio.Event()
-        take = manager._take
+        rotation, reached = leader.daemon._provisioner.certificates._rotation, trio.Event()
+        take = rotation.take
 
         async def take_until_killed(plan, next_step):
             if next_step is step:
@@ -206,7 +206,7 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
                 await trio.sleep_forever()
             await take(plan, next_step)
 
-        manager._take = take_until_killed
+        rotation.take = take_until_killed
         monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
         await follower.rotate_ca([member.key for member in cluster.members])
         await reached.wait()
@@ -285,7 +285,7 @@ async def test_the_status_mentions_a_rotation_before_a_silent_member_has_timed_o
     async with tls_cluster() as cluster:
         first, second, _ = cluster.members
         monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
-        second.daemon._provisioner.certificates._take = never
+        second.daemon._provisioner.certificates._rotation.take = never
         await first.rotate_ca([member.key for member in cluster.members])
         await soon(lambda: second.daemon._provisioner.statements.accepted("ca"))
         assert "the CA rotation is in progress" in " ".join(explain(second.node.status()))

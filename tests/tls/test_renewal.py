@@ -102,9 +102,8 @@ async def test_only_the_current_key_of_a_current_member_is_renewed():
 async def test_a_ca_key_that_belongs_elsewhere_is_missed_only_if_a_member_had_it():
     async with tls_cluster(ca=new_ca("nefia"), age=DUE, holder=None) as cluster:
         first = cluster.members[0]
-        await first.daemon._provisioner.certificates._find_holder(
-            [each.id for each in cluster.members]
-        )
+        search = first.daemon._provisioner.certificates._search
+        await search.search([each.id for each in cluster.members], first.credentials.cas[0])
         assert not first.warning
         write_files(first.directory, {CA_KEY: cluster.ca.key})
         await soon(lambda: is_fresh(first))
