@@ -37,7 +37,7 @@ from nefia.node.node import Node
 from nefia.provisioning.provisioner import Provisioner
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.surroundings import Surroundings
-from nefia.tls import connection, network
+from nefia.tls import connection, context
 from nefia.tls.keystore import CA, CERT, KEY, TlsFiles, tls_paths
 from nefia.tls.openssl import SSL, crypto, ec, ed25519, x509
 from tests.net.net_memory import NodeNetwork
@@ -310,7 +310,7 @@ class TlsWorld(World):
             (bundle, "sha256", lambda data: sha256(data.replace(place, b""))),
             (x509, "random_serial_number", lambda: 1 << 150 | random.getrandbits(150)),
             (x509.CertificateBuilder, "sign", partialmethod(sign, ecdsa_deterministic=True)),
-            (network, "verify_certificate", self._verify),
+            (context, "verify_certificate", self._verify),
             (connection, "datetime", self.datetime),
             (Path, "rename", lambda path, target: self._rename(path, target)),
             (services_block, "_parse", cache(services_block._parse)),  # Only for speed.
