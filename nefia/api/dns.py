@@ -8,7 +8,7 @@ from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta, Struct, field
 
-from nefia.api.access import checked_name
+from nefia.api.access import checked_group, checked_name
 from nefia.api.action import Change, Read, ReadResult
 from nefia.api.tunnels import TunnelName
 from nefia.base.errors import InvalidArgument
@@ -20,6 +20,7 @@ DEFAULT_DOMAIN = "vpn.internal"
 MAX_ADDRESSES = 4
 MAX_FORWARDED_DOMAINS = 32
 MAX_SERVER_NAMES = 500
+MAX_GROUPS_WITHOUT = 100
 MAX_NAME_CHARACTERS = 100
 
 _LABEL = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?")
@@ -79,6 +80,8 @@ class DnsSettings(Struct):
     """The addresses of the servers that were given a name."""
     follows: dict[str, str] = {}
     """For each of those that is published, the name in the access policy that it follows."""
+    without: tuple[str, ...] = ()
+    """The groups whose new files do not name the hub."""
 
 
 class HubDns(ReadResult):
@@ -140,11 +143,15 @@ class DnsOn(Change[DnsResult]):
     force: bool = False
     """Accept a new upstream that does not answer the leader, or a domain that an upstream knows.
     The given `upstreams` then need not resolve the internet's names, even if they once did."""
+    without: Annotated[tuple[str, ...], Meta(max_length=MAX_GROUPS_WITHOUT)] | None = None
+    """All groups that do without the hub's DNS (feature level 9). Their new files do not name the
+    hub, whoever adds the device. The access rules still decide who may ask."""
 
     def check(self) -> Self:
         self.upstreams = _parse_ips(self.upstreams)
         self.forwards = {parse_name(name): _parse_ips(ips) for name, ips in self.forwards.items()}
         self.domain = self.domain and parse_name(self.domain)
+        self.without = self.without and tuple(sorted({*map(checked_group, self.without)}))
         return self
 
 

@@ -218,6 +218,8 @@ class PeerResult(Struct):
     """Its access rules. Present after it was added or set, if its tunnel is restricted."""
     inherited_from: tuple[str, ...] | UnsetType = UNSET
     """Present if `allowed_ips` has given it an address of removed peers. It names up to five."""
+    warnings: tuple[str, ...] | UnsetType = UNSET
+    """Present if the hub's DNS has an upstream that it no longer reaches through this peer."""
 
 
 class TunnelAdd(NewPeer, Change[PeerResult]):
@@ -437,6 +439,8 @@ class Hub(Struct, kw_only=True):
     """The virtual IPs from which it sends."""
     portal_host: str | None = None
     """The host in the URL of its portal, if it has one."""
+    group_dns: dict[str, tuple[str, ...]] = {}
+    """What replaces the default `dns` for each group that does without the hub's name server."""
 
 
 class PeerPage(ReadResult):

@@ -165,9 +165,7 @@ class Hubs:
         return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
 
     def files(self, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
-        records = self.node.machine.tunnels.of(IssuedFile).records
-        level = self.node.replica.feature_level
-        return IssuedFiles(directory, _endpoint_of(tunnel, directory), records, level)
+        return files_of(self.node, tunnel, directory)
 
     async def record_files(
         self,
@@ -266,6 +264,12 @@ def connected_keys(tunnel: Tunnel) -> set[str]:
     return {key for key, each in heard.items() if each.latest_handshake > since}
 
 
+def files_of(node: Node, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
+    records = node.machine.tunnels.of(IssuedFile).records
+    level = node.replica.feature_level
+    return IssuedFiles(directory, _endpoint_of(tunnel, directory), records, level)
+
+
 def _endpoint_of(tunnel: Tunnel, directory: PeerDirectory) -> str | None:
     sources = tunnel.config.sources
     port = directory.hub.listen_port
@@ -287,4 +291,5 @@ def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
         gateway=tunnel.config.gateway or is_gateway(directory.hub),
         sources=tuple(tunnel.config.sources),
         portal_host=next((p.host for p in portals if p.tunnel in ("", directory.service)), None),
+        group_dns=directory.group_dns,
     )

@@ -41,6 +41,61 @@ class DnsPortClosed(Notice, tag="tunnel_dns_port_closed"):
     """The tunnel's link."""
 
 
+def _denial(service: str, group: str, devices: int, address: str) -> str:
+    whose = f"of the group {group}" if group else "without a group"
+    count = "1 device" if devices == 1 else f"{devices} devices"
+    return (
+        f"{service}: {count} {whose} cannot resolve names, since the access rules close port 53 of "
+        f"the hub's name server {address}"
+    )
+
+
+_ABOUT_GROUPS = (
+    "Run `nefia tunnel dns on --allow GROUP`, and add the lines that it prints to your file of "
+    "rules. If the group is to do without the hub's DNS, run `nefia tunnel dns on --without GROUP`, "
+    "and give its devices new files."
+)
+
+
+class DnsDenied(StatusWarning, tag="tunnel_dns_denied"):
+    """The files of admitted devices name the hub as their name server, and the rules deny it."""
+
+    remedy = _ABOUT_GROUPS
+    scope = "cluster"
+    is_outage = True
+    is_partial = True
+    subject_fields = ("service", "group")
+    service: Public[str]
+    group: Public[str]
+    """Empty for the devices without a group."""
+    devices: int
+    """How many admitted devices of the group have such a file."""
+    address: Public[str]
+    """The hub's address in the tunnel."""
+
+    def __str__(self) -> str:
+        return _denial(self.service, self.group, self.devices, self.address)
+
+
+class GroupWithoutDns(Notice, tag="tunnel_dns_group_closed"):
+    """Like `tunnel_dns_denied`, for a group that reaches nothing at all, or that has been closed
+    since before the upgrade to 0.8.0."""
+
+    remedy = _ABOUT_GROUPS
+    scope = "cluster"
+    subject_fields = ("service", "group")
+    service: Public[str]
+    group: Public[str]
+    """Empty for the devices without a group."""
+    devices: int
+    """How many admitted devices of the group have a file that names the hub."""
+    address: Public[str]
+    """The hub's address in the tunnel."""
+
+    def __str__(self) -> str:
+        return _denial(self.service, self.group, self.devices, self.address)
+
+
 class UpstreamsFail(StatusWarning, tag="tunnel_dns_fails"):
     """The hub's name server has no working upstream for some names. The hub does not move."""
 

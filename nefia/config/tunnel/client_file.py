@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from attrs import frozen
 
-from nefia.api.tunnels import Hub, Peer
+from nefia.api.tunnels import Client, Hub, Peer
 from nefia.base.errors import InvalidArgument, InvalidConfiguration
 from nefia.base.text import format_address, parse_address
 from nefia.config.tunnel.client_routes import EVERYTHING, is_private, is_within, routes_for
@@ -46,9 +46,10 @@ class ClientFile:
     keepalive: int
 
     @classmethod
-    def of(cls, hub: Hub, *own: Settings | None) -> ClientFile:
+    def of(cls, hub: Hub, *own: Settings | None, group: str | None = None) -> ClientFile:
         """Take each setting from the first of `own` that has it, or else from the defaults."""
-        layers = [each for each in (*own, hub.defaults and hub.defaults.client) if each]
+        of_group = Client(dns=hub.group_dns.get(group or ""))
+        layers = [each for each in (*own, of_group, hub.defaults and hub.defaults.client) if each]
 
         def first(name: str, otherwise: Any) -> Any:
             values = (getattr(each, name) for each in layers)

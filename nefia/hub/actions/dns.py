@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.api import dns as api
 from nefia.api.history import TunnelDnsChanged
+from nefia.api.remarks.dns import DnsDenied
 from nefia.api.tunnels import ClientParams, TunnelSetDefaults
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NefiaError, NewerFormat
@@ -74,19 +75,31 @@ class DnsActions:
             reach = await reach_of(self._hubs, request.service)
             directory = reach.directory
             new = settings.switched_on(directory, reach.hub, request)
+            if new.level_of_values() > self._node.replica.feature_level:
+                raise NewerFormat(
+                    "a member runs nefia 0.7, which cannot leave a group out of the hub's DNS",
+                    changed=False,
+                    hint="upgrade all members first",
+                )
             found = await self._ask_nodes(new)
             warnings = await self._hubs.in_thread(
                 lambda: self._judge_nodes(directory, new, found, force=request.force)
             )
             warnings += settings.unknown_forwards(directory.dns, request)
+            warnings += await self._hubs.in_thread(lambda: settings.unknown_groups(directory, request))
             if request.domain:
                 warnings += await self._check_domain(directory, new, force=request.force)
+            if directory.dns is None:
+                await DnsMemory(self._node.replica, new.service).store_excused(())
+            if request.without is not None:
+                await self._hubs.record_files(self._hubs.tunnel(new.service), directory)
             changed = await self._store(directory, new, request.request_id)
             await self._await_effect(new.service, new)
             await self._remember_grades(
                 new, found, afresh=request.force and bool(request.upstreams)
             )
-            is_bare = not (request.upstreams or request.forwards or request.domain)
+            given = request.upstreams, request.forwards, request.domain, request.without is not None
+            is_bare = not any(given)
             if directory.dns is None or (is_bare and not _hub_in_new_files(directory)):
                 in_files = directory.defaults.client.dns or ()
                 domains = [each for each in in_files if not ip_of(each)]
@@ -115,7 +128,8 @@ class DnsActions:
                 await self._set_default(old.service, [*dict.fromkeys([*servers, *kept])])
             changed = await self._store(directory, None, request.request_id)
             await self._await_effect(directory.service, None)
-            await DnsMemory(self._node.replica, directory.service).store_best_grades({})
+            with suppress(NefiaError):  # It is off, and that answer must not be lost.
+                await DnsMemory(self._node.replica, directory.service).store_best_grades({})
             return api.DnsResult(await self._view(directory.service), changed)
 
     def _judge_nodes(
@@ -185,7 +199,7 @@ class DnsActions:
             found[member] = None
             if member not in silent:
                 with suppress(NefiaError):
-                    asked = replace(dns, servers=())
+                    asked = replace(dns, servers=(), without=())
                     found[member] = await node.calls.ask(member, CHECK_DNS, asked, CHECK_SECONDS)
 
         async with trio.open_nursery() as nursery:
@@ -244,7 +258,9 @@ class DnsActions:
                 view.error = resolver.error or f"{resolver.name} is {resolver.state.value}"
             elif not warnings:
                 remarks = resolver.service.status().remarks
-                warnings = [each.message for each in remarks if each.level == "warning"]
+                # `closed_groups` is newer than the watch's last look at the rules.
+                of_upstreams = (each for each in remarks if each.code != DnsDenied.code())
+                warnings = [each.message for each in of_upstreams if each.level == "warning"]
         view.warnings = (*warnings, *view.warnings)
         return view
 

@@ -43,6 +43,7 @@ from nefia.api.tunnels import (
 from nefia.base.errors import NefiaError
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS
+from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
 from nefia.hub.peers.address_reuse import former_holders
@@ -248,7 +249,9 @@ class PeerAdmin:
                 what: Literal["disabled", "enabled"] = "disabled" if is_disabled else "enabled"
                 await self._hubs.record(PeerSwitched(directory.service, peer.name, what))
             found = await self._hubs.in_thread(lambda: after.find(key))
-            return PeerResult(self._hubs.view(tunnel, found or peer), changed, in_effect)
+            view = self._hubs.view(tunnel, found or peer)
+            warnings = lost_upstreams(directory.dns, peer, found or peer) or UNSET
+            return PeerResult(view, changed, in_effect, warnings=warnings)
 
     async def _change(
         self,
@@ -291,7 +294,11 @@ class PeerAdmin:
                 await self._hubs.record_files(tunnel, directory, peer.public_key, is_new=is_new)
         view = self._hubs.view(tunnel, known)
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
-        return PeerResult(view, outcome.changed, in_effect, may_reach=rules)
+        former = directory.of_record(old_record) if old_record else None
+        if in_file := directory.only_in_file(peer.public_key):
+            former = KnownPeer.of_file(in_file)
+        warnings = lost_upstreams(directory.dns, former, known) or UNSET
+        return PeerResult(view, outcome.changed, in_effect, may_reach=rules, warnings=warnings)
 
     def _new_settings(self, old: KnownPeer, new: KnownPeer) -> tuple[str, ...]:
         unheard = Traffic(name="", public_key="")

@@ -65,5 +65,5 @@ class PeerLookup:
             )
         require_reachable(hub)
         peer = self._hubs.view(tunnel, found)
-        text = ClientFile.of(hub, peer.client).text(peer)
+        text = ClientFile.of(hub, peer.client, group=peer.group).text(peer)
         return PeerFile(peer, hub, text, directory.registry.may_reach(hub.service, found.group))

@@ -74,7 +74,7 @@ class Reissuing:
         tunnel, directory = await hubs.find(service)
         hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, PROFILES_LEVEL))
         require_reachable(hub)
-        warnings = tuple(ClientFile.of(hub, peer.client).warnings())
+        warnings = tuple(ClientFile.of(hub, peer.client, group=peer.group).warnings())
         is_retry = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
         key = peer.public_key
         in_effect = True

@@ -140,7 +140,11 @@ class Visit:
         level = PROFILES_LEVEL
         hub = await self.hubs.in_thread(lambda: hub_of(self.tunnel, self.directory, level))
         require_reachable(hub)
-        return lambda peer, preshared: ClientFile.of(hub, peer.client).text(peer, "", preshared)
+
+        def text(peer: Peer, preshared: str) -> str:
+            return ClientFile.of(hub, peer.client, group=peer.group).text(peer, "", preshared)
+
+        return text
 
     async def add(self, asked: TunnelAdd, retry_secret: str, device_limit: int = 0) -> Handout:
         """Add a peer. With a `device_limit`, it is the person's own device."""

@@ -5,6 +5,9 @@ These are no settings, so a restore keeps them.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from hashlib import sha256
+
 from attrs import frozen
 from msgspec import json
 
@@ -15,6 +18,13 @@ from nefia.state.commands import Remember
 from nefia.state.records import unless_refused
 
 GRADES = f"{OWN_PREFIX}dns-upstreams"
+EXCUSED = f"{OWN_PREFIX}dns-excused"
+MAX_EXCUSED = 350
+"""So many digests fit into one remembered value."""
+
+
+def digest_of(group: str) -> str:
+    return sha256(group.encode()).hexdigest()[:8]
 
 
 @frozen
@@ -30,6 +40,16 @@ class DnsMemory:
 
     async def store_best_grades(self, best: BestGrades) -> None:
         await self._store(GRADES, json.encode(best, order="sorted").decode() if best else "")
+
+    @property
+    def excused(self) -> frozenset[str] | None:
+        """The digests of the excused groups (`closed_groups`), or None if no leader has looked."""
+        text = self._read(EXCUSED)
+        return json.decode(text, type=frozenset[str]) if text else None
+
+    async def store_excused(self, groups: Iterable[str]) -> None:
+        digests = sorted(map(digest_of, groups))[:MAX_EXCUSED]
+        await self._store(EXCUSED, json.encode(digests).decode())
 
     def _read(self, subject: str) -> str:
         memories = self._replica.applier.machine.service_lease.table.records

@@ -17,6 +17,7 @@ from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.references import tunnel_names
 from nefia.hub import port_check
 from nefia.hub.dns import dnsmasq, firewall, upstreams
+from nefia.hub.dns.closed_groups import ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import tunnels_of
@@ -111,7 +112,8 @@ class Resolvers:
             present = resolver_of(self._node, name)
             if dns and not present:
                 memory = DnsMemory(self._node.replica, name)
-                service = DnsService(tunnel, dns, memory, self._guarded, self._clock)
+                closed = ClosedGroups(self._node, tunnel, memory)
+                service = DnsService(tunnel, dns, memory, closed, self._guarded, self._clock)
                 stopped = self._node.member_health.placement.stopped
                 services.supervisor.add_companion(service, name, stopped)
             elif present and not dns:

@@ -17,6 +17,7 @@ from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 from nefia.hub.access import published_names
 from nefia.hub.dns import dnsmasq, upstreams
+from nefia.hub.dns.closed_groups import ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.link.device import link_exists
 from nefia.hub.peers.dns_names import HUB, Names
@@ -47,11 +48,13 @@ class DnsService:
         tunnel: Tunnel,
         dns: TunnelDns,
         memory: DnsMemory,
+        closed_groups: ClosedGroups,
         guarded: Callable[[ServiceConfig], GuardedService],
         clock: NodeClock,
     ) -> None:
         self._tunnel = tunnel
         self._memory = memory
+        self._closed_groups = closed_groups
         self._clock = clock
         self._directory = dnsmasq.DIRECTORY / tunnel.config.interface
         self.config = CommandConfig(
@@ -96,8 +99,8 @@ class DnsService:
                     return
 
     async def failed(self) -> ServiceFailed:
-        waits = self._inner.failed, self._follow_changes, self._check, self._watch_upstreams
-        failure = await _first(*waits)
+        watches = self._watch_upstreams, self._closed_groups.run
+        failure = await _first(self._inner.failed, self._follow_changes, self._check, *watches)
         assert failure is not None
         return failure
 
@@ -214,7 +217,7 @@ class DnsService:
 
     def status(self) -> ServiceDetail:
         remarks = upstreams.remarks(self.dns, self._findings, self._failed_upstreams)
-        return self._inner.status().with_remarks(*remarks)
+        return self._inner.status().with_remarks(*remarks, *self._closed_groups.remarks)
 
 
 def _kernel_ticks(pid: int) -> int:

@@ -14,15 +14,16 @@ from msgspec.structs import replace
 from nefia.api import dns as api
 from nefia.api.tunnels import Hub
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
-from nefia.config.tunnel.client_routes import endpoint_host
+from nefia.config.tunnel.client_routes import EVERYTHING, endpoint_host, is_within
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.access import published_names
 from nefia.hub.access.spans import Spans
 from nefia.hub.dns.dnsmasq import own_domains
-from nefia.hub.dns.upstreams import upstreams_of
+from nefia.hub.dns.upstreams import names_in, upstreams_of
 from nefia.hub.peers.dns_names import is_in_domain, is_nefias
+from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.state.records import NamedAddresses, TunnelDns
+from nefia.state.records import NamedAddresses, PeerState, TunnelDns
 
 FIRST_COMMAND = "nefia tunnel dns on --upstream ADDRESS"
 
@@ -43,6 +44,7 @@ def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelD
         domain=asked.domain or old.domain,
         upstreams=asked.upstreams or old.upstreams,
         forwards=_changed(old.forwards, asked.forwards),
+        without=old.without if asked.without is None else asked.without,
     )
     if not new.upstreams:
         hint = f"run {FIRST_COMMAND}, with the office's name server or a public one"
@@ -65,6 +67,33 @@ def switched_on(directory: PeerDirectory, hub: Hub, asked: api.DnsOn) -> TunnelD
 def is_behind_device(directory: PeerDirectory, address: str) -> bool:
     """Tell whether the hub reaches this address through the tunnel, as in a branch office."""
     return directory.census.routed.overlaps(Spans.of_networks([str(ip_network(address))]))
+
+
+def lost_upstreams(dns: TunnelDns | None, old: KnownPeer | None, new: KnownPeer) -> tuple[str, ...]:
+    """Warn of each upstream that the hub has reached through a device until this change."""
+
+    def behind(peer: KnownPeer | None, address: str) -> bool:
+        if peer is None or peer.state is not PeerState.ACTIVE:
+            return False
+        return is_within(address, [each for each in peer.allowed_ips if each not in EVERYTHING])
+
+    warnings = []
+    for domain, listed in dns.upstreams_by_domain.items() if dns else ():
+        lost = [each for each in listed if behind(old, each) and not behind(new, each)]
+        if not lost:
+            continue
+        said = f"The hub's DNS has reached its upstream {', '.join(lost)} through {new.name}."
+        if len(lost) == len(listed):
+            said += f" Devices no longer resolve {names_in(domain)}."
+        warnings.append(f"{said} nefia tunnel dns on sets other upstreams.")
+    return tuple(warnings)
+
+
+def unknown_groups(directory: PeerDirectory, asked: api.DnsOn) -> list[str]:
+    """Warn of each group that is to do without, although nothing has it. It may be a typo."""
+    access = directory.registry.access.get(directory.service)
+    unknown = {*(asked.without or ())} - directory.groups - (access.groups if access else set())
+    return [f"The group {each} has neither devices nor rules." for each in sorted(unknown)]
 
 
 def unknown_forwards(old: TunnelDns | None, asked: api.DnsOn) -> list[str]:
@@ -127,4 +156,5 @@ def shown(dns: TunnelDns) -> api.DnsSettings:
         forwards={each.name: each.addresses for each in dns.forwards},
         names={dns.full_name(each.name): each.addresses for each in dns.servers},
         follows=published_names.published(dns),
+        without=dns.without,
     )

@@ -199,6 +199,10 @@ def without_failed(dns: TunnelDns, failed: Mapping[Upstream, str]) -> TunnelDns:
     return replace(dns, upstreams=working(""), forwards=forwards)
 
 
+def names_in(domain: str) -> str:
+    return f"names in {domain}" if domain else "names outside the VPN"
+
+
 def remarks(dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]) -> Iterator[Remark]:
     spare: dict[str, str] = {}
     for domain, addresses in dns.upstreams_by_domain.items():
@@ -206,9 +210,8 @@ def remarks(dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]) -> 
         if len(dead) < len(addresses):
             spare |= dead
             continue
-        names = f"names in {domain}" if domain else "names outside the VPN"
         causes = (f"the upstream name server {ip} {why}" for ip, why in dead.items())
-        yield UpstreamsFail(dns.service, names, ", and ".join(causes))
+        yield UpstreamsFail(dns.service, names_in(domain), ", and ".join(causes))
     for address, why in spare.items():
         yield UpstreamFails(dns.service, address, why)
     for each in upstreams_of(dns):

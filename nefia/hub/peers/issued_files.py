@@ -57,8 +57,7 @@ class IssuedFiles:
         return self._next_name_servers(peer)
 
     def _next_name_servers(self, peer: KnownPeer) -> tuple[str, ...]:
-        own = peer.client.dns
-        return _addresses_in(self.directory.defaults.client.dns if own is None else own)
+        return _addresses_in(self.directory.dns_of(peer))
 
     def unknown(
         self, keys: Iterable[str], origin: str = "", *, again: bool = False
@@ -101,7 +100,7 @@ class IssuedFiles:
         own = peer.client
         usual = self.directory.defaults.client
         routes = usual.routes if own.routes is None else own.routes
-        dns = usual.dns if own.dns is None else own.dns
+        dns = self.directory.dns_of(peer)
         mtu = usual.mtu if own.mtu is None else own.mtu
         keepalive = usual.keepalive if own.keepalive is None else own.keepalive
         return {

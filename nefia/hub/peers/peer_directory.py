@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from nefia.api.tunnels import NewPeer
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed, TooLarge
-from nefia.base.text import listed
+from nefia.base.text import ip_of, listed
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
 from nefia.hub.link.hook_overrides import HookOverrides
@@ -199,6 +199,20 @@ class PeerDirectory:
     @property
     def policy(self) -> AccessPolicy:
         return self.registry.policy_of(self.service)
+
+    @cached_property
+    def group_dns(self) -> dict[str, tuple[str, ...]]:
+        """The default `dns` without the hub, for each group that does without the hub's DNS."""
+        own = {str(each.ip) for each in self.hub.addresses}
+        others = tuple(each for each in self.defaults.client.dns or () if each not in own)
+        has_server = any(map(ip_of, others))  # Search domains are of no use without one.
+        return dict.fromkeys(self.dns.without if self.dns else (), others if has_server else ())
+
+    def dns_of(self, peer: KnownPeer) -> tuple[str, ...] | None:
+        """Return the name servers and search domains of the peer's next file."""
+        if peer.client.dns is not None:
+            return peer.client.dns
+        return self.group_dns.get(peer.group, self.defaults.client.dns)
 
     @cached_property
     def dns_names(self) -> Names | None:

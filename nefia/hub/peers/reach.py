@@ -118,7 +118,7 @@ class Reach:
             present = ClientFile.of(self.hub, ClientSettings(dns=in_use or ()), client)
             for server in self._dropped_servers(group, present):
                 affected["file", group, server] += names
-            for server in self._dropped_servers(group, ClientFile.of(self.hub, client)):
+            for server in self._dropped_servers(group, ClientFile.of(self.hub, client, group=group)):
                 if server not in present.dns:
                     affected["next file", group, server] += names
         for (noun, group, server), names in sorted(affected.items()):
@@ -127,7 +127,7 @@ class Reach:
     def groups_without_hub_dns(self) -> Iterator[str]:
         """Yield the groups that have rules, but may not ask the hub's own name server.
 
-        A group is closed on purpose if all of its devices have other name servers, or none.
+        A group is closed on purpose if it does without, or if no file of its devices needs the hub.
         """
         dns = self.directory.dns
         if dns is None or self._access is None:
@@ -136,7 +136,7 @@ class Reach:
         asking = {
             it.group for it in devices if it.client.dns is None or dns.address in it.client.dns
         }
-        on_purpose = {each.group for each in devices} - asking
+        on_purpose = ({each.group for each in devices} - asking).union(dns.without)
         for group in sorted(self._access.groups - on_purpose):
             is_open = all(self.allows(group, dns.address, each) for each in DNS_PORTS)
             if not is_open and not self.is_nothing(group):

@@ -6,7 +6,7 @@ import re
 from typing import Annotated
 
 from nefia.api import dns as api
-from nefia.api.access import checked_name
+from nefia.api.access import checked_group, checked_name
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord, Value
@@ -54,6 +54,8 @@ class TunnelDns(TunnelRecord, frozen=True):
     """The domains that have their own upstream servers."""
     servers: tuple[NamedAddresses, ...] = ()
     """Fixed names of hosts. A name without a dot is relative to `domain`."""
+    without: Annotated[tuple[str, ...], Since(9)] = ()
+    """The groups whose new files do not name the hub."""
 
     def check(self) -> None:
         not_empty("service", self.service)
@@ -61,6 +63,9 @@ class TunnelDns(TunnelRecord, frozen=True):
             raise TooLarge(f"{api.MAX_FORWARDED_DOMAINS} domains may have their own upstreams.")
         if len(self.servers) > api.MAX_SERVER_NAMES:
             raise TooLarge(f"A hub may have {api.MAX_SERVER_NAMES} names for servers.")
+        between("without", len(self.without), 0, api.MAX_GROUPS_WITHOUT)
+        for group in self.without:
+            checked_group(group)
         NamedAddresses(self.domain, (self.address,)).check()
         NamedAddresses(self.domain, self.upstreams).check()
         for each in (*self.forwards, *self.servers):

@@ -114,7 +114,9 @@ class _Path:
         self._probe = probe
         self._private_key = private_key
         self._target = target
-        self._file = ClientFile.of(probe.hub, probe.device.client if probe.device else None)
+        self._file = ClientFile.of(probe.hub)
+        if device := probe.device:
+            self._file = ClientFile.of(probe.hub, device.client, group=device.group)
         self._versions = sorted({_version(each) for each in probe.addresses})
         self._routes = [each for each in self._file.routes if _version(each) in self._versions]
         self._mtu = self._file.mtu or probe.hub.mtu or USUAL_MTU

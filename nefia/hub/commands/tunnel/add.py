@@ -123,7 +123,8 @@ def _add(
         if request.if_needed and not answer.result.changed:
             _require_same(answer.result, but="public_key" if handout.private_key else "")
         else:
-            deliver(answer, ClientFile.of(hub, client, answer.result.peer.client))
+            peer = answer.result.peer
+            deliver(answer, ClientFile.of(hub, client, peer.client, group=peer.group))
     return answer
 
 
@@ -164,7 +165,7 @@ def _peer_of_file(
             hint=f"move the file away; if the key of {asked.name} is lost, also remove that peer",
         )
     answer = send(setup, asked)
-    file = ClientFile.of(hub, client, answer.result.peer.client)
+    file = ClientFile.of(hub, client, answer.result.peer.client, group=answer.result.peer.group)
     wanted = _values_in(file.text(answer.result.peer))
     compared = ["Address", "DNS", "PublicKey", "Endpoint", "AllowedIPs"]
     if file.mtu:
@@ -224,7 +225,7 @@ def rotate(
     with handout.opened(f"run nefia tunnel rotate {old.peer.name} again") as deliver:
         answer = send(setup, request)
         peer = answer.result.peer
-        deliver(answer, ClientFile.of(old.hub, peer.client))
+        deliver(answer, ClientFile.of(old.hub, peer.client, group=peer.group))
     note(f"{peer.name} has a new key. Its old key is revoked permanently.")
     if old.peer.source == "file":
         note("It is now a peer of the cluster, so its entry in the tunnel's file is ignored.")

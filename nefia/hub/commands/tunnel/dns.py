@@ -9,7 +9,8 @@ import click
 from msgspec import to_builtins
 
 from nefia.api import dns as api
-from nefia.api.access import AccessAllow, AccessShow, is_name
+from nefia.api.access import NONE, AccessAllow, AccessShow, is_name
+from nefia.api.access_policy import Policy, WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
@@ -66,7 +67,14 @@ def _forwards(
     help=f"An unused domain for the devices' names. At first it is {api.DEFAULT_DOMAIN}.",
 )
 @list_option("--allow", "GROUPS", as_stored, "Add the access rules that let these groups ask.")
-@click.option("--force", is_flag=True, help="Accept a silent upstream, or a domain in use.")
+@list_option(
+    "--without", "GROUPS", as_stored, "All groups whose new files do not name the hub, or ''."
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Accept an upstream that is silent or has lost the internet, or a domain in use.",
+)
 @service_option
 @changing
 @pass_setup
@@ -76,6 +84,7 @@ def on(
     forwards: dict[str, tuple[str, ...]],
     domain: str,
     allow: tuple[str, ...] | None,
+    without: tuple[str, ...] | None,
     force: bool,
     service: str,
 ) -> None:
@@ -88,7 +97,7 @@ def on(
         raise click.UsageError("--upstream is empty. Leave it out to keep the upstreams.")
     if allow:
         _require_groups(setup, service, allow)
-    request = api.DnsOn(service, upstream or (), forwards, domain, force)
+    request = api.DnsOn(service, upstream or (), forwards, domain, force, without)
     if allow and request == api.DnsOn(service) and (hub := setup.call(api.DnsShow(service))).dns:
         result = api.DnsResult(hub, changed=False)  # A bare request would change the new files.
     else:
@@ -127,9 +136,20 @@ def _open_to_groups(setup: Setup, hub: api.HubDns, groups: tuple[str, ...] | Non
         rule = AccessAllow(group=group, to=(hub.dns.address,), ports=PORTS, service=hub.service)
         changed |= send(setup, rule).result.changed
         note(f"The access rules let {group} reach port 53 of {hub.dns.address}.")
+    if groups:
+        note(f"If you apply the rules from a file, add this to it:\n{_lines_for(groups, hub.dns)}")
     if changed:
         hub.closed_groups = setup.call(api.DnsShow(hub.service)).closed_groups
     return changed
+
+
+def _lines_for(groups: tuple[str, ...], dns: api.DnsSettings) -> str:
+    from nefia.cli.formats import to_yaml
+    from nefia.hub.commands.tunnel.policy_file import document
+
+    rules = tuple(WrittenRule(group, dns.address, ports) for group in groups for ports in PORTS)
+    items = document(Policy(default=NONE, rules=rules))["rules"]
+    return to_yaml({"rules": items}, sys.stderr.encoding)
 
 
 @dns.command()
@@ -225,6 +245,8 @@ def _show_settings(hub: api.HubDns) -> None:
             follows = hub.dns.follows.get(server)
             source = f", as {follows} in the access rules" if follows else ""
             rows.append(("Server", f"{server} is {', '.join(ips) or 'without an address'}{source}"))
+        if hub.dns.without:
+            rows.append(("Without", ", ".join(hub.dns.without)))
     rows.append(("New files", ", ".join(hub.new_files) or "no name server"))
     rows.append(("In use", _files(hub)))
     for title, value in rows:

@@ -23,7 +23,7 @@ from nefia.cli.output import (
 )
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.tunnel.options import peer_argument, service_option, with_days
-from nefia.hub.commands.tunnel.requests import require_in_effect
+from nefia.hub.commands.tunnel.requests import note_warnings, require_in_effect
 
 
 @click.command(cls=NefiaCommand)
@@ -79,6 +79,7 @@ def rename(setup: Setup, /, **params: Any) -> None:
 def _show_changed(setup: Setup, answer: Answer[api.PeerResult], state: str, more: str = "") -> None:
     done = f"is {state}" if answer.result.changed else f"was {state} already"
     show(answer, f"{answer.result.peer.name} {done}.{more}")
+    note_warnings(answer.result)
     require_in_effect(setup, in_effect=answer.result.in_effect)
 
 

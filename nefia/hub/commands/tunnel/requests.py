@@ -75,10 +75,16 @@ def note_access(result: api.PeerResult | api.PeerFile) -> None:
     note(f"{why}, {peer.name} may reach {described(result.may_reach)}.{advice}")
 
 
+def note_warnings(result: api.PeerResult) -> None:
+    for warning in result.warnings or ():
+        note(f"warning: {warning}")
+
+
 def note_obstacles(result: api.PeerResult) -> None:
     """Say why a peer that was just changed cannot connect, if there is a reason."""
     name = result.peer.name
     note_access(result)
+    note_warnings(result)
     if result.inherited_from:
         note(
             f"Warning: {name} has an address of the removed {', '.join(result.inherited_from)}. "
