@@ -139,6 +139,7 @@ LATE_IMPORTS = (
     "nefia.cli.mcp.server",
     "nefia.cli.mcp.tools",
     "nefia.cli.rotate_ca",
+    "nefia.cli.snapshot_changes",
 )
 """Commands that do more than ask a daemon import these only when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")

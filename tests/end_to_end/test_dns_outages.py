@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import os
+import re
+import signal
+import subprocess
+import textwrap
 import time
 
 import pytest
 
 from nefia.hub.dns.service import UPSTREAM_SECONDS
+from tests.alerts.servers import WebServer
 from tests.lab import faults
 from tests.lab.dns import INTRANET, DnsHub, dig, needs_dns
 from tests.lab.hub import SERVER
 from tests.lab.machines.base import Machine
 from tests.lab.machines.namespace import namespaces
 from tests.lab.observer import NO_DNS_SECONDS, Check
-from tests.lab.resolvers import PUBLIC, Internet, Unbound
+from tests.lab.packages import provide_ufw
+from tests.lab.resolvers import PUBLIC, PUBLIC_IPV6, Internet, Unbound, start_bind
 from tests.lab.site import Site
-from tests.lab.tunnels import needs_wireguard
+from tests.lab.tunnels import HUB_IN_TUNNEL, needs_wireguard
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, needs_dns]
@@ -42,13 +49,142 @@ def lose_the_forwarder(site: Site) -> list[str]:
         return leader.problems()
 
 
-@pytest.mark.parametrize("scene", [lose_the_forwarder])
+def apply_rules(leader: Machine, more: str = "") -> None:
+    file = leader.directory / "access.yaml"
+    file.write_text(f"default: none\nrules:\n- group: staff\n  to: {SERVER}\n{more}")
+    leader.ok("tunnel", "access", "apply", str(file))
+
+
+def allow_and_apply_again(hub: DnsHub) -> str:
+    """Return what `on` has printed."""
+    leader = hub.site.settle()
+    apply_rules(leader)
+    told = leader.ok(*ON, "--upstream", hub.old.ip, "--allow", "staff")
+    leader.call("tunnel_set", name="laptop", file_updated=True)
+    hub.await_names()
+    apply_rules(leader)
+    return told
+
+
+def lose_the_rule(site: Site) -> None:
+    allow_and_apply_again(DnsHub(site))
+    time.sleep(LONG_ENOUGH_SECONDS)
+
+
+@pytest.mark.parametrize("scene", [lose_the_forwarder, lose_the_rule])
 def test_the_observer_alone_finds_what_0_7_0_has_hidden(workdir, scene):
     with (
         pytest.raises(AssertionError, match=f"^The observer .* {Check.GREEN_WITHOUT_DNS.value}"),
         Site(workdir, namespaces(release="03be83a"), count=1) as site,
     ):
         scene(site)
+
+
+def test_a_file_of_rules_without_port_53_is_an_outage_until_it_has_the_printed_lines(workdir):
+    with Site(workdir, count=1) as site:
+        hub = DnsHub(site)
+        leader = site.leader()
+        chat = hub.server.call(lambda: site.add(WebServer(SERVER)))
+        subprocess.run(leader.argv("alerts", "add"), input=chat.chat_url, text=True, check=True)
+        told = allow_and_apply_again(hub)
+
+        await_code(leader, "tunnel_dns_denied")
+        assert hub.dig(INTRANET) is None
+        assert "1 device of the group staff" in leader.refused("cluster", "status", "--check")
+        at_leisure(lambda: "cannot resolve names" in str(chat.posts), "the chat hears of it")
+
+        lines = re.search(r"(?m)^rules:\n((?:[- ] .*\n)+)", told)[1]
+        apply_rules(leader, textwrap.dedent(lines))
+        hub.await_names()
+        site.healthy()
+
+
+def test_a_group_that_is_closed_at_the_upgrade_gets_a_notice(workdir):
+    with Site(workdir, namespaces(release="03be83a"), count=1) as site:
+        site.observer.waive(Check.GREEN_WITHOUT_DNS, because="the group may be closed on purpose")
+        hub = DnsHub(site)
+        allow_and_apply_again(hub)
+        [machine] = site.machines
+        with hub.client.away(because="the only node is upgraded"), faults.stop(machine):
+            machine.release = None
+
+        await_code(site.serving(), "tunnel_dns_group_closed", "notice")
+        assert "tunnel_dns_denied" not in codes(machine)
+
+
+def test_bind_on_a_standby_is_found_before_it_takes_the_port(site: Site):
+    hub = DnsHub(site)
+    leader = site.settle()
+    standby = site.others(leader)[0]
+    pid = start_bind(standby.host, site.directory / "any", "")
+
+    told = leader.refused(*ON, "--upstream", hub.old.ip)
+    assert f"on {standby}, another program takes port 53 on each new address" in told
+    assert "listen-on" in told
+
+    os.kill(pid, signal.SIGKILL)
+    own = f"listen-on {{ 127.0.0.1; {standby.ip}; }}; listen-on-v6 {{ none; }};"
+    start_bind(standby.host, site.directory / "own", own)
+    hub.switch_on()
+    leader.ok("cluster", "transfer-leader", "--to", standby.node_id)
+    assert site.serving(but=leader) is standby
+    hub.await_names()
+
+    other = site.others(standby)[0]
+    start_bind(other.host, site.directory / "later", "")
+    await_code(other, "tunnel_dns_cannot_run")
+
+
+def test_bind_that_starts_on_the_leader_makes_the_hub_move(site: Site):
+    hub = DnsHub(site)
+    old = hub.switch_on()
+
+    start_bind(old.host, site.directory / "bind", "")
+
+    site.serving(but=old)
+    hub.await_names()
+    assert f"another name server answers at {HUB_IN_TUNNEL}" in old.log_text
+
+
+def test_ufw_on_the_leader_is_an_outage_until_it_has_the_manuals_rule(workdir):
+    with Site(workdir, count=1) as site:
+        hub = DnsHub(site)
+        leader = hub.switch_on()
+        provide_ufw(leader.host)
+
+        leader.host.shell("ufw allow 51820/udp", "ufw route allow in on wg0", "ufw --force enable")
+        await_code(leader, "tunnel_dns_dropped")
+        assert hub.dig(INTRANET) is None
+
+        leader.host.shell("ufw allow in on wg0 to any port 53")
+        site.healthy()
+        assert not [each for each in codes(leader, "notice") if "dns" in each]
+
+
+def test_own_names_do_not_depend_on_what_was_asked(workdir):
+    with Site(workdir, count=1) as site:
+        hub = DnsHub(site)
+        internet = Internet(site, 4, SERVER)
+        office = Unbound(site, 55, forwarder=internet.ip)
+        leader = hub.switch_on(office)
+        leader.call("tunnel_dns_name", name="wiki.example.com", addresses=[SERVER])
+
+        assert hub.dig("docs.example.com", "AAAA") == ["wiki.example.com.", PUBLIC_IPV6]
+        hub.dig("trap.example.com")
+
+        assert hub.dig("wiki.example.com", "AAAA") == []
+        assert hub.dig("wiki.example.com") == [SERVER]
+        assert hub.dig("laptop.vpn.internal") == ["10.77.0.2"]
+        assert dig(office.host, "_dns.resolver.arpa", "SVCB", at=office.ip)
+        discovery = hub.laptop.run("dig", f"@{HUB_IN_TUNNEL}", "_dns.resolver.arpa", "SVCB")
+        assert "status: NOERROR" in discovery
+        assert "ANSWER: 0" in discovery
+        assert hub.dig("old.wiki.example.com") == [PUBLIC]
+
+        for used in ("example.org", "office.example.org", "shop.example.org"):
+            assert "would hide all names" in leader.refused(*ON, "--domain", used)
+        leader.ok(*ON, "--domain", "devices.example.org")
+        assert hub.dig("laptop.devices.example.org") == ["10.77.0.2"]
 
 
 def test_a_resolver_that_loses_its_forwarder_is_an_outage(workdir):
@@ -105,7 +241,7 @@ def test_one_broken_upstream_of_two_costs_no_lookup(workdir):
                 assert None not in [hub.dig(f"n{number}-{n}.example.com") for n in range(10)]
 
         # Its forwarder now refuses, so Unbound says SERVFAIL without delay.
-        hub.old.host.signal_all(9, "dnsmasq")
+        hub.old.host.signal_all(signal.SIGKILL, "dnsmasq")
         hub.old.host.keep("dnsmasq", "-k", "--conf-file=/dev/null", "--no-resolv", "--pid-file=")
         at_leisure(lambda: "no names of the internet" in str(leader.problems()), "it is noticed")
         time.sleep(UPSTREAM_SECONDS)

@@ -9,6 +9,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from tests.lab.hosts import Host
+
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "nefia" / "unpacked"
 
 
@@ -33,6 +35,18 @@ def _unpack(package: str, directory: Path) -> None:
     run("apt-get", "download", package, *re.findall(r"(?m)^Inst (\S+)", plan))
     for archive in directory.glob("*.deb"):
         run("dpkg-deb", "--extract", archive.name, "root")
+
+
+def provide_ufw(host: Host) -> None:
+    """Give this host alone a ufw that is not enabled, in an /etc and a /usr of its own."""
+    root = unpacked("ufw")
+    host.shell(
+        "mkdir -p /run/ufw-files && cd /run/ufw-files && mkdir -p etc usr/lib work",
+        f"cp -a {root}/etc {root}/usr . && cp -a {root}/lib/ufw usr/lib 2>/dev/null || true",
+        "cp usr/share/ufw/ufw.conf usr/share/ufw/iptables/*.rules etc/ufw",
+        "mount -t overlay -o lowerdir=/etc,upperdir=$PWD/etc,workdir=$PWD/work overlay /etc",
+        "mount -t overlay -o lowerdir=$PWD/usr:/usr overlay /usr",
+    )
 
 
 def command_of(package: str, program: str) -> tuple[str, ...]:

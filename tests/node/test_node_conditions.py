@@ -70,6 +70,7 @@ def test_a_condition_about_another_member_is_the_same_whoever_reports_it() -> No
         "not_a_voter",
         "certificate_needs_operator",
         "hook_link_missing",
+        "tunnel_dns_dropped",
         "tunnel_dns_port_closed",
     }
     assert {code for code in naming if ALERTING[code].scope == "node"} == about_itself

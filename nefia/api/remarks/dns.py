@@ -17,28 +17,71 @@ class DnsCannotRun(StatusWarning, tag="tunnel_dns_cannot_run"):
 
     says = "{service}: this node cannot answer DNS, since {why}"
     headline = "{service}: this node cannot answer DNS"
-    remedy = "Install `dnsmasq-base` on that node, or bind the other program to its own addresses."
+    remedy = "Install dnsmasq on that node, or keep the other program to its own addresses."
     service: Public[str]
     why: Public[str]
     """The cause, and its remedy."""
 
 
 class DnsPortClosed(Notice, tag="tunnel_dns_port_closed"):
-    """This node's firewall drops by default, and nefia finds no rule for port 53 in it."""
+    """A standby's firewall drops queries from the tunnel, or any node's drops those over TCP."""
 
     says = (
         "{service}: the firewall of {node} seems to drop the devices' DNS queries; admit port 53 "
         "from {interface}, as docs/guides/dns.md shows"
     )
     remedy = (
-        "Add a rule such as `ufw allow in on wg0 to any port 53`. If a wider rule admits the "
-        "queries already, put this code into `ignore_warnings`."
+        "Add a rule such as `ufw allow in on wg0 to any port 53`. If a hook of the tunnel adds "
+        "the rule, put this code into `ignore_warnings`."
     )
     alerts = True
     service: Public[str]
     node: Public[str]
     interface: Public[str]
     """The tunnel's link."""
+
+
+class DnsDropped(StatusWarning, tag="tunnel_dns_dropped"):
+    """The tunnel runs on this node, whose firewall drops the devices' queries."""
+
+    says = (
+        "{service}: its devices cannot resolve names, since the firewall of {node} drops their "
+        "queries; admit port 53 from {interface}, as docs/guides/dns.md shows"
+    )
+    headline = "{service}: its devices cannot resolve names"
+    remedy = "Add a rule such as `ufw allow in on wg0 to any port 53`, on every node."
+    is_outage = True
+    is_partial = True
+    service: Public[str]
+    node: Public[str]
+    interface: Public[str]
+    """The tunnel's link."""
+
+
+class DnsFirewallUnknown(Notice, tag="tunnel_dns_firewall_unknown"):
+    """Whether this node's firewall admits the devices' queries depends on a rule that nefia cannot
+    read, or that covers only some devices."""
+
+    says = "{service}: nefia cannot tell whether the firewall of {node} admits DNS from {interface}"
+    remedy = (
+        "Run `nefia tunnel test DEVICE` while that node leads. To end this notice, put a rule for "
+        "port 53 from the tunnel before the others, or put this code into `ignore_warnings`."
+    )
+    service: Public[str]
+    node: Public[str]
+    interface: Public[str]
+    """The tunnel's link."""
+
+
+class DnsHidesSubdomains(Notice, tag="tunnel_dns_hides_subdomains"):
+    """dnsmasq 2.85 cannot answer for a name itself, and forward the names below it."""
+
+    says = "{service}: the dnsmasq 2.85 of {node} also denies all names below {names}"
+    remedy = "If such names are in use, name them too, or install dnsmasq 2.86 or newer."
+    service: Public[str]
+    node: Public[str]
+    names: Public[str]
+    """The servers' names outside the devices' domain, or the first few."""
 
 
 def _denial(service: str, group: str, devices: int, address: str) -> str:
@@ -52,14 +95,15 @@ def _denial(service: str, group: str, devices: int, address: str) -> str:
 
 _ABOUT_GROUPS = (
     "Run `nefia tunnel dns on --allow GROUP`, and add the lines that it prints to your file of "
-    "rules. If the group is to do without the hub's DNS, run `nefia tunnel dns on --without GROUP`, "
-    "and give its devices new files."
+    "rules. If the group is to do without the hub's DNS, run "
+    "`nefia tunnel dns on --without GROUP`, and give its devices new files."
 )
 
 
 class DnsDenied(StatusWarning, tag="tunnel_dns_denied"):
     """The files of admitted devices name the hub as their name server, and the rules deny it."""
 
+    headline = "{service}: the access rules keep devices from the hub's DNS"
     remedy = _ABOUT_GROUPS
     scope = "cluster"
     is_outage = True

@@ -31,7 +31,7 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.rule_admin import require_known_to_all
 from nefia.hub.dns import settings
 from nefia.hub.dns.memory import DnsMemory
-from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, readiness, resolver_of
+from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, hidden_subdomains, readiness, resolver_of
 from nefia.hub.dns.service import DnsService
 from nefia.hub.dns.upstreams import Grade, is_domain_known, upstreams_of
 from nefia.hub.hubs import Hubs
@@ -86,7 +86,9 @@ class DnsActions:
                 lambda: self._judge_nodes(directory, new, found, force=request.force)
             )
             warnings += settings.unknown_forwards(directory.dns, request)
-            warnings += await self._hubs.in_thread(lambda: settings.unknown_groups(directory, request))
+            warnings += await self._hubs.in_thread(
+                lambda: settings.unknown_groups(directory, request)
+            )
             if request.domain:
                 warnings += await self._check_domain(directory, new, force=request.force)
             if directory.dns is None:
@@ -114,7 +116,10 @@ class DnsActions:
             require_known_to_all(self._hubs, new)
             changed = await self._store(directory, new, request.request_id)
         await self._await_effect(new.service, new)
-        return api.DnsResult(await self._view(new.service), changed)
+        view = await self._view(new.service)
+        if hidden := await hidden_subdomains(self._node, new):
+            view.warnings = (*view.warnings, str(hidden))
+        return api.DnsResult(view, changed)
 
     @performs(api.DnsOff)
     async def switch_off(self, request: api.DnsOff) -> api.DnsResult:
@@ -160,6 +165,7 @@ class DnsActions:
                     warnings.append(f"From {node}, the upstream {address} {why}.")
             if each.closed_port:
                 warnings.append(str(each.closed_port))
+            warnings += each.notices
         return warnings
 
     async def _remember_grades(self, dns: TunnelDns, found: Reports, *, afresh: bool) -> None:

@@ -77,7 +77,9 @@ async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str,
             reach = await reach_of(hubs, invitation.service)
             return await hubs.in_thread(
                 lambda: tuple(
-                    reach.dropped_for_new_device(group, ClientFile.of(reach.hub, invitation.client, group=group))
+                    reach.dropped_for_new_device(
+                        group, ClientFile.of(reach.hub, invitation.client, group=group)
+                    )
                 )
             )
     return ()

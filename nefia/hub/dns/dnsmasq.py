@@ -1,24 +1,23 @@
 """All that is particular to dnsmasq: its command, its files, and what it needs on a machine.
 
 It starts as root, binds its port, and then changes to an account without privileges. At SIGHUP it
-reads both files again and empties its cache, between two queries.
+reads the hosts and the servers again, between two queries.
 """
 
 from __future__ import annotations
 
 import os
 import pwd
+import re
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
+from typing import TypeAlias
 
 from nefia.config.tunnel.wg_quick import Interface, WireguardPeer
-from nefia.hub import ports
-from nefia.hub.dns.messages import DNS_PORT
 from nefia.hub.dns.upstreams import upstreams_for
 from nefia.hub.peers.dns_names import HUB, Names, is_in_domain, single_addresses
 from nefia.state.records import TunnelDns
@@ -29,15 +28,22 @@ USER = "dnsmasq"
 DIRECTORY = Path("/run/nefia-dns")
 HOSTS = "hosts"
 SERVERS = "servers"
+OPTIONS = "options"
 PID = "pid"
 TEST_SECONDS = 5.0
+DISCOVERY_DOMAIN = "resolver.arpa"
+"""With the upstream's answer for it, a phone would ask that upstream directly (RFC 9462, 6.1)."""
+
+Version: TypeAlias = tuple[int, int]
+OLDEST = 2, 85
+"""That of RHEL 9."""
+WITH_WILDCARDS = 2, 86
+CURRENT = 2, 90
 
 _OPTIONS = (
     "--keep-in-foreground",
     "--log-facility=-",
-    "--no-ident",
     # It reads none of the host's own settings.
-    "--conf-file=/dev/null",
     "--no-resolv",
     "--no-hosts",
     # With bind-interfaces or listen-address, it would not check on which interface a query has
@@ -46,10 +52,13 @@ _OPTIONS = (
     "--except-interface=lo",
     # Otherwise it stays with a silent upstream for 20 s.
     "--all-servers",
-    # The defaults are for a household: 150 names, 150 open queries and 20 connections.
-    "--cache-size=10000",
+    # A cache would store what an upstream says about one of the hub's own names, as the target of
+    # a CNAME, and serve that to everybody. The devices and the upstreams have caches of their own.
+    "--cache-size=0",
+    # With any record for this name, other queries get the empty answer that RFC 9462 asks for.
+    f"--txt-record=_dns.{DISCOVERY_DOMAIN},",
+    # The default of 150 open queries is for a household.
     "--dns-forward-max=1000",
-    "--max-tcp-connections=100",
     f"--user={USER}",
 )
 
@@ -59,10 +68,16 @@ def command(interface: str, directory: Path) -> tuple[str, ...]:
         PROGRAM,
         *_OPTIONS,
         f"--interface={interface}",
+        f"--conf-file={directory / OPTIONS}",
         f"--addn-hosts={directory / HOSTS}",
         f"--servers-file={directory / SERVERS}",
         f"--pid-file={directory / PID}",
     )
+
+
+def options_file(version: Version) -> str:
+    """Return the options that not every version knows."""
+    return "no-ident\nmax-tcp-connections=100\n" if version >= CURRENT else ""
 
 
 def hosts_file(names: Names, hub: Iterable[Interface], devices: Iterable[WireguardPeer]) -> str:
@@ -96,7 +111,14 @@ def servers_file(dns: TunnelDns, hub: Iterable[Interface]) -> str:
 
 def own_domains(dns: TunnelDns, hub: Iterable[Interface]) -> list[str]:
     """Return the domains that are never forwarded."""
-    return [dns.domain, *(zone for each in hub for zone in _reverse_zones(each))]
+    reverse = (zone for each in hub for zone in _reverse_zones(each))
+    return [dns.domain, *reverse, DISCOVERY_DOMAIN]
+
+
+def foreign_names(dns: TunnelDns) -> list[str]:
+    """Return the servers' names outside the devices' domain."""
+    names = (dns.full_name(each.name) for each in dns.servers)
+    return [name for name in names if not is_in_domain(name, dns.domain)]
 
 
 def _reverse_zones(address: Interface) -> Iterator[str]:
@@ -138,32 +160,44 @@ def remove(directory: Path) -> None:
 
 def why_not_installed() -> str:
     """Return a clause with the remedy, or "". Blocks."""
-    program = shutil.which(PROGRAM)
-    if program is None:
-        return "dnsmasq is missing; install the package dnsmasq-base"
+    if shutil.which(PROGRAM) is None:
+        return f"dnsmasq is missing; install the package {_package()}"
     try:
         pwd.getpwnam(USER)
-        _test(program, os.stat(program).st_ctime_ns)
+        version = installed_version()
     except KeyError:
         return f"the account {USER} is missing; run useradd --system {USER}"
-    except (OSError, subprocess.SubprocessError):
-        return f"{program} does not run, or is older than 2.90; install a current dnsmasq-base"
+    except OSError:
+        return f"dnsmasq does not run; install a current package {_package()}"
+    if version < OLDEST:
+        return f"dnsmasq is older than 2.85; install a current package {_package()}"
     return ""
 
 
+def _package() -> str:
+    """Debian's package `dnsmasq` would start a server on all addresses."""
+    return "dnsmasq-base" if shutil.which("apt-get") else "dnsmasq, and leave its service disabled"
+
+
+def installed_version() -> Version:
+    """Blocks. Raises OSError unless the program is there, and takes nefia's options."""
+    program = shutil.which(PROGRAM) or PROGRAM
+    return _tested_version(program, os.stat(program).st_ctime_ns)
+
+
 @lru_cache(maxsize=1)
-def _test(program: str, changed_at: int) -> None:
+def _tested_version(program: str, changed_at: int) -> Version:
     """A success is remembered until the program's file changes."""
-    argv = (program, "--test", *_OPTIONS)
-    subprocess.run(argv, capture_output=True, check=True, timeout=TEST_SECONDS)
 
+    def run(*arguments: str) -> subprocess.CompletedProcess[bytes]:
+        try:
+            return subprocess.run((program, *arguments), capture_output=True, timeout=TEST_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise OSError(f"{program} hangs") from None
 
-def why_port_is_taken(address: str) -> str:
-    """Return a clause with the remedy, or "". The machine need not have the address yet."""
-    kinds = socket.SOCK_DGRAM, socket.SOCK_STREAM
-    if not any(ports.is_taken(kind, DNS_PORT, address) for kind in kinds):
-        return ""
-    return (
-        "another program has port 53 on all addresses (ss -tulnp sport = 53 names it); bind it to "
-        "its own, as with bind-interfaces and listen-address in dnsmasq or Pi-hole"
-    )
+    found = re.search(rb"version \D*(\d+)\.(\d+)", run("--version").stdout)
+    version = (int(found[1]), int(found[2])) if found else CURRENT
+    later = (f"--{each}" for each in options_file(version).split())
+    if run("--test", "--conf-file=/dev/null", *_OPTIONS, *later).returncode:
+        raise OSError(f"{program} refuses its options")
+    return version

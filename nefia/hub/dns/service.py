@@ -6,6 +6,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from enum import Enum, auto
 from pathlib import Path
 
 import trio
@@ -16,7 +17,7 @@ from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 from nefia.hub.access import published_names
-from nefia.hub.dns import dnsmasq, upstreams
+from nefia.hub.dns import dnsmasq, port, upstreams
 from nefia.hub.dns.closed_groups import ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.link.device import link_exists
@@ -35,6 +36,14 @@ HUNG_SECONDS = 5.0
 FLOODED_SECONDS = 60.0
 """A service that fails only after so long is restarted, but never moved."""
 UPSTREAM_SECONDS = 5.0
+
+
+class Answerer(Enum):
+    """Who answers at the hub's address. Only dnsmasq knows the hub's own name."""
+
+    DNSMASQ = auto()
+    ANOTHER = auto()
+    NOBODY = auto()
 
 
 class DnsService:
@@ -80,11 +89,18 @@ class DnsService:
         self._findings = {}
         self._failed_upstreams = {}
         try:
+            version = await trio.to_thread.run_sync(
+                dnsmasq.installed_version, abandon_on_cancel=True
+            )
+        except OSError as error:
+            raise ServiceFailed(f"dnsmasq does not run: {error}") from None
+        try:
+            dnsmasq.write(self._directory, {dnsmasq.OPTIONS: dnsmasq.options_file(version)})
             await self._write_files()
         except OSError as error:
             raise ServiceFailed(f"its files cannot be written: {error}") from None
         # dnsmasq would share a UDP port with another dnsmasq, and get only some of the queries.
-        if why := dnsmasq.why_port_is_taken(self._address):
+        if why := port.why_taken(self._address):
             raise ServiceFailed(why)
         await self._inner.start(tenure)
         if failure := await _first(self._inner.failed, self._await_ready):
@@ -95,7 +111,7 @@ class DnsService:
             await sleep(self._clock, READY_POLL_SECONDS)
             with suppress(OSError, ValueError):
                 self._pid = dnsmasq.read_pid(self._directory)
-                if await self._answers():
+                if await self._answerer() is not Answerer.NOBODY:  # `_check` finds an intruder.
                     return
 
     async def failed(self) -> ServiceFailed:
@@ -148,19 +164,25 @@ class DnsService:
     async def _check(self) -> ServiceFailed:
         """Return once dnsmasq is silent although the tunnel is up, as when it hangs.
 
+        BIND can bind the same UDP port later, and then gets the queries.
+
         A flooded dnsmasq loses queries too, but keeps the kernel busy. It gets more time, or one
         device could move the hub.
         """
         now = self._clock.now
         answered_at = busy_at = now()
+        answerer = Answerer.DNSMASQ
         while now() < min(busy_at + HUNG_SECONDS, answered_at + FLOODED_SECONDS):
             await tick(self._clock, CHECK_SECONDS)
             has_link = self._tunnel.is_up and link_exists(self._tunnel.config.interface)
             before = _kernel_ticks(self._pid)
-            if not has_link or await self._answers():
+            answerer = await self._answerer() if has_link else Answerer.DNSMASQ
+            if answerer is Answerer.DNSMASQ:
                 answered_at = busy_at = now()
-            elif _kernel_ticks(self._pid) != before:
+            elif answerer is Answerer.NOBODY and _kernel_ticks(self._pid) != before:
                 busy_at = now()
+        if answerer is Answerer.ANOTHER:
+            return ServiceFailed(f"another name server answers at {self._address}")
         return ServiceFailed(f"dnsmasq does not answer at {self._address}")
 
     @property
@@ -169,12 +191,13 @@ class DnsService:
         own = [str(each.ip) for each in self._tunnel.in_force[0].addresses]
         return own[0] if own and self.dns.address not in own else self.dns.address
 
-    async def _answers(self) -> bool:
+    async def _answerer(self) -> Answerer:
+        address = self._address
         try:
-            await upstreams.ask(self._clock, self._address, self.dns.full_name(HUB))
+            answer = await upstreams.ask(self._clock, address, self.dns.full_name(HUB))
         except OSError:
-            return False
-        return True
+            return Answerer.NOBODY
+        return Answerer.DNSMASQ if address in answer.addresses else Answerer.ANOTHER
 
     async def _watch_upstreams(self) -> None:
         while True:
@@ -208,7 +231,7 @@ class DnsService:
         return True
 
     async def reload(self) -> str | None:
-        """This empties the cache."""
+        """dnsmasq reads its files again."""
         try:
             os.kill(self._pid, signal.SIGHUP)
         except OSError as error:

@@ -118,7 +118,9 @@ class Reach:
             present = ClientFile.of(self.hub, ClientSettings(dns=in_use or ()), client)
             for server in self._dropped_servers(group, present):
                 affected["file", group, server] += names
-            for server in self._dropped_servers(group, ClientFile.of(self.hub, client, group=group)):
+            for server in self._dropped_servers(
+                group, ClientFile.of(self.hub, client, group=group)
+            ):
                 if server not in present.dns:
                     affected["next file", group, server] += names
         for (noun, group, server), names in sorted(affected.items()):

@@ -9,10 +9,15 @@ import trio
 
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions import dns
+from nefia.hub.dns.closed_groups import ClosedGroups
+from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import Readiness
 from nefia.hub.peers import issued_files
+from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.state.codec import RECORDS
+from nefia.state.commands import SetTunnelDns
 from nefia.state.differences import is_restored, restored
+from nefia.state.records import TunnelDns
 from tests.hub.actions.office import Office, new_key, refused
 from tests.hub.actions.restoring import restore, restore_alone, save, without_kernel  # noqa: F401
 
@@ -21,6 +26,7 @@ pytestmark = pytest.mark.slow
 HUB = "10.77.0.1"
 OLD = "10.1.0.53"
 NEW = "10.1.0.54"
+IN_BRANCH = "192.168.7.53"
 
 
 @pytest.fixture(autouse=True)
@@ -118,6 +124,87 @@ async def test_a_group_that_is_kept_from_it_on_purpose_causes_no_warning(office)
     hub = (await office.tunnel("dns_on", upstreams=[OLD]))["hub"]
     assert hub["closed_groups"] == ["staff"]
     assert hub["warnings"] == []
+
+
+async def test_no_new_file_of_a_group_without_it_names_the_hub(office):
+    await office.tunnel("defaults", client={"dns": [OLD, "corp.example.com"]})
+    await office.tunnel("dns_on", upstreams=[OLD])
+    await add(office, "before", group="contractors")
+
+    result = await office.tunnel("dns_on", without=["contractors", "typo"])
+
+    assert result["hub"]["warnings"] == ["The group typo has neither devices nor rules."]
+    assert (await office.peer("before"))["outdated"] == ["DNS"]
+    await add(office, "after", group="contractors")
+    assert (await office.peer("after"))["outdated"] == []
+    assert (await office.tunnel("dns"))["files"] == 1
+    for name, group, has_dns in (("eve", "contractor", False), ("ann", "staff", True)):
+        made = await (await office.sign_in(name, group)).add_device("laptop")
+        assert (f"DNS = {HUB}" in made["config"]) == has_dns
+    assert (await office.tunnel("dns_on", upstreams=[NEW]))["hub"]["dns"]["without"]
+    await office.tunnel("dns_on", without=[])
+    assert (await office.peer("before"))["outdated"] == []
+
+
+async def closed_groups(office: Office) -> list[tuple[str, str]]:
+    """Look as a new leader would, and return the level and the group of each remark."""
+    node = office.cluster.up[office.cluster.leader].node
+    tunnel = office.tunnels_of(node)["wg0"]
+    file = FilePeers(await tunnel.file(), tunnel.overrides)
+    watch = ClosedGroups(node, tunnel, DnsMemory(node.replica, "wg0"))
+    await watch.look(PeerDirectory("wg0", file, tunnel.store.registry()))
+    return [(each.level, each.group) for each in watch.remarks]
+
+
+async def test_only_a_file_that_names_the_hub_in_vain_is_an_outage(office):
+    await office.tunnel("access_allow", group="staff", to=[OLD], default="none")
+    await add(office, "before", group="staff")
+    await office.tunnel("dns_on", upstreams=[OLD])
+    await add(office, "own", group="staff", client={"dns": [OLD]})
+    await add(office, "shut-out", group="quarantine")
+    assert await closed_groups(office) == [("notice", "quarantine")]
+
+    await add(office, "after", group="staff")
+    assert await closed_groups(office) == [("warning", "staff"), ("notice", "quarantine")]
+    await office.tunnel("disable", name="after")
+    assert await closed_groups(office) == [("notice", "quarantine")]
+
+
+async def test_a_group_that_was_closed_before_the_upgrade_is_excused_until_it_opens(office):
+    await office.tunnel("access_allow", group="staff", to=[OLD], default="none")
+    await office.tunnel("defaults", client={"dns": [HUB]})
+    await add(office, "laptop", group="staff")
+    as_of_0_7 = SetTunnelDns("wg0", TunnelDns("wg0", HUB, "vpn.internal", (OLD,)))
+    await office.cluster.up[office.cluster.leader].node.replica.change(as_of_0_7)
+    for _ in range(2):
+        assert await closed_groups(office) == [("notice", "staff")]
+
+    await office.tunnel("access_allow", group="staff", to=[HUB])
+    assert await closed_groups(office) == []
+    await office.tunnel("access_revoke", group="staff", to=[HUB])
+    assert await closed_groups(office) == [("warning", "staff")]
+
+
+async def test_only_the_leader_must_reach_an_upstream_behind_a_device(office, monkeypatch):
+    async def reports(*_) -> dns.Reports:
+        silent = {IN_BRANCH: "is silent", OLD: "is silent"}
+        return {office.cluster.leader: Readiness("", {}), "standby": Readiness("", silent)}
+
+    monkeypatch.setattr(dns.DnsActions, "_ask_nodes", reports)
+
+    result = await office.tunnel("dns_on", upstreams=[IN_BRANCH, OLD])
+
+    assert result["hub"]["warnings"] == [f"From standby, the upstream {OLD} is silent."]
+
+
+@pytest.mark.parametrize("action", ["remove", "disable"])
+async def test_taking_away_the_way_to_an_upstream_warns(office, action):
+    await office.tunnel("dns_on", upstreams=[IN_BRANCH])
+
+    assert "warnings" not in await office.tunnel(action, name="printer")
+    [warning] = (await office.tunnel(action, name="branch"))["warnings"]
+
+    assert f"{IN_BRANCH} through branch. Devices no longer resolve names outside" in warning
 
 
 async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from nefia.hub.commands.tunnel import dns
+from nefia.hub.commands.tunnel.policy_file import PolicyFile
 from nefia.hub.dns import dnsmasq
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.hub.commands.new_machine import OPTIONS, Machine
@@ -35,6 +36,11 @@ def test_on_adds_only_the_rules_that_were_accepted(tmp_path: Path, monkeypatch) 
     assert set(rule.ports) == {"53/udp", "53/tcp"}
     assert "files.vpn.internal is 10.1.0.20" in result.stdout
     assert "nefia tunnel dns on --service wg0 --allow guests" in result.stderr
+    lines = result.stderr.partition("add this to it:\n")[2].partition("nefia tunnel list")[0]
+    file = tmp_path / "access.yaml"
+    file.write_text(f"default: none\n{lines}")
+    written = {(it.group, it.to, it.ports) for it in PolicyFile(file).read().rules}
+    assert written == {("staff", "10.77.0.1/32", each) for each in rule.ports}
 
 
 def test_off_first_says_how_many_files_name_the_hub(tmp_path: Path) -> None:
@@ -47,5 +53,5 @@ def test_off_first_says_how_many_files_name_the_hub(tmp_path: Path) -> None:
 def test_setup_writes_nothing_if_dnsmasq_could_not_run(machine: Machine, monkeypatch) -> None:
     monkeypatch.setattr(dnsmasq, "PROGRAM", "no-dnsmasq")
     before = machine.files()
-    assert "dnsmasq-base" in machine.set_up(OPTIONS, "--acme", "--dns-upstream=10.1.0.53")
+    assert "dnsmasq is missing" in machine.set_up(OPTIONS, "--acme", "--dns-upstream=10.1.0.53")
     assert machine.files() == before

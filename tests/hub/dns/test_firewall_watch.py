@@ -1,12 +1,14 @@
 """A node looks for a closed DNS port only while DNS is on."""
 
+from ipaddress import ip_interface
 from unittest.mock import AsyncMock, Mock
 
 import trio
 
-from nefia.api.remarks.dns import DnsPortClosed
+from nefia.api.remarks.dns import DnsDropped, DnsPortClosed
 from nefia.base.clock import TrioNodeClock
 from nefia.hub.dns import firewall, resolvers
+from nefia.hub.dns.firewall.path import Passage
 from nefia.services.tenure import TenureManager
 from nefia.state.records import TunnelDns
 
@@ -20,10 +22,12 @@ async def test_the_watch_sleeps_while_dns_is_off(autojump_clock, nursery, monkey
     node = Mock(node_id="a", services=services, history=Mock(clock=clock))
     applier = node.replica.applier
     applier.applied = trio.Event()
-    tunnel = Mock(config=Mock(interface="wg0"))
+    file = Mock(addresses=[ip_interface("10.77.0.1/24")])
+    tunnel = Mock(config=Mock(interface="wg0"), file=AsyncMock(return_value=file), is_up=False)
     monkeypatch.setattr(resolvers, "tunnels_of", lambda node: {"wg0": tunnel})
     monkeypatch.setattr(resolvers, "DnsService", Mock())
-    monkeypatch.setattr(firewall, "seems_closed", AsyncMock(return_value=True))
+    monkeypatch.setattr(firewall, "passages", AsyncMock(return_value=[Passage.CLOSED] * 2))
+    monkeypatch.setattr(resolvers, "hidden_subdomains", AsyncMock(return_value=None))
 
     async def commit(records):
         applier.machine.tunnels.of(TunnelDns).records = records
@@ -43,3 +47,9 @@ async def test_the_watch_sleeps_while_dns_is_off(autojump_clock, nursery, monkey
 
         await commit({"wg0": DNS})
         assert list(watch.remarks()) == [DnsPortClosed("wg0", "a", "wg0")]
+
+    tunnel.is_up = True
+    await trio.sleep(A_WHILE)
+    assert list(watch.remarks()) == [DnsDropped("wg0", "a", "wg0")]
+    tunnel.is_up = False
+    assert list(watch.remarks()) == []

@@ -62,4 +62,5 @@ def test_the_rule_of_the_manual(name, label):
     ],
 )
 def test_the_reverse_zones_cover_just_the_tunnels_network(address, zones):
-    assert dnsmasq.own_domains(DNS, [ip_interface(address)]) == ["vpn.internal", *zones]
+    own = dnsmasq.own_domains(DNS, [ip_interface(address)])
+    assert own == ["vpn.internal", *zones, "resolver.arpa"]

@@ -236,11 +236,11 @@ def _parse_upstreams(text: str) -> str:
 
 def _parse_first_upstreams(text: str) -> str:
     """Nothing is written yet, so this is the time to find out that dnsmasq could not run."""
-    from nefia.hub.dns import dnsmasq
+    from nefia.hub.dns import dnsmasq, port
 
     upstreams = _parse_upstreams(text)
     address = DEFAULT_ADDRESSES[0].partition("/")[0]
-    if upstreams and (why := dnsmasq.why_not_installed() or dnsmasq.why_port_is_taken(address)):
+    if upstreams and (why := dnsmasq.why_not_installed() or port.why_taken(address)):
         raise ValueError(f"the hub cannot answer DNS here: {why}")
     return upstreams
 

@@ -268,5 +268,6 @@ def _note_problems(hub: api.HubDns) -> None:
         options = "--service", hub.service, "--allow", ",".join(hub.closed_groups)
         note(
             f"warning: The access rules keep {', '.join(hub.closed_groups)} from the hub's name "
-            f"server. To allow it, run: nefia tunnel dns on {shlex.join(options)}"
+            "server. If that is intended, see --without. To allow it, run: "
+            f"nefia tunnel dns on {shlex.join(options)}"
         )
