@@ -124,6 +124,7 @@ SPIN = (debian("spin"), debian("gcc"), library("libc6-dev"))
 SUITE = (
     *NETWORK,
     *SPIN,
+    debian("iptables"),
     debian("openssh-server", "sshd"),
     debian("chromium"),
     debian("groff-base", "groff"),
