@@ -13,12 +13,11 @@ from typing import Any, TypeVar
 
 import click
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import Answer
 from nefia.admin.kv_client import socket_of_service, term_of_write
 from nefia.api.action import Change
 from nefia.api.kv import KeyValue, KeyValuePage, KeyVersion, KvDelete, KvGet, KvList, KvPut
-from nefia.api.values import MAX_PAGE_RECORDS
+from nefia.api.values import MAX_PAGE_RECORDS, MAX_VALUE_BYTES
 from nefia.base.errors import Conflict, InvalidArgument, LeaseLost, NotFound, TooLarge
 from nefia.cli.framework import BETWEEN_LEADERS, Group, Setup, given, pass_setup, with_retries
 from nefia.cli.options import changing, if_needed_option, reading_state
@@ -108,10 +107,10 @@ def put(
 
 
 def _read_stdin() -> bytes:
-    content = sys.stdin.buffer.read(MAX_LINE_BYTES + 1)
-    if len(content) > MAX_LINE_BYTES:
+    content = sys.stdin.buffer.read(MAX_VALUE_BYTES + 1)
+    if len(content) > MAX_VALUE_BYTES:
         hint = "store the data elsewhere, and put its name"
-        raise TooLarge(f"the value has more than {MAX_LINE_BYTES} bytes", hint=hint)
+        raise TooLarge(f"the value has more than {MAX_VALUE_BYTES} bytes", hint=hint)
     return content
 
 

@@ -15,6 +15,7 @@ from nefia.api.values import MAX_EVENTS as MAX_EVENTS
 from nefia.api.values import MAX_PAGE_RECORDS as MAX_PAGE_RECORDS
 from nefia.api.values import MAX_PRIORITY as MAX_PRIORITY
 from nefia.api.values import MAX_REASON_CHARACTERS as MAX_REASON_CHARACTERS
+from nefia.api.values import MAX_VALUE_BYTES as MAX_VALUE_BYTES
 
 SECOND_MS = 1_000
 HOUR_MS = 3_600 * SECOND_MS
@@ -33,8 +34,6 @@ MAX_NAME_BYTES = 128
 """The size of the name of a queue, user, worker or label."""
 MAX_HOST_BYTES = 255
 MAX_KEY_BYTES = 256
-MAX_VALUE_BYTES = 64 * 1024
-"""The size of a value in the key-value store. Escaped as JSON, it still fits into a page."""
 MAX_PATH_BYTES = 4096
 MAX_LABELS = 64
 MAX_LABEL_BYTES = 1024

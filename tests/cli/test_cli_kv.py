@@ -44,7 +44,7 @@ def test_a_value_passes_stdin_and_stdout_exactly(tmp_path, value):
 
 
 @pytest.mark.parametrize(
-    ("content", "code"), [(b"\xff", "invalid_argument"), (b"x" * (2**20 + 1), "too_large")], ids=len
+    ("content", "code"), [(b"\xff", "invalid_argument"), (b"x" * (2**16 + 1), "too_large")], ids=len
 )
 def test_stdin_that_is_no_small_text_is_refused(content, code):
     assert run("kv", "put", "k", "-", stdin=content).stderr.startswith(f"error: {code}:")
