@@ -43,6 +43,21 @@ PLACEMENT_MUTANTS = (
         "node/test_node_auto.py::test_a_node_that_cannot_start_a_service_makes_way",
     ),
     _mutant(
+        "services: a failing service moves to a node that cannot run it",
+        "node/placement/picture.py",
+        "if it.cannot_run & failed_here",
+        "if False",
+        "node/test_node_cannot_run.py::test_a_failed_service_stays_until_another_node_can_run_it",
+    ),
+    _mutant(
+        "services: two switchovers run at once",
+        "node/placement/leadership_transfer.py",
+        "async with self.lock.held(cause):",
+        "async with SwitchoverLock().held(cause):",
+        "node/test_placement_transfer.py"
+        "::test_a_second_switchover_is_refused_and_does_not_disturb_the_first",
+    ),
+    _mutant(
         "services: the later services start without one that has never run",
         "node/placement/records.py",
         "return more.has_run and is_recorded",
@@ -110,6 +125,6 @@ PLACEMENT_MUTANTS = (
         "services/checks/role.py",
         "*self._members.connected()]",
         "*self._members.members - {self._members.node_id}]",
-        "node/test_roles.py::test_a_lost_holders_last_report_does_not_count",
+        "node/test_role_holders.py::test_a_dead_nodes_last_report_gives_it_no_role",
     ),
 )
