@@ -16,9 +16,12 @@ up no other. It is not vital, but its failures move the services too.
 Two things can block a start. An *obstacle*, such as an interface that is down, concerns one
 service. A *hold*, such as a pushed configuration that is not installed yet, concerns all.
 
+A failed service is retried here. Its `on_failure` also says when the services move to another node:
+by default at the third failure in a row (`reports`).
+
 A switchover or the daemon's exit has two steps. First `pause_workers` lets the workers finish their
-jobs, while all else goes on. Then `stop` has the services leave in turn. A failure that moves the
-services brings that second step forward (`node.job_wait`), and `reports` says which failures do.
+jobs, while all else goes on. Then `stop` has the services leave in turn. That second step begins
+early if a failure moves the services, or if a virtual IP or tunnel fails at all (`workers`).
 
 A reload may replace the list at any time. The services that it removes are *outgoing*: they are
 looked after until their turn to leave, and the new services start after that.
@@ -232,7 +235,7 @@ class Supervisor:
             return Event.PAUSE
         if self._follows_jobs(each):
             return Event.HOLD_FOR_JOBS
-        if each in self._to_start and (self._to_stop or each is not next(iter(self._to_start))):
+        if self._awaits_turn(each):
             return Event.QUEUE
         if self._hold():
             return Event.BLOCK
@@ -242,6 +245,12 @@ class Supervisor:
             each.error = obstacle
             return Event.BLOCK
         return Event.START
+
+    def _awaits_turn(self, each: Supervised) -> bool:
+        """Only a service's first start has a turn. A restart waits for no other service."""
+        if each.has_run or each not in self._to_start:
+            return False
+        return bool(self._to_stop) or each is not next(iter(self._to_start))
 
     def _follows_jobs(self, each: Supervised) -> bool:
         """Return whether a new service must wait for the jobs of a worker that a reload removed.
@@ -273,29 +282,39 @@ class Supervisor:
         return has_jobs and {each.phase for each in self._outgoing} == {Phase.RUNNING}
 
     def _advance(self) -> None:
-        """Have the services leave in turn. Once none has to, let the new ones start in turn."""
+        """Give out the turns that are due. This follows every event that may end a wait."""
         if not self._running:
             return
-        if not self._to_stop and not self._outgoing_serve_on:
-            self._to_stop = self._outgoing
-        while self._to_stop:
-            self._leave(self._to_stop[0])
-            if self._to_stop[0].phase is not Phase.IDLE:
-                break
-            self._to_stop = self._to_stop[1:] or self._outgoing
+        self._stop_in_turn()
         if any(each.is_worker for each in self._removed):
             for each in self.all:  # Whether they follow its jobs may have changed.
                 self._reconsider(each)
         self._forget_removed()
-        while self._to_start and not (self._to_stop or self._outgoing):
-            first = next(iter(self._to_start))
-            self._reconsider(first)
-            is_held = first.phase is Phase.BLOCKED and self._hold()  # A hold keeps the order.
-            if is_held or not (first.phase in phases.LET_LATER_ONES_START or first.companion_of):
-                break
-            del self._to_start[first]
+        if not self._to_stop and not self._outgoing:
+            self._start_in_turn()
         self._advanced.set()
         self._advanced = trio.Event()
+
+    def _stop_in_turn(self) -> None:
+        """Have the next service leave, once the one before it is gone."""
+        if not self._to_stop and not self._outgoing_serve_on:
+            self._to_stop = self._outgoing
+        while self._to_stop:
+            first, *others = self._to_stop
+            self._leave(first)
+            if first.phase is not Phase.IDLE:
+                return
+            self._to_stop = others or self._outgoing  # Another reload may have come meanwhile.
+
+    def _start_in_turn(self) -> None:
+        """Let the next service start, once the one before it runs or has a reason not to."""
+        while first := next(iter(self._to_start), None):
+            self._reconsider(first)
+            if first.phase is Phase.BLOCKED and self._hold():
+                return  # Unlike an obstacle, a hold keeps the order.
+            if first.phase not in phases.LET_LATER_ONES_START and not first.companion_of:
+                return
+            del self._to_start[first]
 
     def _reconsider(self, each: Supervised) -> None:
         if self._running and each.phase in phases.WAITING:
@@ -403,7 +422,8 @@ class Supervisor:
         The jobs that still run now are interrupted. Any other service gets its whole
         `stop_timeout`, since it may be a database. `run` must go on until this returns.
         """
-        if not self._running:
+        if not self._running:  # The stop has come before the tenure could start anything.
+            self.fence()
             return
         self._stop_reason = reason
         self._all_have_run = False

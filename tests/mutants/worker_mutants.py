@@ -80,8 +80,8 @@ WORKER_MUTANTS = (
     _mutant(
         "no service starts again during a planned stop",
         SUPERVISOR,
-        "if each in self._to_start and (self._to_stop or each is not",
-        "if self._to_stop or (each in self._to_start and each is not",
+        "if self._awaits_turn(each):",
+        "if self._to_stop or self._awaits_turn(each):",
         f"{STOP_TESTS}::test_a_crash_is_repaired_during_an_undeclared_stop_which_is_downtime",
     ),
     _mutant(

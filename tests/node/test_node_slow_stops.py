@@ -63,6 +63,17 @@ async def test_a_changed_service_is_restarted_until_its_turn_to_be_replaced(node
 
 
 @pytest.mark.release
+async def test_a_service_that_became_ready_during_a_slow_stop_is_restarted(nodes, nursery):
+    site = await Site(nodes, nursery, IP, DATABASE).form()
+    site.on_n1["slow"].job_seconds = JOB_SECONDS
+    await site.services.reload("n1", IP, APP, DATABASE)
+    await site.services.reload("n1", IP, APP)
+    await trio.sleep(0.5)
+    site.on_n1["app"] = site.services.guards["n1"].services[-1]
+    await assert_crash_is_reported_and_repaired(site)
+
+
+@pytest.mark.release
 async def test_an_undeclared_service_keeps_its_stop_although_another_has_failed(nodes, nursery):
     site = await switching_over(nodes, nursery, DATABASE)
     site.break_for_good("app")
