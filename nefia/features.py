@@ -68,5 +68,9 @@ FEATURES = {
 IN_DAEMON = tuple(each.in_daemon for each in FEATURES.values() if each.in_daemon)
 
 
-def command_modules() -> dict[str, str]:
-    return {name: f"{each.package}.{name}" for each in FEATURES.values() for name in each.commands}
+def command_places() -> dict[str, str]:
+    return {
+        name: f"{each.package}.{name}:{name}"
+        for each in FEATURES.values()
+        for name in each.commands
+    }

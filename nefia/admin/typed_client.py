@@ -13,6 +13,7 @@ from typing import Any, Literal, TypeVar
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
 from nefia.admin.kv_client import KvClient, socket_of_service
+from nefia.admin.state_dir import state_dir_for_client
 from nefia.api import queue as api
 from nefia.api import sessions
 from nefia.api.action import Consistency, Request
@@ -302,8 +303,6 @@ class Client:
 
 
 def _default_socket() -> Path:
-    from nefia.config import state_dir_for_client
-
     if named := os.environ.get(SOCKET_VARIABLE):
         return Path(named)
     is_root = os.geteuid() == 0

@@ -8,7 +8,8 @@ Each command or group has a module or package of its name. They share:
 * `node_client`, `processes`, `trial_tasks`: helpers for `bench`, `drill` and `dev`.
 
 A command that only asks the daemon imports nothing heavier than click and the blocking client, so
-that it starts quickly. Heavy imports are therefore inside functions.
+that it starts quickly. Heavy imports are therefore inside functions, and a large group imports only
+the command that runs (`framework.LazyCommands`).
 """
 
 import gc
@@ -31,4 +32,7 @@ def main() -> None:
         defer_reloads()
     from nefia.cli.root import root
 
-    root.main(prog_name="nefia")
+    try:
+        root.main(prog_name="nefia")
+    finally:
+        gc.freeze()  # The exit would otherwise go through all that was imported, to collect it.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
@@ -15,6 +15,7 @@ import click
 
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import AdminClient, Answer, CallOptions
+from nefia.admin.state_dir import state_dir_for_client
 from nefia.api.action import Access, Request
 from nefia.base.errors import (
     EXIT_FAILED,
@@ -31,6 +32,7 @@ from nefia.base.errors import (
     UnknownAction,
     lack_of_resources,
 )
+from nefia.base.places import require_config
 from nefia.cli import output
 
 if TYPE_CHECKING:
@@ -105,8 +107,6 @@ class Setup:
             return self.socket
         if not (self.state_dir or self.config) and (named := os.environ.get(SOCKET_VARIABLE)):
             return Path(named)
-        from nefia.config import state_dir_for_client
-
         directory = state_dir_for_client(
             state_dir=self.state_dir,
             config=self.config,
@@ -117,8 +117,6 @@ class Setup:
 
     def load(self) -> Config:
         """Load and validate nefia.yaml. Raises InvalidConfiguration and Permission."""
-        from nefia.config import require_config
-
         return self.load_from(require_config(self.config, os.environ))
 
     def load_from(self, path: Path) -> Config:
@@ -240,6 +238,37 @@ class NefiaCommand(click.Command):
         self.params += _global_options()
 
 
+class LazyCommands(MutableMapping[str, click.Command]):
+    """A group's commands, each of which is imported only when it is needed.
+
+    `places` has the place of each command, as `module:attribute`.
+    """
+
+    def __init__(self, places: Mapping[str, str]) -> None:
+        self._commands: dict[str, click.Command | str] = dict(places)
+
+    def __getitem__(self, name: str) -> click.Command:
+        found = self._commands[name]
+        if not isinstance(found, str):
+            return found
+        module, _, attribute = found.partition(":")
+        command: click.Command = getattr(import_module(module), attribute)
+        assert command.name == name, found
+        return command
+
+    def __setitem__(self, name: str, command: click.Command) -> None:
+        self._commands[name] = command
+
+    def __delitem__(self, name: str) -> None:
+        del self._commands[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._commands)
+
+    def __len__(self) -> int:
+        return len(self._commands)
+
+
 class Group(click.Group):
     """A group that accepts the global options, as do its commands."""
 
@@ -268,7 +297,6 @@ class Group(click.Group):
 class Root(Group):
     """The top-level group, which turns every error into a message and an exit code.
 
-    `modules` has the module of each command, which is imported when that command is needed.
     `headings` arranges the commands in `--help`. `shortcuts` names commands of a group that also
     work without the group's name, each with its group.
     """
@@ -278,29 +306,22 @@ class Root(Group):
     def __init__(
         self,
         *args: Any,
-        modules: Mapping[str, str],
         headings: Mapping[str, Iterable[str]],
         shortcuts: Mapping[str, str],
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
-        self._modules = modules
         self._headings = headings
         self._shortcuts = shortcuts
 
     def headings(self, ctx: click.Context) -> Mapping[str, Iterable[str]]:
         return self._headings
 
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted(self.commands.keys() | self._modules.keys())
-
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in self._shortcuts:
             group = self.get_command(ctx, self._shortcuts[cmd_name])
             assert isinstance(group, click.Group), cmd_name
             return group.get_command(ctx, cmd_name)
-        if cmd_name in self._modules.keys() - self.commands.keys():
-            self.add_command(getattr(import_module(self._modules[cmd_name]), cmd_name))
         return super().get_command(ctx, cmd_name)
 
     def main(self, *args: Any, **kwargs: Any) -> NoReturn:

@@ -273,6 +273,11 @@ def shortened(value: object) -> str:
     return text if len(text) <= MAX_CELL_WIDTH else text[: MAX_CELL_WIDTH - 3] + "..."
 
 
+def with_code(text: str, code: str) -> str:
+    """Add a condition's code on a second line, since scripts may match the first."""
+    return f"{text}\n  code: {code}" if code else text
+
+
 def header_of(key: str) -> str:
     """Turn `run_at` into `RUN-AT`. A header is one word, so that tools can split the columns."""
     return key.upper().replace("_", "-")

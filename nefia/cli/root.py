@@ -8,10 +8,10 @@ import sys
 import click
 
 from nefia import __version__
-from nefia.cli.framework import Root, Setup, pass_setup
+from nefia.cli.framework import LazyCommands, Root, Setup, pass_setup
 from nefia.cli.options import streaming
 from nefia.cli.output import is_data, note, show
-from nefia.features import command_modules
+from nefia.features import command_places
 
 MAX_DEV_NODES = 9
 HEADINGS = {
@@ -26,7 +26,9 @@ HEADINGS = {
 SHORTCUTS = {"status": "cluster", "why": "cluster", "members": "cluster"}
 
 
-@click.group(cls=Root, modules=command_modules(), headings=HEADINGS, shortcuts=SHORTCUTS)
+@click.group(
+    cls=Root, commands=LazyCommands(command_places()), headings=HEADINGS, shortcuts=SHORTCUTS
+)
 @click.version_option(__version__, message="nefia %(version)s")
 def root() -> None:
     """Active-passive high availability on Raft.

@@ -27,7 +27,7 @@ def require_units(setup: Setup) -> Path:
     The systemd units and the container always use the system's configuration, so a `--config` or
     `--state-dir` that names something else is refused.
     """
-    from nefia.config.loader import SYSTEM_CONFIG, find_config
+    from nefia.base.places import SYSTEM_CONFIG, find_config
 
     if os.geteuid() != 0:
         raise Permission("only root can set up this machine", hint="run the command with sudo")

@@ -27,7 +27,7 @@ from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import without_controls
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, reading, streaming
-from nefia.cli.output import cell, is_data, show, show_event
+from nefia.cli.output import cell, is_data, show, show_event, with_code
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -122,11 +122,6 @@ def why(setup: Setup) -> None:
         "remarks": remarks_of(status),
     }
     show(result, *(with_code(each.text, each.code) for each in verdict.explanation))
-
-
-def with_code(text: str, code: str) -> str:
-    """Add a condition's code on a second line, since scripts may match the first."""
-    return f"{text}\n  code: {code}" if code else text
 
 
 @click.command("watch", cls=NefiaCommand)

@@ -4,21 +4,15 @@
 * `parsing` reads and writes the file, and the token and certificate files that it names.
 * `validation` checks that the settings agree with each other and with the machine.
 * `tunnel` handles wg-quick files.
-* `loader` finds the file and runs these steps, while `report` collects the errors.
+* `loader` runs these steps, while `report` collects the errors.
 * `diff` compares two configurations.
 
-Every command and the guard import this package, so `parsing` and `validation` are imported only
-when a file is read.
+The guard imports this package, so `parsing` and `validation` are imported only when
+a file is read.
 """
 
-from nefia.config.loader import (
-    find_config,
-    load,
-    place_of_config,
-    require_config,
-    resolve_state_dir,
-    state_dir_for_client,
-)
+from nefia.base.places import find_config, place_of_config, require_config, resolve_state_dir
+from nefia.config.loader import load
 from nefia.config.schema.top_level import (
     ClusterConfig,
     Config,
@@ -38,5 +32,4 @@ __all__ = [
     "place_of_config",
     "require_config",
     "resolve_state_dir",
-    "state_dir_for_client",
 ]

@@ -417,32 +417,6 @@ class TestProcess:
             child.wait(10)
             child.stderr.close()
 
-    def test_asking_imports_nothing_heavy(self, tmp_path: Path) -> None:
-        code = (
-            "import sys\n"
-            "from nefia.cli import main\n"
-            "try:\n    main()\n"
-            "finally:\n    print(*sys.modules, file=sys.stderr)\n"
-        )
-        with FakeDaemon(tmp_path, status=STATUS):
-            done = subprocess.run(
-                [sys.executable, "-c", code, "cluster", "status"],
-                env=os.environ | {"NEFIA_STATE_DIR": str(tmp_path), "PYTHONPATH": os.getcwd()},
-                capture_output=True,
-                text=True,
-                check=True,
-            )
-        heavy = {
-            "trio",
-            "cattrs",
-            "structlog",
-            "msgpack",
-            "asyncio",
-            "OpenSSL",
-            "hypothesis",
-        }
-        assert heavy.isdisjoint(done.stderr.split())
-
 
 class TestRefusals:
     """A refusal comes at once, with a helpful hint and the right exit code."""

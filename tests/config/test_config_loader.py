@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from nefia import config
+from nefia.admin.state_dir import state_dir_for_client
+from nefia.base import places
 from nefia.base.errors import EXIT_USAGE, InvalidConfiguration, Permission
-from nefia.config import loader
 
 HOME = Path("/home/user")
 NOBODY = 65534
@@ -19,8 +20,8 @@ NOBODY = 65534
 @pytest.fixture
 def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A directory in place of /etc/nefia (`etc.yaml`) and /var/lib/nefia (`var`)."""
-    monkeypatch.setattr(loader, "SYSTEM_CONFIG", tmp_path / "etc.yaml")
-    monkeypatch.setattr(loader, "SYSTEM_STATE_DIR", tmp_path / "var")
+    monkeypatch.setattr(places, "SYSTEM_CONFIG", tmp_path / "etc.yaml")
+    monkeypatch.setattr(places, "SYSTEM_STATE_DIR", tmp_path / "var")
     return tmp_path
 
 
@@ -104,7 +105,7 @@ def client(
     system: Path, *, state_dir: str | None = None, file: str | None = None, **environ: str
 ) -> Path:
     """Resolve as a client that is not root, with a home directory below `system`."""
-    return config.state_dir_for_client(
+    return state_dir_for_client(
         state_dir=state_dir,
         config=file,
         environ={"HOME": str(system / "home")} | environ,
@@ -144,9 +145,31 @@ def test_a_mistake_about_the_state_directory_concerns_a_client(system: Path) -> 
         client(system, file=file)
 
 
+@pytest.mark.parametrize("text", ["services: [\n", "  # state_dir: /configured\nservices: [\n"])
+def test_a_client_does_not_parse_a_file_without_the_key(system: Path, text: str) -> None:
+    (system / "var").mkdir()
+    written(system / "etc.yaml", text)
+    assert client(system) == system / "var"
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b'{"priority": 1, "state_dir": "/configured"}',
+        b"# a comment\rstate_dir: /configured",
+        b'"state\\x5fdir": /configured',
+        b'? "state_\\\n  dir"\n: /configured',
+        "state_dir: /configured".encode("utf-16"),
+    ],
+)
+def test_a_client_finds_the_key_however_it_is_written(system: Path, content: bytes) -> None:
+    (system / "etc.yaml").write_bytes(content)
+    assert client(system) == Path("/configured")
+
+
 def test_a_client_is_told_how_to_do_without_a_file_that_is_no_yaml(system: Path) -> None:
     (system / "var").mkdir()
-    written(system / "etc.yaml", "services: [\n")
+    written(system / "etc.yaml", "state_dir: /configured\nservices: [\n")
     with pytest.raises(InvalidConfiguration, match="is not valid YAML") as refused:
         client(system)
     assert f"--state-dir {system / 'var'}," in refused.value.hint
@@ -162,8 +185,8 @@ def test_an_unreadable_file_concerns_a_client_only_if_it_was_named(
         directory.chmod(0o755)
         file = written(directory / "etc.yaml", "state_dir: /configured")
         os.chmod(file, 0o600)
-        monkeypatch.setattr(loader, "SYSTEM_CONFIG", Path(file))
-        monkeypatch.setattr(loader, "SYSTEM_STATE_DIR", directory)
+        monkeypatch.setattr(places, "SYSTEM_CONFIG", Path(file))
+        monkeypatch.setattr(places, "SYSTEM_STATE_DIR", directory)
         os.seteuid(NOBODY)
         try:
             assert client(directory) == directory

@@ -23,8 +23,16 @@ from nefia.base.errors import (
 from nefia.cli import output
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
-from nefia.cli.output import header_of, joined, label_of, note, show_data, show_fields, show_table
-from nefia.cli.watch import with_code
+from nefia.cli.output import (
+    header_of,
+    joined,
+    label_of,
+    note,
+    show_data,
+    show_fields,
+    show_table,
+    with_code,
+)
 
 STATUS_LABEL_WIDTH = 12
 MEMBER_WIDTHS = (8, 17, 10)

@@ -1,1 +1,1 @@
-"""The parts of `nefia queue` that run tasks, and that wait for them."""
+"""The commands of `nefia queue`, with the parts that run tasks and that wait for them."""

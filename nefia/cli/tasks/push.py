@@ -1,6 +1,7 @@
 """`nefia queue push`: adds one task, a batch, or one task for each of several hosts.
 
-`periods` has the arithmetic of `--period`, and `outcomes` does the waiting for `--wait`.
+`periods` has the arithmetic of `--period`, and `outcomes` does the waiting for `--wait`. Scripts
+push often, so what only an option needs is imported late.
 """
 
 from __future__ import annotations
@@ -21,8 +22,6 @@ from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
 from nefia.cli.options import api_duration, changing, json_value
 from nefia.cli.output import note, show
-from nefia.cli.retries import through_failover
-from nefia.cli.tasks.outcomes import show_outcome, show_outcomes
 from nefia.cli.tasks.periods import (
     DAY_SECONDS,
     Period,
@@ -137,6 +136,8 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
         pushed = _send(setup, request, is_retried)
         ids = [task.id for task in pushed.result.tasks]
         if wait:
+            from nefia.cli.tasks.outcomes import show_outcomes
+
             return show_outcomes(setup, ids, began)
         show(pushed, *ids)
         return 0
@@ -145,6 +146,8 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     if not answer.result.changed:
         note(f"Task {task_id} has this key already; nothing was changed.")
     if wait:
+        from nefia.cli.tasks.outcomes import show_outcome
+
         return show_outcome(setup, task_id, began)
     show(answer, task_id)
     return 0
@@ -219,4 +222,8 @@ def _fixed_period(now: float, length: Duration) -> Period:
 
 
 def _send(setup: Setup, request: Change[T], is_retried: bool) -> Answer[T]:
-    return through_failover(setup, request) if is_retried else setup.answer(request)
+    if not is_retried:
+        return setup.answer(request)
+    from nefia.cli.retries import through_failover
+
+    return through_failover(setup, request)

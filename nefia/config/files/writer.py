@@ -19,9 +19,9 @@ import msgspec
 
 from nefia.base.container import is_container
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, Permission
+from nefia.base.places import resolve_state_dir
 from nefia.config.files import writing
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
-from nefia.config.loader import resolve_state_dir
 from nefia.config.parsing.reader import read_file
 from nefia.config.push import DIRECTORY
 from nefia.config.push.bundle import KIND, MAX_BUNDLE_BYTES, Bundle, check_audience, digest_of

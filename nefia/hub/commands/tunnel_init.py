@@ -126,7 +126,7 @@ def init(
     NAME is the name of the interface and of the service; the default is wg0. No file is
     overwritten without --replace.
     """
-    from nefia.config.loader import find_config, place_of_config
+    from nefia.base.places import find_config, place_of_config
     from nefia.config.tunnel.template import tunnel_text
     from nefia.config.tunnel.wg_quick import FILE_NAME
     from nefia.tls.tunnel_keys import new_private_key

@@ -1,0 +1,74 @@
+"""Finds the state directory of the daemon that a client should ask.
+
+Parsing nefia.yaml costs more than all the rest of a quick command, and few files have a
+`state_dir`. So a file is parsed only if its text may have that key.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+from nefia.base import places
+from nefia.base.encodings import NotText, decode_text
+from nefia.base.errors import InvalidConfiguration, Permission
+
+MAX_SEARCHED_BYTES = 64 * 1024
+_MENTION = re.compile(r"state_dir|\\[xuU]|\\\s*$")
+"""The key, or an escape with which a key in double quotes could spell it."""
+
+
+def state_dir_for_client(
+    *, state_dir: str | None, config: str | None, environ: places.Environment, is_root: bool
+) -> Path:
+    """Return the state directory whose `admin.sock` a client should connect to.
+
+    `config` is the value of `--config`. Only the file's `state_dir` matters, so an error elsewhere
+    in it does not lock anyone out of the daemon. A user who has no state directory gets the
+    system's. Raises InvalidConfiguration and Permission if the file cannot be found or parsed.
+    """
+    path = places.find_config(config, environ)
+    if state_dir or environ.get("NEFIA_STATE_DIR"):
+        return places.resolve_state_dir(state_dir, None, environ, is_root=is_root)
+    is_named = bool(config or environ.get("NEFIA_CONFIG"))
+    own = places.resolve_state_dir(None, None, environ, is_root=is_root)
+    system = places.SYSTEM_STATE_DIR
+    default = own if os.path.isdir(own) or not os.path.isdir(system) else system
+    try:
+        configured = _configured_state_dir(path, is_named=is_named) if path else None
+    except InvalidConfiguration as error:
+        # Do not guess: the default directory may belong to a different daemon.
+        error.hint = (
+            f"fix the file. To reach a running daemon meanwhile, add --state-dir {default}, or "
+            "the file's state_dir if it has one"
+        )
+        raise
+    return configured or default
+
+
+def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
+    if not _may_have_state_dir(path):
+        return None
+    from nefia.config.loader import read_state_dir
+
+    try:
+        return read_state_dir(path)
+    except Permission:
+        # /etc/nefia/nefia.yaml may be readable only by root while a group may use the socket.
+        if is_named:
+            raise
+        return None
+
+
+def _may_have_state_dir(path: Path) -> bool:
+    """A file that cannot be searched is left to the parser, which says what is wrong with it."""
+    try:
+        with path.open("rb") as file:
+            content = file.read(MAX_SEARCHED_BYTES)
+        lines = decode_text(content).splitlines()
+    except (OSError, NotText):
+        return True
+    if len(content) == MAX_SEARCHED_BYTES:
+        return True
+    return any(_MENTION.search(line) for line in lines if not line.lstrip().startswith("#"))
