@@ -10,6 +10,7 @@ from ipaddress import ip_address, ip_network
 from random import Random
 
 HUB = ("10.77.0.1", "fd77::1", "10.1.0.1", "fd01::1")
+STANDBY = ("10.1.0.2", "fd01::2")
 TUNNEL = ("10.77.0.0/24", "fd77::/64")
 MEMBERS = (("10.1.0.2", 9700), ("fd01::2", 9700), ("0.0.0.0", 9701))
 DEVICES = {
@@ -118,16 +119,38 @@ def reaches(policy: dict, group: str, address: str, service: str) -> bool:
     return any(reaches(policy, it, address, service) for it in policy["includes"].get(group, ()))
 
 
-def holds(policy: dict) -> bool:
-    """Tell whether all expectations hold. Each must be about one address and one port."""
-    for each in policy.get("expectations", ()):
-        if reaches(policy, each["group"], each["to"], each["ports"]) != each["reaches"]:
-            return False
-    for each in policy.get("only", ()):
+def breaks(before: dict, after: dict) -> bool:
+    """Tell whether a change breaks an expectation. Each must be about one address and one port."""
+    closed = []
+    for each in after["expectations"]:
+        question = each["group"], each["to"], each["ports"]
+        if not each["reaches"]:
+            closed.append(question)
+        elif not reaches(after, *question):
+            return True
+    for each in after["only"]:
         others = {*GROUPS, "", "not yet founded"} - {*each["groups"]}
-        if any(reaches(policy, group, each["to"], each["ports"]) for group in others):
-            return False
-    return True
+        closed += [(group, each["to"], each["ports"]) for group in others]
+    return any(
+        judge(after, *question) and not judge(before, *question)
+        for question in closed
+        for judge in (reaches, reaches_after_failover)
+    )
+
+
+def reaches_after_failover(policy: dict, group: str, address: str, service: str) -> bool:
+    """The standby's addresses are then the hub's, with the port that the hub has on all."""
+    if address not in STANDBY:
+        return reaches(policy, group, address, service)
+    rules = [
+        rule | {"to": str(ip_network(address))} if rule["to"] == "hub" else rule
+        for rule in policy["rules"]
+    ]
+    if not is_member_port(HUB[0], service):
+        return reaches(policy | {"rules": rules}, group, address, service)
+    naming = [rule for rule in rules if len(_numbers(rule["ports"])) == 1]
+    default = "none" if policy["default"] == "any" else policy["default"]
+    return reaches(policy | {"rules": naming, "default": default}, group, address, service)
 
 
 def is_guarded(policy: dict, address: str) -> bool:

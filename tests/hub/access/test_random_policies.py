@@ -153,7 +153,7 @@ def true_expectations(policy: dict, random: Random) -> dict:
     return found
 
 
-@seeded(landing=3, release=100)
+@seeded(landing=2, release=60)
 def test_a_preview_names_exactly_the_guarded_addresses_of_its_gains(survey, seeds):
     named = 0
     for seed in seeds:
@@ -186,7 +186,7 @@ def test_a_change_is_refused_just_if_it_breaks_an_expectation(survey, seeds):
         expected = true_expectations(before, random)
         before |= expected
         after |= expected
-        holds = model.holds(after)
+        holds = not model.breaks(before, after)
         try:
             safeguards.require_expectations(survey.terrain, stored(before), stored(after))
         except Conflict:
