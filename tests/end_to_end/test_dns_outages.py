@@ -227,6 +227,23 @@ def test_an_office_without_internet_is_no_outage_until_its_server_is_silent(work
             await_code(leader, "tunnel_dns_fails")
 
 
+def test_a_server_of_own_zones_is_told_from_one_that_refuses_the_hub(workdir):
+    with Site(workdir, count=1) as site:
+        site.observer.waive(Check.GREEN_WITHOUT_DNS, because="the office has no internet")
+        hub = DnsHub(site)
+        leader = site.leader()
+        start_bind(site.add_host(55), workdir / "own-zones", "")
+        strict = Unbound(site, 56, forwarder=hub.old.ip, clients="refuse")
+
+        leader.ok(*ON, "--upstream", "192.0.2.55")
+        await_code(leader, "tunnel_dns_upstream_offline", "notice")
+        assert leader.problems() == []
+
+        assert "answers REFUSED" in leader.refused(*ON, "--upstream", strict.ip)
+        leader.ok(*ON, "--upstream", strict.ip, "--force")
+        await_code(leader, "tunnel_dns_fails")
+
+
 def test_one_broken_upstream_of_two_costs_no_lookup(workdir):
     with Site(workdir, count=1) as site:
         hub = DnsHub(site)

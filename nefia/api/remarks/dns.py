@@ -175,8 +175,8 @@ class UpstreamOffline(Notice, tag="tunnel_dns_upstream_offline"):
 
     says = "{service}: the upstream name server {address} {why}, so it may know only its own names"
     remedy = (
-        "Nothing, if the office has no internet. Otherwise check that the name server accepts "
-        "queries from each node's own address, and that it reaches its own forwarders."
+        "Nothing, if the office has no internet. Otherwise check that the name server allows "
+        "recursion for each node's own address, and that it reaches its own forwarders."
     )
     scope = "cluster"
     subject_fields = ("service", "address")

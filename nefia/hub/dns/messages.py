@@ -24,6 +24,8 @@ _RECURSION_AVAILABLE = 0x0080
 _IS_RESPONSE = 0x8000
 _ADDRESS_BYTES = {4: 4, 6: 16}
 _CLASS_INTERNET = 1
+_CLASS_CHAOS = 3
+_TEXT = 16
 _POINTER = 0xC0
 
 
@@ -48,6 +50,11 @@ def query(name: str, record_type: int, *, recurse: bool = True) -> bytes:
     question += struct.pack("!HH", record_type, _CLASS_INTERNET)
     flags = _RECURSION_DESIRED if recurse else 0
     return _DNS_HEADER.pack(os.urandom(2), flags, 1, 0, 0, 0) + question
+
+
+def version_query() -> bytes:
+    """Most servers answer this by themselves, even if they resolve nothing but their own zones."""
+    return query("version.bind", _TEXT, recurse=False)[:-2] + _CLASS_CHAOS.to_bytes(2)
 
 
 def id_of(message: bytes) -> bytes:

@@ -46,7 +46,7 @@ class Grade(IntEnum):
 
     SILENT = 0
     REFUSES = 1
-    """It takes no queries from this node, or none but those for its own zones."""
+    """It takes no queries from this node."""
     ANSWERS = 2
     """It takes queries, but does not resolve the names that it was asked for."""
     RESOLVES = 3
@@ -72,10 +72,10 @@ def upstreams_for(name: str, dns: TunnelDns) -> tuple[str, ...]:
     return dns.upstreams_by_domain[max(domains, key=len, default="")]
 
 
-async def ask(clock: NodeClock, server: str, name: str, *, recurse: bool = True) -> Resolved:
+async def ask(clock: NodeClock, server: str, name: str) -> Resolved:
     """Ask for the addresses of a name. Raises TimeoutError for silence, and other OSErrors."""
     version = 6 if ":" in server else 4
-    query = messages.query(name, messages.ADDRESS_TYPES[version], recurse=recurse)
+    query = messages.query(name, messages.ADDRESS_TYPES[version])
     return await _exchange(clock, server, query, version)
 
 
@@ -146,23 +146,31 @@ async def _for_domain(clock: NodeClock, upstream: Upstream) -> Finding:
 async def _for_outside_names(clock: NodeClock, server: str) -> Finding:
     answers: list[Resolved] = []
 
-    async def ask_one(name: str) -> None:
+    async def send(query: bytes) -> None:
         with suppress(OSError):
-            answers.append(await ask(clock, server, name))
+            answers.append(await _exchange(clock, server, query, 4))
 
+    address = messages.ADDRESS_TYPES[4]
     async with trio.open_nursery() as nursery:
         for name in OUTSIDE_NAMES:
-            nursery.start_soon(ask_one, name)
+            nursery.start_soon(send, messages.query(name, address))
     if len([each for each in answers if not each.error]) > len(OUTSIDE_NAMES) / 2:
         return Finding(Grade.RESOLVES)
-    # A server without the internet may try for long. It can answer this query at once.
-    with suppress(OSError):
-        answers.append(await ask(clock, server, "localhost", recurse=False))
+    # A server without the internet may try for long, or refuse. It can answer one of these.
+    if all(map(_is_refusal, answers)):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, messages.query("localhost", address, recurse=False))
+            nursery.start_soon(send, messages.version_query())
     if not answers:
         return Finding(Grade.SILENT, "does not answer")
-    if all(each.error == "REFUSED" and not each.offers_recursion for each in answers):
+    if all(map(_is_refusal, answers)):
         return Finding(Grade.REFUSES, "answers REFUSED")
     return Finding(Grade.ANSWERS, "resolves no names of the internet")
+
+
+def _is_refusal(answer: Resolved) -> bool:
+    """A dnsmasq without upstreams says REFUSED too, but offers recursion."""
+    return answer.error == "REFUSED" and not answer.offers_recursion
 
 
 def failures(found: Findings, best: BestGrades) -> dict[Upstream, str]:
@@ -171,7 +179,7 @@ def failures(found: Findings, best: BestGrades) -> dict[Upstream, str]:
     def expected(upstream: Upstream) -> int:
         if upstream.domain:
             return Grade.RESOLVES
-        return max(best.get(upstream.address, Grade.SILENT), Grade.REFUSES)
+        return max(best.get(upstream.address, Grade.SILENT), Grade.ANSWERS)
 
     return {each: it.why for each, it in found.items() if it.grade < expected(each)}
 
