@@ -5,7 +5,8 @@
 The commands of the working tree and of the commit take turns, on this command's Python, and ask a
 follower of three real daemons. They find it through a nefia.yaml, once without and once with a
 `state_dir`. The cost is the median CPU time of the command's process. With `--instructions` it is
-what valgrind counts instead, which a busy machine does not change but which leaves out the kernel.
+what valgrind counts instead, which a busy machine does not change but which leaves out the kernel
+and takes minutes.
 """
 
 from __future__ import annotations

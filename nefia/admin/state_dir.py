@@ -1,7 +1,7 @@
 """Finds the state directory of the daemon that a client should ask.
 
-Parsing nefia.yaml costs more than all the rest of a quick command, and few files have a
-`state_dir`. So a file is parsed only if its text may have that key.
+Parsing nefia.yaml costs more than all the rest of a quick command. So the file is not parsed if
+it does not mention `state_dir`, or only in a line as plain as `state_dir: /srv/nefia`.
 """
 
 from __future__ import annotations
@@ -15,8 +15,12 @@ from nefia.base.encodings import NotText, decode_text
 from nefia.base.errors import InvalidConfiguration, Permission
 
 MAX_SEARCHED_BYTES = 64 * 1024
-_MENTION = re.compile(r"state_dir|\\[xuU]|\\\s*$")
+_MENTION = re.compile(r"state_dir|\\[xuU]|\\ *$", re.MULTILINE)
 """The key, or an escape with which a key in double quotes could spell it."""
+_PLAIN = re.compile(
+    r"""^state_dir: +(["']?)(?P<path>/[\w./-]*)\1(?: +#.*| *)$(?!\n\s)""", re.MULTILINE
+)
+"""An indented line after it could continue the value."""
 
 
 def state_dir_for_client(
@@ -48,8 +52,13 @@ def state_dir_for_client(
 
 
 def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
-    if not _may_have_state_dir(path):
-        return None
+    text = _without_comments(path)
+    if text is not None:
+        mentions = _MENTION.findall(text)
+        if not mentions:
+            return None
+        if len(mentions) == 1 and (plain := _PLAIN.search(text)):
+            return Path(plain["path"])
     from nefia.config.loader import read_state_dir
 
     try:
@@ -61,14 +70,17 @@ def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
         return None
 
 
-def _may_have_state_dir(path: Path) -> bool:
-    """A file that cannot be searched is left to the parser, which says what is wrong with it."""
+def _without_comments(path: Path) -> str | None:
+    """Return the file's text without blank and comment lines.
+
+    None leaves a file that cannot be searched to the parser, which says what is wrong with it.
+    """
     try:
         with path.open("rb") as file:
             content = file.read(MAX_SEARCHED_BYTES)
         lines = decode_text(content).splitlines()
     except (OSError, NotText):
-        return True
+        return None
     if len(content) == MAX_SEARCHED_BYTES:
-        return True
-    return any(_MENTION.search(line) for line in lines if not line.lstrip().startswith("#"))
+        return None
+    return "\n".join(line for line in lines if line.strip() and not line.lstrip().startswith("#"))

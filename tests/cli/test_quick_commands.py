@@ -39,11 +39,14 @@ NOT_FOR = {
 }
 
 
-@pytest.mark.parametrize("command", NOT_FOR)
-def test_it_imports_only_what_it_needs(command, tmp_path):
-    """It finds the daemon as it does for an ordinary user, whose nefia.yaml has no state_dir."""
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [*((each, "priority: 1") for each in NOT_FOR), ("kv get key", "state_dir: {}")],
+)
+def test_it_imports_only_what_it_needs(command, text, tmp_path):
+    """It finds the daemon through nefia.yaml, as it does for an ordinary user."""
     config, state_dir = tmp_path / "nefia.yaml", tmp_path / "nefia"
-    config.write_text("priority: 1\n")
+    config.write_text(text.format(state_dir))
     state_dir.mkdir()
     as_user = "import os; os.geteuid = lambda: 1"
     argv = [sys.executable, "-c", as_user + PROGRAM, *command.split()]

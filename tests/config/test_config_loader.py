@@ -12,6 +12,7 @@ from nefia import config
 from nefia.admin.state_dir import state_dir_for_client
 from nefia.base import places
 from nefia.base.errors import EXIT_USAGE, InvalidConfiguration, Permission
+from nefia.config.loader import read_state_dir
 
 HOME = Path("/home/user")
 NOBODY = 65534
@@ -167,9 +168,23 @@ def test_a_client_finds_the_key_however_it_is_written(system: Path, content: byt
     assert client(system) == Path("/configured")
 
 
+@pytest.mark.parametrize("before", ["", "# state_dir: /old\n", "priority: 1\r\n", "http:\n  "])
+@pytest.mark.parametrize("value", ["/a", "'/a'", '"/a/"', "/a # b", "/a#b", "/a b", "a", '""'])
+@pytest.mark.parametrize("after", ["", "\n", "\npriority: 2", "\n\n  b", "\nstate_dir: /c"])
+def test_a_client_agrees_with_the_parser(system: Path, before: str, value: str, after: str) -> None:
+    file = written(system / "file.yaml", f"{before}state_dir: {value}{after}")
+    try:
+        expected = read_state_dir(Path(file)) or client(system)
+    except InvalidConfiguration:
+        with pytest.raises(InvalidConfiguration):
+            client(system, file=file)
+    else:
+        assert client(system, file=file) == expected
+
+
 def test_a_client_is_told_how_to_do_without_a_file_that_is_no_yaml(system: Path) -> None:
     (system / "var").mkdir()
-    written(system / "etc.yaml", "state_dir: /configured\nservices: [\n")
+    written(system / "etc.yaml", "state_dir: configured\nservices: [\n")
     with pytest.raises(InvalidConfiguration, match="is not valid YAML") as refused:
         client(system)
     assert f"--state-dir {system / 'var'}," in refused.value.hint
