@@ -21,12 +21,12 @@ PLACEMENT_MUTANTS = (
         "::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
-        "services: a removed service outlives a switchover",
+        "services: a removed service outlives the others in a switchover",
         "services/supervisor.py",
         "[*self._removed, *reversed(self.all)]",
         "[*reversed(self.all)]",
-        "node/test_node_reload.py"
-        "::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
+        "node/test_node_slow_stops.py"
+        "::test_a_switchover_lets_a_removed_service_stop_before_the_others",
     ),
     _mutant(
         "services: a node that is held starts services",

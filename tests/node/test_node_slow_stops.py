@@ -74,6 +74,15 @@ async def test_a_service_that_became_ready_during_a_slow_stop_is_restarted(nodes
 
 
 @pytest.mark.release
+async def test_a_switchover_lets_a_removed_service_stop_before_the_others(nodes, nursery):
+    site = await with_slow(nodes, nursery, DATABASE)
+    await site.services.reload("n1", IP, APP)
+    await site.switch_over()
+    assert not site.on_n1["slow"].was_cut_short
+    assert site.ended("slow") < site.ended("app") < site.ended("ip")
+
+
+@pytest.mark.release
 async def test_an_undeclared_service_keeps_its_stop_although_another_has_failed(nodes, nursery):
     site = await switching_over(nodes, nursery, DATABASE)
     site.break_for_good("app")
