@@ -25,7 +25,7 @@ from nefia.node.replication.replica import Replica
 from nefia.provisioning import renewal_connection
 from nefia.provisioning.renewal_connection import Question
 from nefia.state.codec import FEATURES
-from nefia.tls import network, own_ca
+from nefia.tls import own_ca
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA_KEY
 from nefia.tls.network import TlsNetwork, prepare
@@ -328,7 +328,7 @@ def test_a_provisional_leader_confirms_nobody_without_a_majority() -> None:
 def test_an_older_member_is_shown_no_provisional_certificate() -> None:
     async def script(it: Script) -> None:
         await it.off_for_400_days(["n1", "n2"])
-        with patch.object(network, "select_protocol", lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS):
+        with patch("nefia.tls.context.select_protocol", lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS):
             await it.reboot(["n3"])
         await stays_out(it, "n2")
         assert "n3 must be upgraded" in it.why("n2")
