@@ -17,7 +17,7 @@ from functools import partial
 from ipaddress import ip_address
 
 from benchmarks.per_packet import add_rounds_option, compare, udp_pair
-from nefia.api.access import MAX_RULES
+from nefia.api.hub.access import MAX_RULES
 from tests.hub.access.access_network import SERVER, AccessNetwork, restriction
 
 PACKETS = 3_000

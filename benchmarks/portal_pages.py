@@ -26,7 +26,7 @@ from unittest.mock import patch
 import nefia.cli
 from benchmarks.measure import machine
 from benchmarks.portal import add_peers, form, sign_in
-from nefia.api.assignments import MAX_ASSIGNMENTS
+from nefia.api.hub.assignments import MAX_ASSIGNMENTS
 from nefia.api.values import DEFAULT_PAGE_RECORDS
 from nefia.base.text import format_second
 from nefia.hub.link.endpoints import SIGHTINGS_PER_COMMAND, EndpointRecorder

@@ -52,8 +52,8 @@ from nefia.admin.protocol import (
     encode_event,
 )
 from nefia.admin.socket_file import listening
-from nefia.api import portal
 from nefia.api.action import Access
+from nefia.api.hub import portal
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
 from nefia.base.fairness import YieldBudget, turn

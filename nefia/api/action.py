@@ -16,7 +16,7 @@ from typing import Annotated, Any, ClassVar, Generic, Literal, Self, TypeAlias, 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-import nefia.api
+import nefia.api.hub
 from nefia.api.fields import derived_from
 from nefia.api.values import MAX_REQUEST_ID_CHARACTERS, to_plain
 from nefia.base.errors import InvalidArgument, Undecodable
@@ -160,9 +160,10 @@ class Done(Struct):
 @cache
 def declarations() -> dict[str, type[Request[Any]]]:
     """Return all actions by name, each in its first form. This imports all of their modules."""
-    for module in pkgutil.iter_modules(nefia.api.__path__, "nefia.api."):
-        if not module.ispkg:
-            import_module(module.name)
+    for package in (nefia.api, nefia.api.hub):
+        for module in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
+            if not module.ispkg:
+                import_module(module.name)
     found: dict[str, type[Request[Any]]] = {}
     for each in derived_from(Request):
         if "action" in vars(each):

@@ -54,7 +54,7 @@ def _from_daemon(ask: Callable[[Setup], Names]) -> Completion:
 
 @_from_daemon
 def peer_names(setup: Setup) -> Names:
-    from nefia.api.tunnels import TunnelList
+    from nefia.api.hub.tunnels import TunnelList
 
     return ((each.name, " ".join(each.allowed_ips)) for each in setup.call(TunnelList()).peers)
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from nefia.admin.client import Answer
 from nefia.api.action import Read
-from nefia.api.tunnels import PeerPage, TunnelList
+from nefia.api.hub.tunnels import PeerPage, TunnelList
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.cli.framework import Setup
 from nefia.cli.output import form, json_line, note, show_data, write_data

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from nefia.api.provider_change import LifetimePreview, ProviderPreview
+from nefia.api.hub.provider_change import LifetimePreview, ProviderPreview
 from nefia.api.values import Duration
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_days

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from nefia.api.access import described
+from nefia.api.hub.access import described
 from nefia.base.text import format_duration
 from nefia.hub.access.comparison import beyond
 from nefia.hub.access.edits import changed_entries

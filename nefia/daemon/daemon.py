@@ -246,9 +246,9 @@ class Daemon:
         """Route all traffic between nodes through TLS. Raises TLSFailed."""
         # These imports are late, since they cost time and memory.
         from nefia.config.schema.top_level import tls_files
+        from nefia.provisioning.clocks_and_io import Surroundings
         from nefia.provisioning.provisioner import Provisioner
         from nefia.provisioning.reloader import CredentialsReloader
-        from nefia.provisioning.surroundings import Surroundings
 
         if not cluster.tls_require_names:
             _log.warning(

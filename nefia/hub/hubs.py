@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.context import Context
 from nefia.api.history import Happening
+from nefia.api.hub.tunnels import Hub, Peer, needs_upgrade
 from nefia.api.services import Traffic
-from nefia.api.tunnels import Hub, Peer, needs_upgrade
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import InvalidArgument, NewerFormat, NotFound, Overloaded, ServiceFailed
 from nefia.base.feature_levels import ORIGINS_LEVEL, PROFILES_LEVEL

@@ -14,11 +14,11 @@ from msgspec import DecodeError, json
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from nefia.api import access as api
-from nefia.api.access_entries import RuleEntry, entries_of
-from nefia.api.access_policy import Policy, WrittenRule
-from nefia.api.audit import PolicyEdit, PortalAccess, PortalAccessWho, PortalChangeAccess
-from nefia.api.portal import refusal
+from nefia.api.hub import access as api
+from nefia.api.hub.access_entries import RuleEntry, entries_of
+from nefia.api.hub.access_policy import Policy, WrittenRule
+from nefia.api.hub.audit import PolicyEdit, PortalAccess, PortalAccessWho, PortalChangeAccess
+from nefia.api.hub.portal import refusal
 from nefia.base.errors import InvalidArgument
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.portal import words

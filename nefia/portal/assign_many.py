@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from nefia.api import assignments as api
+from nefia.api.hub import assignments as api
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel import assignment_list
 from nefia.portal import words

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from nefia.api.audit import PortalHistory
+from nefia.api.hub.audit import PortalHistory
 from nefia.api.values import MAX_EVENTS
 from nefia.portal.visit import PAGE_ROWS, Visit
 

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from nefia.api.acme import MAX_ERROR_CHARACTERS, AcmeState, PortalLoadAcme, PortalSaveAcme
+from nefia.api.hub.acme import MAX_ERROR_CHARACTERS, AcmeState, PortalLoadAcme, PortalSaveAcme
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_second, printable
 from nefia.config.schema.portal import PortalConfig

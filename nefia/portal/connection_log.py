@@ -6,7 +6,7 @@ from datetime import time
 
 from starlette.responses import Response
 
-from nefia.api.connection_log import PortalLog
+from nefia.api.hub.connection_log import PortalLog
 from nefia.portal.site import Problem
 from nefia.portal.visit import PAGE_ROWS, Visit
 

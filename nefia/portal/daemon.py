@@ -10,7 +10,7 @@ from typing import Any, TypeAlias, TypeVar
 import trio
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.api.portal import PortalRequest
+from nefia.api.hub.portal import PortalRequest
 from nefia.base.errors import NefiaError, NoDaemon, OutcomeUnknown, Overloaded
 
 QUEUE_SECONDS = 5.0

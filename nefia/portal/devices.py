@@ -14,9 +14,9 @@ from urllib.parse import urlencode
 from msgspec.structs import replace
 from starlette.responses import JSONResponse, Response
 
-from nefia.api import portal as api
-from nefia.api.access import described
-from nefia.api.people import LOST, Person, PortalAssign, PortalPeople, PortalPerson
+from nefia.api.hub import portal as api
+from nefia.api.hub.access import described
+from nefia.api.hub.people import LOST, Person, PortalAssign, PortalPeople, PortalPerson
 from nefia.api.values import Duration
 from nefia.base.errors import InvalidArgument, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS

@@ -7,8 +7,8 @@ from typing import TypeVar
 
 from starlette.responses import Response
 
-from nefia.api import portal as api
-from nefia.api.grants import Invited
+from nefia.api.hub import portal as api
+from nefia.api.hub.grants import Invited
 from nefia.api.values import Duration
 from nefia.base.errors import NefiaError
 from nefia.portal import words

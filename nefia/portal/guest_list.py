@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from nefia.api.tunnels import MAX_OWNER_CHARACTERS
+from nefia.api.hub.tunnels import MAX_OWNER_CHARACTERS
 from nefia.base import spreadsheets
 from nefia.base.text import PEER_NAME
 from nefia.config.tunnel.peer_names import as_name, composed

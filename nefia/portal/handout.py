@@ -18,7 +18,7 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import Response
 
-from nefia.api.portal import Handout
+from nefia.api.hub.portal import Handout
 from nefia.portal import downloads
 from nefia.portal.site import SEED, Form, Site, token
 from nefia.tls.tunnel_keys import KEY_BYTES, public_key_of

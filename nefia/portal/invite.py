@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import RedirectResponse, Response
 
-from nefia.api import people as api
+from nefia.api.hub import people as api
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import grants, words
 from nefia.portal.visit import PAGE_ROWS, Visit

@@ -7,8 +7,8 @@ from functools import partial
 from attrs import evolve
 from starlette.responses import Response
 
-from nefia.api.people import PortalInvitePerson
-from nefia.api.portal import PortalGroups
+from nefia.api.hub.people import PortalInvitePerson
+from nefia.api.hub.portal import PortalGroups
 from nefia.portal import downloads, grants, guest_list, words
 from nefia.portal.guest_list import Guest
 from nefia.portal.visit import Visit

@@ -10,7 +10,7 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from nefia.api import portal as api
+from nefia.api.hub import portal as api
 from nefia.portal import handout, words
 from nefia.portal.site import Site, is_secret, token
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import JSONResponse, Response
 
-from nefia.api import machines as api
+from nefia.api.hub import machines as api
 from nefia.portal import words
 from nefia.portal.site import Problem
 from nefia.portal.visit import Visit

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from nefia.api.name_servers import NameServers, PortalNameServers, PortalSetNameServers
-from nefia.api.tunnels import MAX_DNS
+from nefia.api.hub.name_servers import NameServers, PortalNameServers, PortalSetNameServers
+from nefia.api.hub.tunnels import MAX_DNS
 from nefia.base.errors import InvalidArgument
 from nefia.portal import words
 from nefia.portal.site import Form

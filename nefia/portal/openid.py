@@ -24,8 +24,8 @@ import trio
 from msgspec import Meta, Struct
 
 from nefia import __version__
-from nefia.api.portal import MAX_TOKEN_CHARACTERS
-from nefia.api.rechecks import ProviderAnswer, Question
+from nefia.api.hub.portal import MAX_TOKEN_CHARACTERS
+from nefia.api.hub.rechecks import ProviderAnswer, Question
 from nefia.base.text import ip_of, printable
 from nefia.portal.settings import OpenIdSettings
 from nefia.tls.https import client_context

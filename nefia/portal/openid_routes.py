@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from nefia.api.portal import PortalSignIn
+from nefia.api.hub.portal import PortalSignIn
 from nefia.base.errors import InvalidArgument, Permission
 from nefia.base.text import listed, printable
 from nefia.portal.openid import Person, Provider, Refused, Unavailable

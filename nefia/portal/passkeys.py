@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from nefia.api import passkeys as api
+from nefia.api.hub import passkeys as api
 from nefia.base.errors import NefiaError
 from nefia.portal import words
 from nefia.portal.site import SIGN_IN, SIGN_IN_SECONDS, Site

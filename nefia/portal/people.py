@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from nefia.api import people as api
-from nefia.api.audit import PortalAccess
-from nefia.api.portal import refusal
+from nefia.api.hub import people as api
+from nefia.api.hub.audit import PortalAccess
+from nefia.api.hub.portal import refusal
 from nefia.base.text import listed
 from nefia.portal import words
 from nefia.portal.visit import PAGE_ROWS, Visit

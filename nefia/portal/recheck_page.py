@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from nefia.api import rechecks as api
+from nefia.api.hub import rechecks as api
 from nefia.base.errors import Conflict
 from nefia.portal import words
 from nefia.portal.visit import PAGE_ROWS, Visit

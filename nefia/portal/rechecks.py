@@ -13,7 +13,7 @@ from typing import TypeAlias
 import structlog
 import trio
 
-from nefia.api.rechecks import PortalRecheck, ProviderAnswer, Question
+from nefia.api.hub.rechecks import PortalRecheck, ProviderAnswer, Question
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.portal.daemon import Daemon
 from nefia.portal.settings import OpenIdSettings

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from nefia.api import portal as api
-from nefia.api.grants import Invited
+from nefia.api.hub import portal as api
+from nefia.api.hub.grants import Invited
 from nefia.portal import downloads, grants, words
 from nefia.portal.visit import Visit
 

@@ -11,9 +11,9 @@ from attrs import field, frozen
 from starlette.requests import Request
 from starlette.responses import Response
 
-from nefia.api import portal as api
-from nefia.api.people import Person
-from nefia.api.tunnels import MAX_OWNER_CHARACTERS
+from nefia.api.hub import portal as api
+from nefia.api.hub.people import Person
+from nefia.api.hub.tunnels import MAX_OWNER_CHARACTERS
 from nefia.api.values import Duration
 from nefia.portal.site import SIGN_IN, Form, Site, is_secret
 from nefia.portal.times import Times

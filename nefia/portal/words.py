@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 
 from attrs import define
 
-from nefia.api import access
-from nefia.api.access_entries import RuleEntry
-from nefia.api.machines import Machine
-from nefia.api.people import LOST, Person, PersonDevice
-from nefia.api.portal import REFUSALS, Device
+from nefia.api.hub import access
+from nefia.api.hub.access_entries import RuleEntry
+from nefia.api.hub.machines import Machine
+from nefia.api.hub.people import LOST, Person, PersonDevice
+from nefia.api.hub.portal import REFUSALS, Device
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
 

@@ -9,5 +9,5 @@
 * `invitations` admits new machines with a `join_answer`, whose files `join_files` writes.
 
 `provisioner` wires them together. They read no clock and start no thread but through
-`surroundings`, so that they run in the simulator.
+`clocks_and_io`, so that they run in the simulator.
 """

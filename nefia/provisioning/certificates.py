@@ -41,11 +41,11 @@ from nefia.node.node import Node
 from nefia.provisioning.ca_holder import HolderSearch
 from nefia.provisioning.certificate_needs import Need, Situation, need_of, warning_of
 from nefia.provisioning.certificate_reports import Reports
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.late_renewal import LateRenewal
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.rotation import Rotation
 from nefia.provisioning.statements import Statements
-from nefia.provisioning.surroundings import Surroundings
 from nefia.raft.configuration import Configuration
 from nefia.tls import ca_rotation, own_ca
 from nefia.tls.ca_rotation import Step, progress_of

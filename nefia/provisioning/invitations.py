@@ -44,8 +44,8 @@ from nefia.config.schema.top_level import tls_files
 from nefia.node.cluster.invitations import InvitationStep, Use
 from nefia.node.cluster.revocation import first_unused_second, has_changed_since
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.join_answer import Newcomer, Peer, answer_for
-from nefia.provisioning.surroundings import Surroundings
 from nefia.tls.certificates import (
     CERTIFICATE_CLOCK_SKEW,
     NODE_LIFETIME,

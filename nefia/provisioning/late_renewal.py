@@ -24,9 +24,9 @@ from nefia.net.trust import Trust
 from nefia.node.cluster.revocation import was_removed
 from nefia.node.node import Node
 from nefia.provisioning import renewal_connection
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.renewal_connection import Answer, Answered, Question
-from nefia.provisioning.surroundings import Surroundings
 from nefia.provisioning.wall_clock import WallClock
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.quorum import majority

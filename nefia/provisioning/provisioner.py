@@ -14,12 +14,12 @@ from nefia.config.push.store import Version
 from nefia.config.service_files import directory_of
 from nefia.node.node import Node
 from nefia.provisioning.certificates import CertificateManager
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.invitations import Inviter
 from nefia.provisioning.push.receiver import Receiver, Reload
 from nefia.provisioning.push.sender import Sender
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.statements import Statements
-from nefia.provisioning.surroundings import Surroundings
 
 
 class Provisioner:

@@ -22,7 +22,7 @@ from nefia.base.text import format_second
 from nefia.net.acceptor import plaintext
 from nefia.net.handshake import ClusterClaim, tls_required
 from nefia.node.node import Node
-from nefia.provisioning.surroundings import Surroundings
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.tls.credentials import load_credentials
 from nefia.tls.invitation import is_vouched
 from nefia.tls.keystore import TlsFiles

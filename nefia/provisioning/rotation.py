@@ -15,9 +15,9 @@ from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import NefiaError
 from nefia.provisioning.certificate_reports import Reports
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.statements import Statements
-from nefia.provisioning.surroundings import Surroundings
 from nefia.raft.configuration import Member
 from nefia.tls import ca_rotation
 from nefia.tls.ca_rotation import RotationPlan, Step

@@ -25,7 +25,7 @@ from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import Conflict, NefiaError, NotLeader
 from nefia.config.push.bundle import KIND as PUSH_KIND
 from nefia.node.node import Node
-from nefia.provisioning.surroundings import Surroundings
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
 from nefia.state.records import Statement, unless_refused

@@ -12,7 +12,7 @@ import math
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
-from nefia.provisioning.surroundings import Surroundings
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.tls.certificates import CERTIFICATE_CLOCK_SKEW
 
 LEAP_SECONDS = 60.0

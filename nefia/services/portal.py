@@ -23,7 +23,7 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.api.acme import MAX_ERROR_CHARACTERS, AcmeState
+from nefia.api.hub.acme import MAX_ERROR_CHARACTERS, AcmeState
 from nefia.api.remarks.portal import (
     PortalCertificateExpires,
     PortalCertificateNotRenewed,

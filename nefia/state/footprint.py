@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nefia.api.plain_settings import plain_settings
+from nefia.api.hub.plain_settings import plain_settings
 from nefia.state.commands import NewTask, OpenSession, PutValue
 from nefia.state.records import (
     ApplicationOutcome,

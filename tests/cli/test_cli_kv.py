@@ -169,5 +169,5 @@ class TestInAService:
             done = subprocess.run(argv, capture_output=True, text=True, env=os.environ)
         value, *modules = done.stdout.split()
         assert value == "1042", done.stderr
-        unneeded = {"nefia.config", "nefia.api.cluster", "nefia.api.queue", "nefia.api.tunnels"}
+        unneeded = {"nefia.config", "nefia.api.cluster", "nefia.api.queue", "nefia.api.hub.tunnels"}
         assert {"attrs", *unneeded}.isdisjoint(modules)

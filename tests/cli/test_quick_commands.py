@@ -27,7 +27,7 @@ ANSWERS = {
 NEVER = (
     *("trio", "cattrs", "structlog", "msgpack", "asyncio", "OpenSSL", "hypothesis"),
     *("attr", "ruamel", "rich", "ssl", "subprocess", "logging", "click.shell_completion"),
-    *("nefia.config", "nefia.state", "nefia.raft", "nefia.hub", "nefia.api.tunnels"),
+    *("nefia.config", "nefia.state", "nefia.raft", "nefia.hub", "nefia.api.hub.tunnels"),
     *("nefia.admin.typed_client", "nefia.cli.watch", "nefia.cli.paging"),
 )
 OF_CLUSTER = ("nefia.api.cluster", "nefia.api.remarks")

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from nefia.api.tunnels import Client, Defaults, Hub, Peer
+from nefia.api.hub.tunnels import Client, Defaults, Hub, Peer
 from nefia.config.tunnel.client_file import ClientFile
 
 BRANCH = "192.168.7.0/24"

@@ -19,8 +19,8 @@ from nefia.config import Config, load
 from nefia.config.push.store import Version
 from nefia.node.cluster.invitations import InvitationStep
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.invitations import Inviter
-from nefia.provisioning.surroundings import Surroundings
 from nefia.raft.configuration import Configuration, Member, RevokedName
 from nefia.tls.invitation import Token
 from nefia.tls.keystore import tls_paths

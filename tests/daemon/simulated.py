@@ -61,8 +61,8 @@ def simulated_machine():
         "nefia.net.datagrams.DatagramPort.listen": lambda it, at: network.receive_datagrams(
             at, it.take
         ),
-        "nefia.provisioning.surroundings.Surroundings.listen": listen,
-        "nefia.provisioning.surroundings.Surroundings.utc": (
+        "nefia.provisioning.clocks_and_io.Surroundings.listen": listen,
+        "nefia.provisioning.clocks_and_io.Surroundings.utc": (
             lambda _: datetime.fromtimestamp(unix_time(), UTC)
         ),
         "nefia.admin.client.connect": _connect_to_daemon,

@@ -35,7 +35,9 @@ RECHECK_MUTANTS = (
     _mutant("each refusal restarts the grace", ROUNDS, "token.refused_ms or ", ""),
     _mutant("a sign-in ends the checks", ROUNDS, "else tokens.get(who)", "else None"),
     _mutant("another issuer gets tokens", ROUNDS, "request.issuer != openid.issuer", "False"),
-    _mutant("admin.sock gets tokens", "nefia/api/rechecks.py", "portal = True", "portal = False"),
+    _mutant(
+        "admin.sock gets tokens", "nefia/api/hub/rechecks.py", "portal = True", "portal = False"
+    ),
     _mutant("another client gets tokens", TOKENS, "self._client_id, ", ""),
     _mutant("a new issuer gets tokens", TOKENS, "self._issuer, ", ""),
     _mutant("a restore spends tokens", "nefia/state/records/secrets.py", "_PRESENT", "_SAVED"),

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.netns, needs(*TOOLS, "pebble")]
 
 PORTAL = """
 import pathlib, sys, trio, nefia.portal.server as server
-from nefia.api.acme import AcmeState
+from nefia.api.hub.acme import AcmeState
 
 acme = server.AcmeConfig(directory=sys.argv[1], ca_file=pathlib.Path(sys.argv[2]))
 config = server.PortalConfig(name="portal", url="https://localhost", acme=acme)

@@ -7,7 +7,7 @@ from msgspec.structs import astuple
 
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.hub.actions import log_search
-from nefia.hub.people.roster import Roster
+from nefia.hub.people.listing import Roster
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import connection_log, timelines
 from tests.hub.actions.conftest import three  # noqa: F401

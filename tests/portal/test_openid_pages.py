@@ -12,7 +12,7 @@ import httpx2
 import pytest
 from structlog.testing import capture_logs
 
-from nefia.api.portal import PortalSignIn, SignedIn, refusal
+from nefia.api.hub.portal import PortalSignIn, SignedIn, refusal
 from nefia.config.loader import load
 from nefia.portal.app import create_app
 from nefia.portal.settings import OpenIdSettings, Settings

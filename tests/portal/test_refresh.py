@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from nefia.api.rechecks import ProviderAnswer, Question
+from nefia.api.hub.rechecks import ProviderAnswer, Question
 from nefia.portal import openid
 from nefia.portal.settings import OpenIdSettings
 from tests.portal.provider import DISCOVERY, SECRET

@@ -10,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.api.portal import PortalMe, PortalSignOut
+from nefia.api.hub.portal import PortalMe, PortalSignOut
 from nefia.base.errors import NoDaemon, OutcomeUnknown, Overloaded
 from nefia.portal import daemon, middleware, site
 from nefia.portal.app import ROUTES

@@ -34,9 +34,9 @@ from nefia.config.schema.top_level import tls_files
 from nefia.daemon.daemon import make_dispatcher
 from nefia.daemon.startup import finish_push
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.provisioner import Provisioner
 from nefia.provisioning.reloader import CredentialsReloader
-from nefia.provisioning.surroundings import Surroundings
 from nefia.tls import connection, context
 from nefia.tls.keystore import CA, CERT, KEY, TlsFiles, tls_paths
 from nefia.tls.openssl import SSL, crypto, ec, ed25519, x509

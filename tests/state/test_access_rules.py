@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from nefia.api.access import MAX_GROUP_RULES, MAX_RULES, Rule, described
+from nefia.api.hub.access import MAX_GROUP_RULES, MAX_RULES, Rule, described
 from nefia.base.errors import DataDamaged
 from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess, SetAccess

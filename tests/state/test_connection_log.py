@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from nefia.api.connection_log import ENTRIES_A_DAY, SILENT_SECONDS
+from nefia.api.hub.connection_log import ENTRIES_A_DAY, SILENT_SECONDS
 from nefia.state import commands
 from nefia.state.records import Identity, LoggedConnection, PeerSighting, Refusal
 from nefia.state.restore import steps

@@ -15,9 +15,9 @@ from typing import Annotated, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from nefia.api.access_answers import Advice, Effect, Reachers
-from nefia.api.access_policy import Policy
 from nefia.api.action import Change, Read, ReadResult
+from nefia.api.hub.access_answers import Advice, Effect, Reachers
+from nefia.api.hub.access_policy import Policy
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, PageLimit
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import PEER_NAME, PEER_NAME_LETTERS, is_printable, quoted

@@ -11,8 +11,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from nefia.api.access_policy import WrittenRule
 from nefia.api.action import ReadResult
+from nefia.api.hub.access_policy import WrittenRule
 from nefia.api.values import NextCursor
 
 MAX_DIFFERENCES = 200

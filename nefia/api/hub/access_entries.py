@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from itertools import product
 from typing import NamedTuple
 
-from nefia.api.access import in_short, parse_ports
-from nefia.api.access_policy import WrittenRule
+from nefia.api.hub.access import in_short, parse_ports
+from nefia.api.hub.access_policy import WrittenRule
 
 
 class RuleEntry(NamedTuple):

@@ -11,7 +11,7 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Done, Params
-from nefia.api.portal import PortalRequest
+from nefia.api.hub.portal import PortalRequest
 
 MAX_ERROR_CHARACTERS = 400
 

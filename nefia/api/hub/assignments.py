@@ -12,9 +12,9 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.grants import PersonName
-from nefia.api.portal import WithSecret
-from nefia.api.tunnels import NameOrKey, TunnelName
+from nefia.api.hub.grants import PersonName
+from nefia.api.hub.portal import WithSecret
+from nefia.api.hub.tunnels import NameOrKey, TunnelName
 
 MAX_ASSIGNMENTS = 200
 

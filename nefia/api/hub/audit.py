@@ -10,12 +10,12 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from nefia.api.access import MAX_GROUP_RULES, AccessRules, Targets
-from nefia.api.access_answers import Effect, Reachers
-from nefia.api.access_policy import WrittenRule
 from nefia.api.action import Params
 from nefia.api.history import HistoryEvent
-from nefia.api.portal import SmallPageLimit, WithSecret
+from nefia.api.hub.access import MAX_GROUP_RULES, AccessRules, Targets
+from nefia.api.hub.access_answers import Effect, Reachers
+from nefia.api.hub.access_policy import WrittenRule
+from nefia.api.hub.portal import SmallPageLimit, WithSecret
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, NextCursor
 
 

@@ -7,9 +7,9 @@ from typing import Annotated, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from nefia.api.access import Tunnel
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.portal import SmallPageLimit, WithSecret
+from nefia.api.hub.access import Tunnel
+from nefia.api.hub.portal import SmallPageLimit, WithSecret
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor, PageLimit
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_days, quoted

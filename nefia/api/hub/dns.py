@@ -8,9 +8,9 @@ from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta, Struct, field
 
-from nefia.api.access import checked_group, checked_name
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.tunnels import TunnelName
+from nefia.api.hub.access import checked_group, checked_name
+from nefia.api.hub.tunnels import TunnelName
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import quoted
 

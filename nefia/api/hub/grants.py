@@ -11,9 +11,9 @@ from typing import Annotated, Literal, Self, TypeAlias
 
 from msgspec import Meta, Struct
 
-from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.tunnels import (
+from nefia.api.hub.access import Rule
+from nefia.api.hub.tunnels import (
     Client,
     ClientParams,
     GroupName,

@@ -9,8 +9,8 @@ from msgspec import Meta, Struct
 from nefia.api.backup_record import BackupRecord
 from nefia.api.conditions import Condition
 from nefia.api.history import HistoryEvent
+from nefia.api.hub.portal import Reason, WithSecret
 from nefia.api.members import Changed
-from nefia.api.portal import Reason, WithSecret
 
 MAX_FAILOVERS = 5
 

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from nefia.api.portal import WithSecret
-from nefia.api.tunnels import MAX_DNS
+from nefia.api.hub.portal import WithSecret
+from nefia.api.hub.tunnels import MAX_DNS
 
 
 class NameServers(Struct):

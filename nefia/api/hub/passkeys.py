@@ -7,8 +7,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.grants import PersonName, Revoked
-from nefia.api.portal import PortalRequest, Secret, WithSecret
+from nefia.api.hub.grants import PersonName, Revoked
+from nefia.api.hub.portal import PortalRequest, Secret, WithSecret
 
 # The state enforces these, so they may change only with a new feature level.
 MAX_PASSKEYS = 200

@@ -11,10 +11,10 @@ from typing import Annotated, Literal, Self, TypeAlias
 
 from msgspec import Meta, Struct
 
-from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.grants import MAX_PERSON_CHARACTERS, PersonName
-from nefia.api.portal import (
+from nefia.api.hub.access import Rule
+from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, PersonName
+from nefia.api.hub.portal import (
     Changed,
     OnDevice,
     PortalInvite,
@@ -23,7 +23,7 @@ from nefia.api.portal import (
     SmallPageLimit,
     WithSecret,
 )
-from nefia.api.tunnels import OnPeer, check_change
+from nefia.api.hub.tunnels import OnPeer, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
 from nefia.base.errors import InvalidArgument
 

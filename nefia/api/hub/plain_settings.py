@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar, get_args
 
-from nefia.api.tunnels import Client, Peer, PeerSetting, TunnelAdd, TunnelSet
+from nefia.api.hub.tunnels import Client, Peer, PeerSetting, TunnelAdd, TunnelSet
 
 T = TypeVar("T", bound=type)
 

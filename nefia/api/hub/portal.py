@@ -13,9 +13,10 @@ from typing import Annotated, Literal, Self, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 
-from nefia.api.access import Rule
 from nefia.api.action import Access, Done, Request
-from nefia.api.grants import (
+from nefia.api.history import LastFailover
+from nefia.api.hub.access import Rule
+from nefia.api.hub.grants import (
     MAX_PERSON_CHARACTERS,
     InvitationPage,
     Invited,
@@ -26,8 +27,7 @@ from nefia.api.grants import (
     SignInPage,
     check_valid,
 )
-from nefia.api.history import LastFailover
-from nefia.api.tunnels import GroupName, NameOrKey, Order, Owner, Peer, StateName, check_change
+from nefia.api.hub.tunnels import GroupName, NameOrKey, Order, Owner, Peer, StateName, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor
 from nefia.base import errors
 

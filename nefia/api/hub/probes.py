@@ -11,9 +11,9 @@ from typing import Self
 
 from msgspec import Struct
 
-from nefia.api.access import parse_ports
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.tunnels import Hub, Peer, TunnelName
+from nefia.api.hub.access import parse_ports
+from nefia.api.hub.tunnels import Hub, Peer, TunnelName
 from nefia.api.values import Name
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import quoted

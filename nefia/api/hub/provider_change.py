@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.grants import PersonName
+from nefia.api.hub.grants import PersonName
 from nefia.api.values import Duration
 
 

@@ -15,7 +15,7 @@ from typing import Annotated, Literal, TypeAlias
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.portal import (
+from nefia.api.hub.portal import (
     MAX_CLAIM_VALUES,
     PortalRequest,
     RefreshToken,

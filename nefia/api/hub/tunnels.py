@@ -15,8 +15,8 @@ from typing import Annotated, Literal, Self, TypeAlias
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict
 
-from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
+from nefia.api.hub.access import Rule
 from nefia.api.services import Traffic
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
 from nefia.base.errors import InvalidArgument, NewerFormat

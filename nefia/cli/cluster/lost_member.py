@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from nefia.api.lost_machine import MadeAccess, MemberAccess
+from nefia.api.hub.lost_machine import MadeAccess, MemberAccess
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup

@@ -19,8 +19,8 @@ from attrs import frozen
 
 from nefia.api.action import Request
 from nefia.api.cluster import ServiceList, ServiceStop
-from nefia.api.grants import SignInLink
-from nefia.api.tunnels import TunnelAdd
+from nefia.api.hub.grants import SignInLink
+from nefia.api.hub.tunnels import TunnelAdd
 from nefia.api.values import Duration
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.cli.dev.nodes import free_ports, write_private

@@ -13,8 +13,8 @@ import csv
 import re
 from collections.abc import Iterable
 
-from nefia.api.assignments import MAX_ASSIGNMENTS, Assignment, Suggestion
-from nefia.api.grants import MAX_PERSON_CHARACTERS
+from nefia.api.hub.assignments import MAX_ASSIGNMENTS, Assignment, Suggestion
+from nefia.api.hub.grants import MAX_PERSON_CHARACTERS
 from nefia.base import spreadsheets
 from nefia.base.errors import InvalidArgument
 

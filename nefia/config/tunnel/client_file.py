@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from attrs import frozen
 
-from nefia.api.tunnels import Client, Hub, Peer
+from nefia.api.hub.tunnels import Client, Hub, Peer
 from nefia.base.errors import InvalidArgument, InvalidConfiguration
 from nefia.base.text import format_address, parse_address
 from nefia.config.tunnel.client_routes import EVERYTHING, is_private, is_within, routes_for

@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import collapse_addresses, ip_network
 from typing import Any
 
-from nefia.api.tunnels import Hub
+from nefia.api.hub.tunnels import Hub
 
 EVERYTHING = ("0.0.0.0/0", "::/0")
 """A full tunnel has both IP versions, since IPv6 traffic would otherwise bypass an IPv4 tunnel."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.hub.access import safeguards
 from nefia.hub.access.blocks import ALL_PORTS, Block
 from nefia.hub.access.spans import Spans

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.hub.access.spans import Spans
 
 _LAST_PORT = api.ALL_PORTS[1]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.hub.access.blocks import ALL_PORTS, OTHER_PROTOCOLS, Block, port_texts, ports_of, without
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.targets import ALL_ADDRESSES, PUBLIC_ADDRESSES

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nefia.api import access as api
-from nefia.api.access_entries import RuleEntry, entries_of
-from nefia.api.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
+from nefia.api.hub import access as api
+from nefia.api.hub.access_entries import RuleEntry, entries_of
+from nefia.api.hub.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
 from nefia.base.errors import Conflict, NotFound
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.state.records import AccessPolicy, AccessRule, Expectation, Inclusion, NamedNetworks

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from itertools import groupby
 from operator import attrgetter
 
-from nefia.api import access as api
 from nefia.api.history import (
     AccessAllowed,
     AccessChanged,
@@ -15,6 +14,7 @@ from nefia.api.history import (
     AccessRevoked,
     Happening,
 )
+from nefia.api.hub import access as api
 from nefia.hub.access import edits
 from nefia.state.records import AccessPolicy, AccessRule
 

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from ipaddress import ip_network
 from typing import NamedTuple
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.hub.link import matches
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import attribute

@@ -25,9 +25,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import islice
 
-from nefia.api import access as api
-from nefia.hub.access import pieces, targets
-from nefia.hub.access.pieces import (
+from nefia.api.hub import access as api
+from nefia.hub.access import expressions, targets
+from nefia.hub.access.expressions import (
     IPV4,
     IPV6,
     JUMP,
@@ -87,7 +87,7 @@ class GroupChains:
             by_ports[rule.ports].append(rule)
         for whole in ("", "tcp", "udp", "icmp"):
             yield from self._by_address(by_ports.get(whole, ()), whole)
-        for protocol, number in pieces.PROTOCOLS.items():
+        for protocol, number in expressions.PROTOCOLS.items():
             for layer in _layers(each for each in by_ports if each.endswith(f"/{protocol}")):
                 if len(layer) == 1:
                     yield from self._by_address(by_ports[layer[0]], layer[0])
@@ -101,10 +101,12 @@ class GroupChains:
             inner = f"{chain}/{ports}"
             self.chains[inner] = [*self._by_address(rules)]
             _, first, last = api.parse_ports(ports)
-            intervals.append(Interval(first, last, pieces.verdict(JUMP, inner)))
-        port_map = IntervalSet.of("ports", pieces.PORT_KEY_TYPE, pieces.PORT_BYTES, intervals)
+            intervals.append(Interval(first, last, expressions.verdict(JUMP, inner)))
+        port_map = IntervalSet.of(
+            "ports", expressions.PORT_KEY_TYPE, expressions.PORT_BYTES, intervals
+        )
         self.sets.add(port_map)
-        return pieces.DESTINATION_PORT + pieces.by_verdict_map(port_map.name)
+        return expressions.DESTINATION_PORT + expressions.by_verdict_map(port_map.name)
 
     def _by_address(self, rules: Iterable[FlatRule], ports: str = "") -> Iterator[bytes]:
         """The rules have the same ports. Give `ports` unless a map has matched them already."""
@@ -117,7 +119,7 @@ class GroupChains:
                 if addresses := Spans.union(parts) & Spans.of_networks([version.everything]):
                     match = nft.is_family(version.family) + self._is_of_kind(kind, version)
                     match += self._is_among(addresses, version)
-                    match += pieces.has_ports(ports, version) if ports else b""
+                    match += expressions.has_ports(ports, version) if ports else b""
                     yield match + accept
 
     def _is_of_kind(self, kind: str, version: Version) -> bytes:
@@ -125,9 +127,9 @@ class GroupChains:
         if kind == api.ANY:
             return b""
         if kind == api.HUB:
-            return pieces.IS_FOR_HUB
+            return expressions.IS_FOR_HUB
         if kind == api.INTERNET:
-            return pieces.leaves(self._link)
+            return expressions.leaves(self._link)
         return version.destination() + nft.in_set(addresses_of(kind, version).name)
 
     def _is_among(self, addresses: Spans, version: Version) -> bytes:
@@ -135,7 +137,7 @@ class GroupChains:
         if network == version.everything:
             return b""
         if not more:
-            return pieces.is_within(network, version)
+            return expressions.is_within(network, version)
         zero, _ = span_of(version.everything)
         intervals = (Interval(first - zero, last - zero) for first, last in addresses.ranges)
         among = IntervalSet.of(version.name, version.key_type, version.size, intervals)

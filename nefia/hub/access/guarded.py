@@ -10,8 +10,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from nefia.api import access as api
-from nefia.api.access_answers import GuardedGain
+from nefia.api.hub import access as api
+from nefia.api.hub.access_answers import GuardedGain
 from nefia.base.text import listed
 from nefia.hub.access.blocks import ALL_PORTS, Block, within, without
 from nefia.hub.access.questions import Difference

@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from nefia.api import access as api
-from nefia.api.access_entries import RuleEntry
+from nefia.api.hub import access as api
+from nefia.api.hub.access_entries import RuleEntry
 from nefia.base.text import listed
 from nefia.hub.access import edits, safeguards
 from nefia.hub.access.blocks import Block, ports_of

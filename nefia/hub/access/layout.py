@@ -52,19 +52,9 @@ from itertools import product
 
 from attrs import evolve, frozen
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.base.text import WILDCARDS
-from nefia.hub.access.group_chains import (
-    UNLESS_EITHER,
-    UNLESS_LINK_LOCAL,
-    UNLESS_MEMBER_PORT,
-    GroupChains,
-    addresses_of,
-    chain_of,
-    is_of_peers,
-)
-from nefia.hub.access.member_ports import MemberPorts
-from nefia.hub.access.pieces import (
+from nefia.hub.access.expressions import (
     DESTINATION_PORT,
     IPV4,
     IPV6,
@@ -79,6 +69,16 @@ from nefia.hub.access.pieces import (
     is_within,
     leaves,
 )
+from nefia.hub.access.group_chains import (
+    UNLESS_EITHER,
+    UNLESS_LINK_LOCAL,
+    UNLESS_MEMBER_PORT,
+    GroupChains,
+    addresses_of,
+    chain_of,
+    is_of_peers,
+)
+from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.source_chains import FROM_PEER, SourceChains
 from nefia.hub.access.targets import DNS_PORT, LINK_LOCAL

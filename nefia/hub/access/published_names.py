@@ -13,8 +13,8 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from nefia.api import access as api
-from nefia.api.dns import MAX_ADDRESSES, parse_ip
+from nefia.api.hub import access as api
+from nefia.api.hub.dns import MAX_ADDRESSES, parse_ip
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import NamesDiffer, PublishedNameUnanswered
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, Permission

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
-from nefia.api.access_answers import AccessDifference, GroupMembers, ReachingGroup, Way
+from nefia.api.hub.access_answers import AccessDifference, GroupMembers, ReachingGroup, Way
 from nefia.hub.access import edits
 from nefia.hub.access.blocks import Block, ports_of, within, without
 from nefia.hub.access.spans import Spans

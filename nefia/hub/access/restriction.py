@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
 
-from nefia.api.access import named_group
+from nefia.api.hub.access import named_group
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.hub.link.device import PeerStatus
 from nefia.state.records import TunnelAccess

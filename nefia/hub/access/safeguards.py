@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.base.errors import Conflict, Permission
 from nefia.hub.access import targets
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of, within, without

@@ -27,7 +27,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
-from nefia.hub.access.pieces import GOTO, IPV4, IPV6, AddressSet, Version, decide
+from nefia.hub.access.expressions import GOTO, IPV4, IPV6, AddressSet, Version, decide
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import packed
 

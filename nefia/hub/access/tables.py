@@ -17,8 +17,8 @@ import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 
+from nefia.hub.access.expressions import AddressSet, IntervalSet, named
 from nefia.hub.access.layout import HOOKS, Layout
-from nefia.hub.access.pieces import AddressSet, IntervalSet, named
 from nefia.hub.link.kept_table import KeptTable, in_table_name
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute

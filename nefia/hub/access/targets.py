@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.hub.access.spans import Spans
 from nefia.state.records import FlatRule
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_network
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.base.text import WILDCARDS
 from nefia.hub.access import targets
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of, tcp_and_udp, without

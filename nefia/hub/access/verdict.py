@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 
 from attrs import frozen
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.targets import PUBLIC_ADDRESSES
 from nefia.state.records import FlatRule, TunnelAccess

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import islice
 
-from nefia.api import access as api
-from nefia.api.access_answers import MAX_LISTED_PLACES, Destinations
+from nefia.api.hub import access as api
+from nefia.api.hub.access_answers import MAX_LISTED_PLACES, Destinations
 from nefia.hub.access.blocks import ALL_PORTS, OTHER_PROTOCOLS, Block, port_texts
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain

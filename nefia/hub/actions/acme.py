@@ -17,8 +17,8 @@ import trio
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import acme as api
 from nefia.api.action import Done
+from nefia.api.hub import acme as api
 from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.base.text import format_second
 from nefia.hub.actions.gate import Gate

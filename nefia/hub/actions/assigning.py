@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from nefia.admin.actions.action import performs
-from nefia.api import assignments as api
 from nefia.api.history import DeviceAssigned, PersonChanged
+from nefia.api.hub import assignments as api
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.actions.gate import Gate
@@ -19,7 +19,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import needs_newer_members
 from nefia.hub.people.assignment_plan import Planner, Step, suggest
-from nefia.hub.people.roster import Roster
+from nefia.hub.people.listing import Roster
 from nefia.state.commands import AssignDevice, ChangePerson
 
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import audit as api
-from nefia.api.access import AccessRules, AccessShow, AccessWho
-from nefia.api.access_answers import Reachers
 from nefia.api.history import Drained, HistoryEvent, Undrained
+from nefia.api.hub import audit as api
+from nefia.api.hub.access import AccessRules, AccessShow, AccessWho
+from nefia.api.hub.access_answers import Reachers
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions import portal_rules
 from nefia.hub.actions.gate import Gate

@@ -6,15 +6,15 @@ import trio
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import connection_log as api
 from nefia.api.history import ConnectionLogEnded, ConnectionLogKept, ConnectionsErased
+from nefia.api.hub import connection_log as api
 from nefia.base.errors import Conflict, NefiaError, NewerFormat, NotFound
 from nefia.base.text import format_days, format_second, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.log_search import Asked, LogSearch
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.people.roster import find_person
+from nefia.hub.people.listing import find_person
 from nefia.state.commands import AdvanceTime, EraseConnections, SetLogRetention, SetLogRetentionV7
 from nefia.state.records import Identity, SweepOutcome
 from nefia.state.tunnels.connection_log import ConnectionLog, room_bytes

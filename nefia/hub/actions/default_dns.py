@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from nefia.admin.actions.action import performs
-from nefia.api import name_servers as api
-from nefia.api.tunnels import ClientParams, TunnelSetDefaults
+from nefia.api.hub import name_servers as api
+from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.peer_admin import PeerAdmin

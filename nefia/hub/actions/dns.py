@@ -17,10 +17,10 @@ import trio
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import dns as api
 from nefia.api.history import TunnelDnsChanged
+from nefia.api.hub import dns as api
+from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults
 from nefia.api.remarks.dns import DnsDenied
-from nefia.api.tunnels import ClientParams, TunnelSetDefaults
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NefiaError, NewerFormat
 from nefia.base.text import ip_of, listed

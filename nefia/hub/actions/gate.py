@@ -8,10 +8,10 @@ from typing import Any, TypeAlias
 
 import trio
 
-from nefia.api import portal as api
 from nefia.api.action import Request
-from nefia.api.people import PortalOnPerson, PortalPeople, PortalSetPerson
-from nefia.api.portal import refusal
+from nefia.api.hub import portal as api
+from nefia.api.hub.people import PortalOnPerson, PortalPeople, PortalSetPerson
+from nefia.api.hub.portal import refusal
 from nefia.base.caller import set_caller
 from nefia.base.errors import OutcomeUnknown
 from nefia.config.schema.portal import PortalConfig

@@ -11,10 +11,10 @@ from typing import Literal
 from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import grants as api
 from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
-from nefia.api.portal import refusal
-from nefia.api.tunnels import Client
+from nefia.api.hub import grants as api
+from nefia.api.hub.portal import refusal
+from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
@@ -28,7 +28,7 @@ from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.people import comparison
-from nefia.hub.people.roster import find_person
+from nefia.hub.people.listing import find_person
 from nefia.state.commands import AddGrant, Command, RevokeGrants
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome

@@ -9,10 +9,10 @@ from nefia.admin.actions.action import performs
 from nefia.admin.redaction import redacted
 from nefia.admin.verdict import Verdict
 from nefia.admin.why import degradations, silent_voters
-from nefia.api import grants, tunnels
-from nefia.api import portal as api
-from nefia.api.people import LOST
-from nefia.api.portal import refusal
+from nefia.api.hub import grants, tunnels
+from nefia.api.hub import portal as api
+from nefia.api.hub.people import LOST
+from nefia.api.hub.portal import refusal
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL

@@ -7,16 +7,16 @@ from functools import partial
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import grants
-from nefia.api.people import PortalInvitePerson
-from nefia.api.portal import Reason, refusal
+from nefia.api.hub import grants
+from nefia.api.hub.people import PortalInvitePerson
+from nefia.api.hub.portal import Reason, refusal
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import new_secret, other_names
 from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_unbound
-from nefia.hub.people.roster import Roster, find_person
+from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import ChangePerson
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule, validation

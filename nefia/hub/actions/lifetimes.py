@@ -9,7 +9,7 @@ import structlog
 from msgspec.structs import replace
 
 from nefia.api.history import LifetimeShortened
-from nefia.api.tunnels import TunnelAdd
+from nefia.api.hub.tunnels import TunnelAdd
 from nefia.api.values import Duration
 from nefia.base.clock import tick
 from nefia.base.errors import NefiaError

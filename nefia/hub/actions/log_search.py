@@ -17,7 +17,7 @@ from typing import TypeAlias
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api import connection_log as api
+from nefia.api.hub import connection_log as api
 from nefia.base.errors import NotFound
 from nefia.base.text import format_second
 from nefia.config.tunnel.peer_names import composed

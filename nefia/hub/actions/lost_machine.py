@@ -14,7 +14,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 
 from nefia.admin.actions.action import performs
-from nefia.api import lost_machine as api
+from nefia.api.hub import lost_machine as api
 from nefia.base.errors import Conflict, NewerFormat
 from nefia.hub.actions import acme
 from nefia.hub.actions.grants import GrantActions

@@ -14,11 +14,11 @@ from nefia.admin.actions.action import performs
 from nefia.admin.actions.cluster import recorded_conditions
 from nefia.admin.redaction import redacted
 from nefia.admin.verdict import Verdict, verdict_of
-from nefia.api import machines as api
 from nefia.api.conditions import Condition
 from nefia.api.history import Failover, HistoryEvent
+from nefia.api.hub import machines as api
+from nefia.api.hub.portal import Reason, refusal
 from nefia.api.members import Changed, Member
-from nefia.api.portal import Reason, refusal
 from nefia.api.public import public, public_data
 from nefia.api.remarks import Cause
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable, AlertRefused

@@ -14,7 +14,7 @@ from itertools import islice
 
 from attrs import evolve
 
-from nefia.api.probes import DroppedNameServers
+from nefia.api.hub.probes import DroppedNameServers
 from nefia.base.errors import NefiaError
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.hub.hubs import Hubs, hub_of

@@ -10,10 +10,10 @@ import trio
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import passkeys as api
-from nefia.api.grants import Revoked
 from nefia.api.history import PasskeyEnrolled, PasskeysRevoked, PasskeyUsed
-from nefia.api.portal import refusal
+from nefia.api.hub import passkeys as api
+from nefia.api.hub.grants import Revoked
+from nefia.api.hub.portal import refusal
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.gate import Gate, act_as
 from nefia.hub.actions.grants import hash_of, new_secret

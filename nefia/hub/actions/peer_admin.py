@@ -25,9 +25,8 @@ from nefia.api.history import (
     TunnelDefaultsChanged,
     new_settings,
 )
-from nefia.api.portal import refusal
-from nefia.api.services import Traffic
-from nefia.api.tunnels import (
+from nefia.api.hub.portal import refusal
+from nefia.api.hub.tunnels import (
     DefaultsResult,
     OnPeer,
     PeerResult,
@@ -40,6 +39,7 @@ from nefia.api.tunnels import (
     TunnelSet,
     TunnelSetDefaults,
 )
+from nefia.api.services import Traffic
 from nefia.base.errors import NefiaError
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS

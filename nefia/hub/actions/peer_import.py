@@ -11,7 +11,7 @@ from nefia.admin.actions.action import performs
 from nefia.api.history import (
     PeersImported,
 )
-from nefia.api.tunnels import (
+from nefia.api.hub.tunnels import (
     Imported,
     ImportedPeer,
     TunnelImport,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import trio
 
 from nefia.admin.actions.action import performs
-from nefia.api.tunnels import (
+from nefia.api.hub.tunnels import (
     Hub,
     PeerFile,
     PeerPage,

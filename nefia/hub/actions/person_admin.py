@@ -11,17 +11,17 @@ from typing import Literal, TypeAlias
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import people as api
 from nefia.api.history import DeviceAssigned, PersonChanged, new_settings
-from nefia.api.portal import Changed, refusal
-from nefia.api.tunnels import PeerResult
+from nefia.api.hub import people as api
+from nefia.api.hub.portal import Changed, refusal
+from nefia.api.hub.tunnels import PeerResult
 from nefia.base.errors import InvalidConfiguration
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_in_cluster
-from nefia.hub.people.roster import Roster, find_person
+from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice, ChangePerson
 from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
 from nefia.state.tunnels import group_sources, rule

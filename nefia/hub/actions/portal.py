@@ -6,11 +6,11 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import grants, tunnels
-from nefia.api import portal as api
 from nefia.api.action import Done
 from nefia.api.history import PeerChanged, SignInLinkChanged
-from nefia.api.portal import refusal
+from nefia.api.hub import grants, tunnels
+from nefia.api.hub import portal as api
+from nefia.api.hub.portal import refusal
 from nefia.api.values import Duration
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored

@@ -8,8 +8,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from nefia.api.audit import AccessPreview, PolicyEdit, PortalChangeAccess
-from nefia.api.portal import refusal
+from nefia.api.hub.audit import AccessPreview, PolicyEdit, PortalChangeAccess
+from nefia.api.hub.portal import refusal
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, Permission, TooLarge
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.access import edits

@@ -12,9 +12,9 @@ from collections.abc import Collection
 import structlog
 
 from nefia.admin.actions.action import performs
-from nefia.api import probes as api
+from nefia.api.hub import probes as api
+from nefia.api.hub.tunnels import Hub
 from nefia.api.remarks import answers
-from nefia.api.tunnels import Hub
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, ServiceFailed
 from nefia.base.text import format_address, ip_of

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 import structlog
 
 from nefia.api.history import PersonChanged
-from nefia.api.rechecks import ProviderAnswer, Risk
+from nefia.api.hub.rechecks import ProviderAnswer, Risk
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from functools import partial
 
 from nefia.admin.actions.action import performs
-from nefia.api import provider_change as api
 from nefia.api.history import PersonChanged
+from nefia.api.hub import provider_change as api
 from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
 from nefia.base.errors import NotFound

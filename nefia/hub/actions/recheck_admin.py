@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from hashlib import sha256
 
 from nefia.admin.actions.action import performs
-from nefia.api import rechecks as api
+from nefia.api.hub import rechecks as api
 from nefia.api.remarks import Remark
 from nefia.api.remarks import rechecks as remarks
 from nefia.base.errors import Conflict

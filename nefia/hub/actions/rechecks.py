@@ -31,8 +31,8 @@ from attrs import Factory, define
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.portal import PortalSignIn, refusal
-from nefia.api.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question, Risk
+from nefia.api.hub.portal import PortalSignIn, refusal
+from nefia.api.hub.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question, Risk
 from nefia.base.caller import set_caller
 from nefia.base.errors import Conflict
 from nefia.base.text import printable

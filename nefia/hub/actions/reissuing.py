@@ -10,9 +10,9 @@ import secrets
 from base64 import b64encode
 
 from nefia.admin.actions.action import performs
-from nefia.api import grants as api
-from nefia.api.portal import PortalReissue, refusal
-from nefia.api.tunnels import TunnelRotate
+from nefia.api.hub import grants as api
+from nefia.api.hub.portal import PortalReissue, refusal
+from nefia.api.hub.tunnels import TunnelRotate
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL

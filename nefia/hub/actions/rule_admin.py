@@ -16,12 +16,12 @@ from msgspec import json
 from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
-from nefia.api import access as api
-from nefia.api.access_answers import Effect, Reachers
-from nefia.api.access_entries import RuleEntry
 from nefia.api.history import AccessEnded
-from nefia.api.portal import refusal
-from nefia.api.tunnels import needs_upgrade
+from nefia.api.hub import access as api
+from nefia.api.hub.access_answers import Effect, Reachers
+from nefia.api.hub.access_entries import RuleEntry
+from nefia.api.hub.portal import refusal
+from nefia.api.hub.tunnels import needs_upgrade
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NewerFormat, ServiceFailed
 from nefia.config.tunnel.peer_names import as_stored

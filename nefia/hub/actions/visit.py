@@ -13,8 +13,8 @@ from collections.abc import Callable
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.portal import Changed, Device, Handout, Reason, refusal
-from nefia.api.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
+from nefia.api.hub.portal import Changed, Device, Handout, Reason, refusal
+from nefia.api.hub.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
 from nefia.base.errors import InvalidArgument
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.config.schema.portal import PortalConfig

@@ -84,7 +84,7 @@ from typing import NamedTuple
 
 from attrs import frozen
 
-from nefia.hub.access.pieces import IPV4, IPV6, Version, named
+from nefia.hub.access.expressions import IPV4, IPV6, Version, named
 from nefia.hub.access.targets import DNS_PORT
 from nefia.hub.answers.destinations import Destination, Kind, Network
 from nefia.hub.link import matches

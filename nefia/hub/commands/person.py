@@ -7,9 +7,9 @@ from typing import Any, BinaryIO, get_args
 import click
 
 from nefia.admin.client import Answer
-from nefia.api import assignments
-from nefia.api import people as api
-from nefia.api.access import described
+from nefia.api.hub import assignments
+from nefia.api.hub import people as api
+from nefia.api.hub.access import described
 from nefia.base.errors import Conflict
 from nefia.base.spreadsheets import read_list
 from nefia.cli.completion import peer_names

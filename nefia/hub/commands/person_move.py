@@ -8,9 +8,9 @@ from typing import BinaryIO
 import click
 from msgspec import Struct
 
-from nefia.api.people import Person, PersonList
-from nefia.api.provider_change import PersonMove
-from nefia.api.rechecks import RecheckList
+from nefia.api.hub.people import Person, PersonList
+from nefia.api.hub.provider_change import PersonMove
+from nefia.api.hub.rechecks import RecheckList
 from nefia.base import spreadsheets
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import InvalidValue, listed, printable

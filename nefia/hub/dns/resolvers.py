@@ -10,7 +10,7 @@ from typing import TypeAlias
 import msgspec
 import trio
 
-from nefia.api.dns import service_name
+from nefia.api.hub.dns import service_name
 from nefia.api.remarks import Remark
 from nefia.api.remarks.dns import (
     DnsCannotRun,

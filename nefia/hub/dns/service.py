@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from nefia.api.dns import service_name
+from nefia.api.hub.dns import service_name
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError, ServiceFailed

@@ -11,8 +11,8 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from nefia.api import dns as api
-from nefia.api.tunnels import Hub
+from nefia.api.hub import dns as api
+from nefia.api.hub.tunnels import Hub
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
 from nefia.config.tunnel.client_routes import EVERYTHING, endpoint_host, is_within
 from nefia.config.tunnel.peer_names import as_stored

@@ -10,7 +10,7 @@ from types import MappingProxyType
 from attrs import evolve, field, frozen
 from msgspec import UNSET, UnsetType
 
-from nefia.api.access import Rule
+from nefia.api.hub.access import Rule
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.link.hook_overrides import HookOverrides

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import trio
 
-from nefia.api.people import LOST
+from nefia.api.hub.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import AccessRulesOrphaned, GroupsWithoutRules
 from nefia.base.text import MAX_LISTED_KEYS

@@ -12,7 +12,7 @@ from functools import cached_property
 
 from attrs import frozen
 
-from nefia.api.access_answers import MAX_NAMED_MEMBERS, GroupMembers
+from nefia.api.hub.access_answers import MAX_NAMED_MEMBERS, GroupMembers
 from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.access.spans import Spans
 from nefia.hub.peers.known_peer import KnownPeer

@@ -11,9 +11,9 @@ from typing import Any
 from attrs import field, frozen
 from msgspec.structs import asdict
 
-from nefia.api.plain_settings import PLAIN_SETTINGS, has_plain_settings, plain_settings
+from nefia.api.hub.plain_settings import PLAIN_SETTINGS, has_plain_settings, plain_settings
+from nefia.api.hub.tunnels import Client, Difference, Peer, TunnelAdd, TunnelList
 from nefia.api.services import Traffic
-from nefia.api.tunnels import Client, Difference, Peer, TunnelAdd, TunnelList
 from nefia.base.text import format_instant
 from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed

@@ -18,7 +18,7 @@ from operator import attrgetter
 from attrs import evolve, field, frozen
 from msgspec.structs import replace
 
-from nefia.api.tunnels import NewPeer
+from nefia.api.hub.tunnels import NewPeer
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed, TooLarge
 from nefia.base.text import ip_of, listed
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed

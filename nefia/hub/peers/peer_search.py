@@ -16,7 +16,7 @@ from operator import attrgetter
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.tunnels import Order, TunnelList
+from nefia.api.hub.tunnels import Order, TunnelList
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_lost_key

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 from msgspec.structs import asdict, replace
 
-from nefia.api.plain_settings import plain_settings
-from nefia.api.portal import refusal
-from nefia.api.tunnels import (
+from nefia.api.hub.plain_settings import plain_settings
+from nefia.api.hub.portal import refusal
+from nefia.api.hub.tunnels import (
     Client,
     ClientParams,
     Defaults,

@@ -1,4 +1,4 @@
-"""Indexes of all people and their devices, with which `people.roster` lists and finds people.
+"""Indexes of all people and their devices, with which `people.listing` lists and finds people.
 
 Not every person has a record. A guest may be named only by an invitation or by a device. So finding
 everybody takes a pass over all peers and grants, and requests share one index until the state

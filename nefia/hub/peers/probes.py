@@ -14,7 +14,7 @@ from typing import TypeVar
 import trio
 from attrs import evolve, frozen
 
-from nefia.api.probes import PROBE_SECONDS
+from nefia.api.hub.probes import PROBE_SECONDS
 from nefia.base.clock import NodeClock
 from nefia.base.errors import Overloaded
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer

@@ -15,12 +15,12 @@ from itertools import islice
 
 from attrs import field, frozen
 
-from nefia.api import access as api
-from nefia.api.access_answers import Advice
-from nefia.api.access_entries import RuleEntry
-from nefia.api.people import LOST
-from nefia.api.probes import MAX_NAMED_DEVICES
-from nefia.api.tunnels import Hub
+from nefia.api.hub import access as api
+from nefia.api.hub.access_answers import Advice
+from nefia.api.hub.access_entries import RuleEntry
+from nefia.api.hub.people import LOST
+from nefia.api.hub.probes import MAX_NAMED_DEVICES
+from nefia.api.hub.tunnels import Hub
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.client_routes import is_within
 from nefia.hub.access import verdict

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from attrs import frozen
 
-from nefia.api.people import LOST
+from nefia.api.hub.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import GroupCopied, GroupLost, GroupMissing, GroupPinned
 from nefia.state.records import Identity, PeerProfile, TunnelAccess, TunnelPeer

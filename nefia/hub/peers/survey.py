@@ -18,9 +18,9 @@ from operator import attrgetter
 
 from attrs import frozen
 
-from nefia.api import access as api
-from nefia.api import access_answers as answers
-from nefia.api.tunnels import Hub
+from nefia.api.hub import access as api
+from nefia.api.hub import access_answers as answers
+from nefia.api.hub.tunnels import Hub
 from nefia.base.errors import NotFound
 from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 from typing import NamedTuple
 
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.base.errors import NotFound
 from nefia.base.text import listed
 from nefia.hub.access import published_names

@@ -15,14 +15,14 @@ from collections.abc import Callable, Iterable
 from attrs import define, field, frozen
 from msgspec.structs import replace
 
-from nefia.api import assignments as api
-from nefia.api.portal import refusal
+from nefia.api.hub import assignments as api
+from nefia.api.hub.portal import refusal
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people.roster import Roster
+from nefia.hub.people.listing import Roster
 from nefia.state.records import Identity, PeerProfile, PeerState, Person
 from nefia.state.tunnels import group_sources, rule, validation
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from nefia.api.access import ANY, Rule, described
+from nefia.api.hub.access import ANY, Rule, described
 from nefia.base.text import listed
 from nefia.state.records import Grant, GrantKind, Person, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import rule

@@ -10,7 +10,7 @@ from itertools import islice
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api import people as api
+from nefia.api.hub import people as api
 from nefia.base.errors import Conflict, NotFound
 from nefia.base.text import format_instant, listed
 from nefia.config.tunnel.peer_names import composed

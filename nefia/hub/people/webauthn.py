@@ -19,7 +19,7 @@ import structlog
 from fido2 import webauthn
 from fido2.server import Fido2Server, reject_cross_origin
 
-from nefia.api.portal import refusal
+from nefia.api.hub.portal import refusal
 from nefia.base.errors import NefiaError
 from nefia.base.text import printable
 from nefia.state.records import Grant, Identity, Passkey

@@ -13,8 +13,8 @@ from hashlib import sha256
 from attrs import Factory, define
 from msgspec.structs import asdict
 
-from nefia.api import tunnels as api
-from nefia.api.access import ANY, MAX_GROUP_RULES, MAX_RULES, AccessRules, Rule, described
+from nefia.api.hub import tunnels as api
+from nefia.api.hub.access import ANY, MAX_GROUP_RULES, MAX_RULES, AccessRules, Rule, described
 from nefia.base.errors import Conflict
 from nefia.base.text import format_second, listed, quoted
 from nefia.config.tunnel.peer_names import as_name, numbered

@@ -12,8 +12,8 @@ from typing import Annotated, TypeAlias
 from attrs import Factory, define, field
 from msgspec import Meta
 
-from nefia.api import tunnels as api
-from nefia.api.access import Rule
+from nefia.api.hub import tunnels as api
+from nefia.api.hub.access import Rule
 from nefia.base.text import format_address, parse_address, printable, quoted
 from nefia.config.tunnel.wg_quick import Interface, without_keys
 from nefia.tls.tunnel_keys import public_key_of

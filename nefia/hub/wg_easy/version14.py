@@ -11,7 +11,7 @@ from ipaddress import IPv4Interface, ip_network
 import msgspec
 from msgspec import Struct
 
-from nefia.api import tunnels as api
+from nefia.api.hub import tunnels as api
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_address, parse_address, quoted
 from nefia.config.tunnel.client_routes import EVERYTHING

@@ -13,8 +13,8 @@ from typing import TypeVar
 import msgspec
 from msgspec import Struct
 
-from nefia.api import tunnels as api
-from nefia.api.access import ALL_PORTS, Rule
+from nefia.api.hub import tunnels as api
+from nefia.api.hub.access import ALL_PORTS, Rule
 from nefia.base.text import quoted
 from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.wg_easy import nat, server

@@ -30,7 +30,7 @@ from functools import partial
 import trio
 from attrs import evolve
 
-from nefia.api import dns
+from nefia.api.hub import dns
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError

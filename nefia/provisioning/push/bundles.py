@@ -18,9 +18,9 @@ from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
 from nefia.config.push.history import History
 from nefia.config.push.store import PushStore, Version
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.messages import CHUNK_BYTES, Answer, Fetch
-from nefia.provisioning.surroundings import Surroundings
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""

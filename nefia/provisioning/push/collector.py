@@ -20,9 +20,9 @@ from nefia.config.push.bundle import Bundle
 from nefia.config.push.history import KEPT_VERSIONS, History
 from nefia.config.push.store import Kept, Version
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push.bundles import FETCH_SECONDS, Bundles
 from nefia.provisioning.push.messages import CALLS, LIST_KEPT, Fetch, KeptVersions, ListKept
-from nefia.provisioning.surroundings import Surroundings
 from nefia.state.records import Statement
 
 RETRY_SECONDS = 5.0

@@ -33,13 +33,13 @@ from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.bundles import Bundles
 from nefia.provisioning.push.collector import Collector
 from nefia.provisioning.push.messages import Answer, Await, Check, Confirm, Fetch, Request, Store
 from nefia.provisioning.push.requirements import new_obstacles, why_new_units_cannot_run
 from nefia.provisioning.statements import Statements
-from nefia.provisioning.surroundings import Surroundings
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 

@@ -41,11 +41,11 @@ from nefia.config.push.draft import Draft, draft
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
 from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.messages import Answer, Await, Check, Confirm, Request, Store
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
 from nefia.provisioning.statements import Statements
-from nefia.provisioning.surroundings import Surroundings
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
 from nefia.state.records import Statement

@@ -5,7 +5,7 @@ The log says which device was connected to the VPN, and when (`state.tunnels.con
 
 from __future__ import annotations
 
-from nefia.api.connection_log import MAX_RETENTION_MS
+from nefia.api.hub.connection_log import MAX_RETENTION_MS
 from nefia.state.commands.command import Command
 from nefia.state.records import Identity
 from nefia.state.validation import lasts

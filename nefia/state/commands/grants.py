@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
-from nefia.api.grants import MAX_PERSON_CHARACTERS, MAX_VALID_MS
+from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, MAX_VALID_MS
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.commands.tunnels import (

@@ -12,8 +12,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from nefia.api.access import NONE, check_default
-from nefia.api.plain_settings import PLAIN_SETTINGS, has_plain_settings
+from nefia.api.hub.access import NONE, check_default
+from nefia.api.hub.plain_settings import PLAIN_SETTINGS, has_plain_settings
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command

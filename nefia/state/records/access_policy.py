@@ -17,7 +17,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import UNSET, msgpack
 
-from nefia.api import access
+from nefia.api.hub import access
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import validation
 from nefia.state.levels import Since, trimmed

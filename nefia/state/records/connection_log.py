@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nefia.api.connection_log import MAX_RETENTION_MS
+from nefia.api.hub.connection_log import MAX_RETENTION_MS
 from nefia.state import limits, validation
 from nefia.state.records.record import Restore, Stored, TunnelRecord
 from nefia.state.records.tunnels import Identity, PeerSighting

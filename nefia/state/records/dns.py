@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Annotated
 
-from nefia.api import dns as api
-from nefia.api.access import checked_group, checked_name
+from nefia.api.hub import dns as api
+from nefia.api.hub.access import checked_group, checked_name
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord, Value

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import ClassVar, TypeAlias, TypeVar
 
-from nefia.api.portal import Reason
+from nefia.api.hub.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
 from nefia.state import limits, validation
 from nefia.state.records.kv import KeyValue

@@ -10,8 +10,8 @@ from typing import Annotated
 
 from msgspec.structs import asdict
 
-from nefia.api import access
-from nefia.api.plain_settings import has_plain_settings
+from nefia.api.hub import access
+from nefia.api.hub.plain_settings import has_plain_settings
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits, validation
 from nefia.state.levels import Since

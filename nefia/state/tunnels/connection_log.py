@@ -19,7 +19,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
-from nefia.api.connection_log import ENTRIES_A_DAY, ENTRIES_OF_A_DEVICE, SILENT_SECONDS
+from nefia.api.hub.connection_log import ENTRIES_A_DAY, ENTRIES_OF_A_DEVICE, SILENT_SECONDS
 from nefia.base.errors import InvalidArgument
 from nefia.state import footprint
 from nefia.state.commands import EraseConnections, SetLogRetention

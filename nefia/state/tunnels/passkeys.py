@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nefia.api.passkeys import MAX_PASSKEYS, MAX_PASSKEYS_PER_PERSON
+from nefia.api.hub.passkeys import MAX_PASSKEYS, MAX_PASSKEYS_PER_PERSON
 from nefia.state.commands import AddPasskey, ChangePerson, RevokePasskeys, UsePasskey
 from nefia.state.records import Denial, GrantKind, Identity, Outcome, Passkey, Refusal, SweepOutcome
 from nefia.state.tunnels.peers import Tunnels

@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 from msgspec.structs import asdict, replace
 
-from nefia.api.plain_settings import plain_settings
+from nefia.api.hub.plain_settings import plain_settings
 from nefia.base.errors import TooLarge
 from nefia.state import footprint
 from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple, TypeAlias
 
-from nefia.api.people import LOST, GroupSource, Standing
+from nefia.api.hub.people import LOST, GroupSource, Standing
 from nefia.state.records import Grant, Identity, PeerProfile, PeerState, Person, TunnelPeer
 from nefia.state.tunnels.validation import is_host
 

@@ -11,10 +11,10 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Protocol, TypeAlias
 
-from nefia.api import access
-from nefia.api.grants import MAX_PERSON_CHARACTERS
-from nefia.api.tunnels import MAX_ALLOWED_IPS as MAX_ALLOWED_IPS
-from nefia.api.tunnels import MAX_DNS, MAX_MTU, MAX_OWNER_CHARACTERS, MAX_ROUTES, MIN_MTU
+from nefia.api.hub import access
+from nefia.api.hub.grants import MAX_PERSON_CHARACTERS
+from nefia.api.hub.tunnels import MAX_ALLOWED_IPS as MAX_ALLOWED_IPS
+from nefia.api.hub.tunnels import MAX_DNS, MAX_MTU, MAX_OWNER_CHARACTERS, MAX_ROUTES, MIN_MTU
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import PEER_NAME
 from nefia.state.validation import between, not_empty, text_bytes

@@ -9,7 +9,7 @@ from __future__ import annotations
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.portal import Reason
+from nefia.api.hub.portal import Reason
 from nefia.state.commands import (
     AddPeerByGrant,
     AddTunnelPeerV4,

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 from attrs import evolve
 
-from nefia.api.access import AccessWho, Rule
-from nefia.api.access_policy import Policy
-from nefia.api.tunnels import Hub
+from nefia.api.hub.access import AccessWho, Rule
+from nefia.api.hub.access_policy import Policy
+from nefia.api.hub.tunnels import Hub
 from nefia.base.errors import Conflict, Permission
 from nefia.cli.formats import to_yaml
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
@@ -61,7 +61,7 @@ def survey(monkeypatch) -> Survey:
     """The device without a group is in the tunnel's file. No answer is cut short."""
     monkeypatch.setattr("nefia.hub.peers.reach.named_addresses", list)
     monkeypatch.setattr("nefia.hub.access.wording.MAX_LISTED_PLACES", 10_000)
-    monkeypatch.setattr("nefia.api.access_answers.MAX_DIFFERENCES", 10_000)
+    monkeypatch.setattr("nefia.api.hub.access_answers.MAX_DIFFERENCES", 10_000)
     text = f"[Interface]\nPrivateKey = {new_key()}\nAddress = 10.77.0.1/24, fd77::1/64\n"
     peers = {}
     profiles = {}

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from nefia.api.rechecks import ProviderAnswer, Question
+from nefia.api.hub.rechecks import ProviderAnswer, Question
 from nefia.base.caller import FROM_PORTAL
 from nefia.portal import rechecks
 from nefia.portal.daemon import Daemon

@@ -13,7 +13,7 @@ from attrs import evolve
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from nefia.api.acme import PortalLoadAcme
+from nefia.api.hub.acme import PortalLoadAcme
 from nefia.base.caller import FROM_PORTAL
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.schema.portal import AcmeConfig

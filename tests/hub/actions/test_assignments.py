@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from nefia.api.assignments import Suggestion
+from nefia.api.hub.assignments import Suggestion
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel import assignment_list
 from tests.hub.actions.office import new_key, refused, restrict, split_person, states

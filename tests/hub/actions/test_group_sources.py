@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from nefia.api.people import LOST
+from nefia.api.hub.people import LOST
 from nefia.base.errors import Conflict, NewerFormat
 from nefia.hub.hubs import Hubs
 from nefia.hub.link.hook_overrides import HookOverrides

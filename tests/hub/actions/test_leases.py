@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.api.rechecks import ProviderAnswer
+from nefia.api.hub.rechecks import ProviderAnswer
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.actions.lifetimes import POLL_SECONDS
 from nefia.state.records import SealedSecret, UncheckedPerson

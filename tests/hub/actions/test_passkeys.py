@@ -10,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.api.passkeys import MAX_PASSKEYS_PER_PERSON
+from nefia.api.hub.passkeys import MAX_PASSKEYS_PER_PERSON
 from nefia.base.errors import InvalidConfiguration, NefiaError, NewerFormat
 from nefia.node.cluster.from_backup import _carried_over
 from nefia.state.machine import Machine

@@ -7,7 +7,7 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.api.people import LOST
+from nefia.api.hub.people import LOST
 from nefia.base.errors import Conflict, NewerFormat, TooLarge
 from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AddGrant, ChangePerson

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from nefia.api.probes import PROBE_SECONDS
+from nefia.api.hub.probes import PROBE_SECONDS
 from nefia.base.errors import Conflict, InvalidArgument, Overloaded, ServiceFailed
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link.hook_overrides import HookOverrides

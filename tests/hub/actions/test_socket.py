@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from nefia.admin.server import PORTAL_LINE_BYTES, serve_portal
-from nefia.api.portal import MAX_CONNECTIONS
+from nefia.api.hub.portal import MAX_CONNECTIONS
 
 pytestmark = pytest.mark.slow
 

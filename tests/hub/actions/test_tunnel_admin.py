@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from nefia.api import tunnels
+from nefia.api.hub import tunnels
 from nefia.base.errors import Conflict, NoLeader
 from nefia.hub.actions.peer_import import PeerImport
 from nefia.state.commands import AddTunnelPeer

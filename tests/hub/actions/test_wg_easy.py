@@ -4,8 +4,8 @@ import msgspec
 import pytest
 import trio
 
-from nefia.api.access import AccessRules, Rule
-from nefia.api.tunnels import PeerPage
+from nefia.api.hub.access import AccessRules, Rule
+from nefia.api.hub.tunnels import PeerPage
 from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub import wg_easy

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nefia.api import tunnels as api
+from nefia.api.hub import tunnels as api
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers import peer_settings

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from nefia.api.tunnels import TunnelList
+from nefia.api.hub.tunnels import TunnelList
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_search import HubState, PeerSearch
 from nefia.state.records import PeerState

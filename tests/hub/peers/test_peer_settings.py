@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.api import tunnels as api
+from nefia.api.hub import tunnels as api
 from nefia.api.values import Duration
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.peers import peer_settings

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from nefia.api.access import described
-from nefia.api.tunnels import ClientParams
+from nefia.api.hub.access import described
+from nefia.api.hub.tunnels import ClientParams
 from nefia.base.errors import InvalidArgument
 from nefia.hub import wg_easy
 from tests.hub.wg_easy.data import HUB_KEY, WRITERS, Client, company, write_14, write_15

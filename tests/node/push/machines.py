@@ -20,10 +20,10 @@ from nefia.config.push.bundle import KIND, Origin, check_audience, digest_of, pa
 from nefia.config.push.history import History
 from nefia.config.push.rollback import for_rollback
 from nefia.daemon.startup import finish_push
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
 from nefia.provisioning.statements import Statements
-from nefia.provisioning.surroundings import Surroundings
 from nefia.services.embedded import EmbeddedService
 from nefia.services.factory import ServiceFactory
 from nefia.state.cluster.statements import encode_statement

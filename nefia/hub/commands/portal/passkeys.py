@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from nefia.api import passkeys as api
+from nefia.api.hub import passkeys as api
 from nefia.base.errors import NotFound
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import click
 
-from nefia.api import rechecks as api
+from nefia.api.hub import rechecks as api
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading, yes_option
 from nefia.cli.output import line, show, show_data, show_records

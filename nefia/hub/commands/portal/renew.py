@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from nefia.api.acme import RenewPortalCertificate
+from nefia.api.hub.acme import RenewPortalCertificate
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
 from nefia.cli.output import show

@@ -6,7 +6,7 @@ import os
 
 import click
 
-from nefia.api import grants as api
+from nefia.api.hub import grants as api
 from nefia.api.values import MAX_PAGE_RECORDS, Duration
 from nefia.base.errors import NotFound
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup

@@ -8,9 +8,9 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 
 from nefia.admin.client import connect
-from nefia.api import probes as api
 from nefia.api.cluster import GetMembers, GetStatus
-from nefia.api.tunnels import Peer
+from nefia.api.hub import probes as api
+from nefia.api.hub.tunnels import Peer
 from nefia.base.errors import NefiaError, NotFound, ServiceFailed, UnknownAction
 from nefia.base.text import format_address, ip_of
 from nefia.cli.framework import Setup, with_retries

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from nefia.api.tunnels import server_or_domain
+from nefia.api.hub.tunnels import server_or_domain
 from nefia.base.text import parse_node_id
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.hub.commands.tunnel.options import list_option, parse_routes

@@ -11,7 +11,7 @@ from typing import TypeVar
 import click
 from attrs import define
 
-from nefia.api.dns import MAX_ADDRESSES, parse_ip
+from nefia.api.hub.dns import MAX_ADDRESSES, parse_ip
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_address, ip_of, parse_address, quoted
 from nefia.cli.output import note

@@ -16,9 +16,9 @@ import click
 
 from nefia.admin.why import services_down
 from nefia.api.cluster import GetMembers
-from nefia.api.dns import DnsShow
+from nefia.api.hub.dns import DnsShow
+from nefia.api.hub.tunnels import needs_upgrade
 from nefia.api.status import Status
-from nefia.api.tunnels import needs_upgrade
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
 from nefia.base.text import parse_address
 from nefia.cli import alerts, units

@@ -11,7 +11,7 @@ import click
 from msgspec.structs import replace
 
 from nefia.admin.client import Answer
-from nefia.api import access as api
+from nefia.api.hub import access as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NefiaError, NewerFormat
 from nefia.base.text import listed

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.api import access as api
-from nefia.api.access_answers import Effect, Reachers
-from nefia.api.access_policy import Policy
+from nefia.api.hub import access as api
+from nefia.api.hub.access_answers import Effect, Reachers
+from nefia.api.hub.access_policy import Policy
 from nefia.cli.output import line, note, show_table
 
 

@@ -12,7 +12,7 @@ import click
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import Answer
-from nefia.api import tunnels as api
+from nefia.api.hub import tunnels as api
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.base.secret_files import UnusableFile, read_file, why_unusable

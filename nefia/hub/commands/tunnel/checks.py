@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from nefia.api.probes import NameServerCheck
-from nefia.api.tunnels import TunnelList
+from nefia.api.hub.probes import NameServerCheck
+from nefia.api.hub.tunnels import TunnelList
 from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup
 from nefia.cli.output import note

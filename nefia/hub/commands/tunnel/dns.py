@@ -8,9 +8,9 @@ import sys
 import click
 from msgspec import to_builtins
 
-from nefia.api import dns as api
-from nefia.api.access import NONE, AccessAllow, AccessShow, is_name
-from nefia.api.access_policy import Policy, WrittenRule
+from nefia.api.hub import dns as api
+from nefia.api.hub.access import NONE, AccessAllow, AccessShow, is_name
+from nefia.api.hub.access_policy import Policy, WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option

@@ -13,7 +13,7 @@ import click
 from attrs import field, frozen
 
 from nefia.admin.client import Answer
-from nefia.api import tunnels as api
+from nefia.api.hub import tunnels as api
 from nefia.base.errors import DiskFailed, InvalidArgument, OutcomeUnknown
 from nefia.cli.output import is_data, line, note, show, show_qr_code, write_data
 from nefia.config.tunnel.client_file import ClientFile, own_addresses

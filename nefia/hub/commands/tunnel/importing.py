@@ -13,8 +13,8 @@ import click
 from msgspec import to_builtins
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.api import access
-from nefia.api import tunnels as api
+from nefia.api.hub import access
+from nefia.api.hub import tunnels as api
 from nefia.base.errors import (
     EXIT_FAILED,
     Conflict,

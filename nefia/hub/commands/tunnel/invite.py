@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
-from nefia.api import grants as api
-from nefia.api.tunnels import PeerSetting
+from nefia.api.hub import grants as api
+from nefia.api.hub.tunnels import PeerSetting
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NotFound
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup

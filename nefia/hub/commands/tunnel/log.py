@@ -8,7 +8,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from nefia.api import connection_log as api
+from nefia.api.hub import connection_log as api
 from nefia.api.values import Duration
 from nefia.base.text import format_days, quoted
 from nefia.cli.framework import Group, Setup, pass_setup

@@ -10,8 +10,8 @@ from typing import Any, cast, get_args
 
 import click
 
-from nefia.api import tunnels as api
-from nefia.api.plain_settings import PLAIN_SETTINGS
+from nefia.api.hub import tunnels as api
+from nefia.api.hub.plain_settings import PLAIN_SETTINGS
 from nefia.api.values import Duration
 from nefia.cli.completion import peer_names, service_names
 from nefia.cli.options import F, api_duration

@@ -7,7 +7,7 @@ from typing import Any, get_args
 import click
 
 from nefia.admin.client import Answer
-from nefia.api import tunnels as api
+from nefia.api.hub import tunnels as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.text import format_size
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup

@@ -9,9 +9,9 @@ from typing import Any
 
 from attrs import field, frozen
 
-from nefia.api import access as api
-from nefia.api.access_entries import entries_of
-from nefia.api.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
+from nefia.api.hub import access as api
+from nefia.api.hub.access_entries import entries_of
+from nefia.api.hub.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import InvalidValue, printable
 from nefia.config.parsing.reader import Values, read_other

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from nefia.api import grants as api
-from nefia.api.tunnels import Peer, TunnelList
+from nefia.api.hub import grants as api
+from nefia.api.hub.tunnels import Peer, TunnelList
 from nefia.api.values import MAX_PAGE_RECORDS, Duration
 from nefia.base.errors import Conflict, NotFound
 from nefia.cli.completion import peer_names

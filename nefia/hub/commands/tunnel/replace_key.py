@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import click
 from msgspec import to_builtins
 
-from nefia.api.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
+from nefia.api.hub.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
 from nefia.cli.framework import BETWEEN_LEADERS, NefiaCommand, Setup, pass_setup, with_retries

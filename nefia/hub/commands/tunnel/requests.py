@@ -8,10 +8,10 @@ from typing import TypeVar
 from msgspec import UNSET
 
 from nefia.admin.client import Answer
-from nefia.api import tunnels as api
-from nefia.api.access import described
 from nefia.api.action import Change
 from nefia.api.cluster import ServiceList
+from nefia.api.hub import tunnels as api
+from nefia.api.hub.access import described
 from nefia.api.remarks.access import AccessNotApplied
 from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.base.errors import Conflict, NefiaError, ServiceFailed

@@ -7,8 +7,8 @@ from typing import Any
 import click
 from msgspec import to_builtins
 
-from nefia.api import tunnels as api
-from nefia.api.plain_settings import plain_settings
+from nefia.api.hub import tunnels as api
+from nefia.api.hub.plain_settings import plain_settings
 from nefia.base.text import format_days, ip_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
