@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import pytest
 
 from tests.disturbed.hubs import NefiaHubs
-from tests.lab import faults
 from tests.lab.hosts import needs_hosts
 from tests.lab.network import VIRTUAL_IP
 from tests.waiting import until
@@ -45,19 +44,19 @@ def wait_for_steady_services(hubs: NefiaHubs):
 def far_node_elected(hubs: NefiaHubs, round_trip_ms):
     """The leader stops, and a node that has just become far is elected.
 
-    nefia would prefer the near node. So that node misses an entry, and then only the far one can
-    win, however long anything takes.
+    nefia would prefer the near node. So the leader's last entries do not reach that node, and only
+    the far one can win, however long anything takes.
     """
     old, far, near = hubs.site.machines
     hubs.site.cluster.lead_with(old)
     hubs.wait_ready()
-    with ExitStack() as distance:
-        with faults.partition(near):
-            until(lambda: old.ask("queue_push", payload=None, forward=True), "an entry commits")
-            before = len(far.log_text)
-            distance.enter_context(hubs.links.far_away(far, round_trip_ms / 1000))
-            old.stop()
+    old.host.run("ip", "route", "add", "blackhole", near.ip)
+    until(lambda: old.ask("queue_push", payload=None, forward=True), "an entry commits")
+    before = len(far.log_text)
+    with hubs.links.far_away(far, round_trip_ms / 1000):
+        old.stop()
         until(lambda: ELECTED.search(far.log_text[before:]), "the far node is elected")
+        old.host.run("ip", "route", "del", "blackhole", near.ip)
         yield
 
 
