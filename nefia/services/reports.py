@@ -74,7 +74,7 @@ class Reports:
             while self._to_move:
                 name, each = self._to_move.popitem()
                 if each.service.config.on_failure == YIELD:
-                    await placement.records.service_failed(name)
+                    await placement.records.service_failed()
                     continue
                 others_may_start = await placement.records.give_up(name, has_run=each.has_run)
                 if others_may_start and not placement.has_better_leader:

@@ -45,7 +45,7 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "services: a failing service moves to a node that cannot run it",
         "node/placement/picture.py",
-        "if it.cannot_run & failed_here",
+        "if it.cannot_run & self.leader.given_up",
         "if False",
         "node/test_node_cannot_run.py::test_a_failed_service_stays_until_another_node_can_run_it",
     ),

@@ -191,7 +191,7 @@ async def test_a_leader_in_trouble_takes_a_detour_through_the_witness_and_then_b
     node.play_out = node.abort
     await running(nursery, node)
     assert node.mesh.calls.asked == []  # It is not in trouble yet.
-    node.records.yielded = {"app"}
+    node.records.has_yielded = True
     node.services.has_no_failure = False
     node.health.notify()
     await trio.sleep(14.9)

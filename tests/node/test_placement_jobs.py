@@ -18,6 +18,8 @@ CAN_RUN = {
 NO_GUARD = {"reason": "no guard", "failing": (FailedCheck("guard"),), "failed": FailedChecks(1)}
 NO_FILE = {"reason": "no file", "failing": (FailedCheck("files"),), "failed": FailedChecks(0, 1)}
 WEIGHTED = {"lowered_by": "app", "weight": -20, "failed": FailedChecks(weight=20)}
+DNS = "app:dns"
+NO_DNSMASQ = WEIGHTED | {"lowered_by": DNS}
 
 
 class EndlessJob(Workers):
@@ -27,19 +29,19 @@ class EndlessJob(Workers):
 @pytest.fixture
 async def node(nursery):
     made = SwitchingNode(nursery)
-    made.run_everywhere("app")
+    made.run_everywhere("app", DNS)
     made.services.job_wait = JobWait(EndlessJob())
     nursery.start_soon(made.leader_placement.run)
     await trio.sleep(1)
     return made
 
 
-async def fail_service(node, on_failure):
+async def fail_service(node, on_failure, name="app"):
     node.services.has_no_failure = False
     if on_failure == "yield":
-        await node.records.service_failed("app")
+        await node.records.service_failed()
     else:
-        await node.records.give_up("app", has_run=True)
+        await node.records.give_up(name, has_run=True)
 
 
 async def has_moved(node):
@@ -58,10 +60,17 @@ async def test_a_failed_service_does_not_wait(node, on_failure):
 
 
 @pytest.mark.parametrize("on_failure", ["yield", "auto"])
-async def test_a_drain_waits_if_no_successor_can_run_the_failed_service(node, on_failure):
+async def test_a_failed_service_does_not_wait_for_want_of_a_preferred_node(node, on_failure):
     node.report("bc", **WEIGHTED)
     drain(node)
     await fail_service(node, on_failure)
+    assert await has_moved(node)
+
+
+async def test_a_drain_waits_if_no_successor_can_run_the_failed_companion(node):
+    node.report("bc", **NO_DNSMASQ)
+    drain(node)
+    await fail_service(node, "auto", DNS)
     assert not await has_moved(node)
 
 
@@ -69,11 +78,11 @@ async def test_a_drain_waits_if_no_successor_can_run_the_failed_service(node, on
 async def test_a_successor_that_has_given_up_is_better_only_than_a_node_that_cannot_run_it(
     node, can_run_here
 ):
-    node.gave_up("bc", "app")
+    node.gave_up("bc", DNS)
     if not can_run_here:
-        node.report("a", **WEIGHTED)
+        node.report("a", **NO_DNSMASQ)
     drain(node)
-    await fail_service(node, "auto")
+    await fail_service(node, "auto", DNS)
     assert await has_moved(node) == (not can_run_here)
 
 

@@ -49,9 +49,9 @@ async def test_the_picture_has_what_the_cluster_remembers():
     node.report("b", latest=FailedChecks(can_run=1))
     node.records.overtakers.add("b")
     node.records.to_move.add("db")
-    node.records.yielded = {"app"}
+    node.records.has_yielded = True
     picture = await node.picture()
-    assert (picture.to_move, picture.yielded) == ({"db"}, {"app"})
+    assert (picture.to_move, picture.has_yielded) == ({"db"}, True)
     assert picture.leader.eligibility == FIT  # Its services work again.
     assert picture.others[0] == Voter(
         "b",

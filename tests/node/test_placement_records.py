@@ -117,13 +117,13 @@ async def test_a_resumed_term_blames_nobody_and_keeps_what_has_failed():
     node = await leading()
     node.replica.apply(AcquireTenure(7))
     node.records.to_move.add("db")
-    node.records.yielded = {"app"}
+    node.records.has_yielded = True
     await node.records.begin()
     assert node.replica.committed == []
-    assert (node.records.to_move, node.records.yielded) == ({"db"}, {"app"})
+    assert (node.records.to_move, node.records.has_yielded) == ({"db"}, True)
     node.raft.term += 1
     await node.records.begin()
-    assert (node.records.to_move, node.records.yielded) == (set(), set())
+    assert (node.records.to_move, node.records.has_yielded) == (set(), False)
 
 
 @pytest.mark.parametrize(("called", "onward"), [("a c", "c"), ("b c", ""), ("a", "")])
@@ -393,13 +393,13 @@ async def test_a_weighted_check_is_judged_once_the_others_have_checked_again():
 async def test_a_yielding_service_makes_the_leader_suspect_and_counts_until_all_run_again():
     node = await leading()
     node.services.has_no_failure = False
-    await node.records.service_failed("app")
+    await node.records.service_failed()
     await node.records.update()
     assert node.placement.strikes == {"a": SUSPECT}
-    assert node.records.yielded == {"app"}
+    assert node.records.has_yielded
     node.services.has_no_failure = True
     await node.records.update()
-    assert not node.records.yielded
+    assert not node.records.has_yielded
 
 
 async def test_giving_up_on_a_service_is_one_strike_however_often_it_fails_on():

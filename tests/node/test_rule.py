@@ -87,7 +87,8 @@ def test_failed_services_never_circulate_and_never_move_to_where_none_of_them_ca
         for name in "abc":
             given_up = some_services()
             eligibility = SUSPECT if given_up else FIT
-            voters.append(Voter(name, eligibility, given_up=given_up, cannot_run=some_services()))
+            cannot_run = some_services() & DNS
+            voters.append(Voter(name, eligibility, given_up=given_up, cannot_run=cannot_run))
         path = leaders_from(voters[0], voters)
         assert len({it.node_id for it in path}) == len(path)
         for old, new in pairwise(path):

@@ -16,7 +16,6 @@ STALLED = causes.WriteStalled()
 PASSES = FailedChecks()
 CAN_RUN = FailedChecks(can_run=1)
 WEIGHT = FailedChecks(weight=20)
-APP = frozenset({"app"})
 
 FIT = Eligibility()
 SUSPECT = Eligibility(Ability.SUSPECT)
@@ -57,7 +56,7 @@ def strikes(count, seconds_ago=0):
 )
 def test_a_switchover_says_why_it_is_made(own, other, cause):
     voter = Voter("b", other, steady_seconds=15)
-    assert decision(own, voter, yielded=APP) == Move(voter, cause)
+    assert decision(own, voter, has_yielded=True) == Move(voter, cause)
 
 
 def test_the_longer_log_goes_first_only_after_a_resignation():
@@ -104,7 +103,7 @@ def test_the_middle_of_a_detour_follows_the_choice_of_the_previous_leader():
     assert decision(WITNESS, best, evolve(chosen, is_heard=False), onward="c").to == best
 
 
-@pytest.mark.parametrize("trouble", [{"to_move": frozenset({"db"})}, {"yielded": APP}])
+@pytest.mark.parametrize("trouble", [{"to_move": frozenset({"db"})}, {"has_yielded": True}])
 def test_only_a_failed_service_moves_an_eligible_leader_to_a_voter_with_drift(trouble):
     drifted = Voter("b", Eligibility(drift="services"))
     assert decision(SUSPECT, drifted) == NOBODY
@@ -137,7 +136,7 @@ def test_a_slow_server_is_awaited_if_the_ready_one_has_just_failed(seconds_ago, 
 @pytest.mark.parametrize(("suspect_ms", "seconds"), [(0, 0), (1, NEVER)])
 def test_a_yielded_service_goes_to_a_voter_whose_own_suspicion_has_ended(suspect_ms, seconds):
     voter = Voter("b", SUSPECT, strikes=Strikes(1, 0, NOW_MS + suspect_ms))
-    assert wait(SUSPECT, voter, yielded=APP) == seconds
+    assert wait(SUSPECT, voter, has_yielded=True) == seconds
 
 
 @pytest.mark.parametrize(
@@ -152,7 +151,7 @@ def test_a_failed_service_goes_to_a_suspect_voter_where_it_may_work(here, there,
 
 def test_a_leader_with_a_wrong_clock_hurries_once_a_service_fails():
     behind = Eligibility(Ability.SUSPECT, cause=causes.ClockWrong(-90))
-    assert wait(behind, Voter("b", FIT, is_passed_over=True), yielded=APP) == 0
+    assert wait(behind, Voter("b", FIT, is_passed_over=True), has_yielded=True) == 0
 
 
 @pytest.mark.parametrize(
@@ -232,7 +231,7 @@ def test_a_decision_reads_as_a_sentence(decided, sentence):
     assert str(decided) == sentence
 
 
-# A service whose own check fails. `d` is a companion, and `x` and `y` are vital.
+# A companion whose check fails. `d` is a companion, and `x` and `y` are vital.
 
 
 def node(name, *, given_up="", cannot_run="", **facts):
@@ -245,20 +244,21 @@ def after_giving_up(leader, *others):
     return decision(leader, *others, to_move=leader.given_up, companions=frozenset("d"))
 
 
-@pytest.mark.parametrize("service", "xd")
-def test_a_failed_service_does_not_move_to_a_node_that_cannot_run_it(service):
-    leader = node("a", given_up=service)
-    lacking = node("b", cannot_run=service)
+def test_a_failed_companion_does_not_move_to_a_node_that_cannot_run_it():
+    leader = node("a", given_up="d")
+    lacking = node("b", cannot_run="d")
     assert after_giving_up(leader, lacking) == NOBODY
     assert after_giving_up(leader, lacking, node("c")).to.node_id == "c"
     assert decision(leader, lacking) == NOBODY, "nor while the leader tries it again"
-    assert decision(SUSPECT, lacking, yielded=frozenset(service)) == NOBODY
 
 
-def test_the_check_of_another_service_does_not_hold_a_failed_one_back():
-    assert after_giving_up(node("a", given_up="x"), node("b", cannot_run="y")).to.node_id == "b"
-    assert after_giving_up(node("a", given_up="xy"), node("b", cannot_run="y")).to.node_id == "b"
-    assert decision(SUSPECT, node("b", cannot_run="y"), yielded=frozenset("xy")).to.node_id == "b"
+@pytest.mark.parametrize(
+    ("given_up", "has_yielded"), [("x", False), ("xd", False), ("", True), ("d", True)]
+)
+def test_the_check_of_a_companion_does_not_hold_a_vital_service_back(given_up, has_yielded):
+    leader = Voter("a", SUSPECT, given_up=frozenset(given_up))
+    facts = {"to_move": leader.given_up, "companions": frozenset("d"), "has_yielded": has_yielded}
+    assert decision(leader, node("b", cannot_run="d"), **facts).to.node_id == "b"
 
 
 def test_an_unfit_leader_makes_way_even_for_a_node_that_cannot_run_its_failed_service():
@@ -282,7 +282,7 @@ def test_a_service_returns_to_a_node_that_has_only_given_up_after_its_back_off(c
     [
         (node("a", given_up="d", cannot_run="d"), node("b", given_up="x")),
         (node("a", given_up="d", cannot_run="d"), node("b", given_up="xd")),
-        (node("a", given_up="xd", cannot_run="d"), node("b", given_up="x", cannot_run="x")),
+        (node("a", given_up="xd", cannot_run="d"), node("b", given_up="xy")),
     ],
 )
 def test_vital_services_decide_first(better, worse):

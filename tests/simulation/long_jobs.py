@@ -11,6 +11,7 @@ the same bounds, however long the stops take. `Client` checks these all the time
 
 After a round, no job may have been interrupted without a failure, no other stop may have been cut
 short, and the workers take tasks again. A failure of `app` never moves it where it cannot run.
+For some seeds its check has a weight, and is only a preference that must not hold it back.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ WORKERS = (
     SystemdConfig(name="worker", unit="celery.service", finishes_jobs=True, stop_timeout=600),
 )
 PREFERENCE = CommandConfig(name="preference", run=("true",), can_run_weight=-10, **CHECK)
-CHECK_OF_APP = CommandConfig(name="app", run=("true",), can_run_weight=-20, **CHECK)
+CHECK_OF_APP = CommandConfig(name="app", run=("true",), **CHECK)
 UNDECLARED = ("ip", "app", "db")
 SERVED = ("ip", "app")
 """The services that clients use."""
@@ -177,6 +178,7 @@ class LongJobs(Simulation):
         self.configs = [IP, app, random.choice(DATABASES)]
         self.configs += [evolve(random.choice(WORKERS), name=name) for name in self.workers]
         random.shuffle(self.configs)
+        self.check_of_app = evolve(CHECK_OF_APP, can_run_weight=random.choice([0, -20]))
         calm = evolve(
             scenario,
             size=3,
@@ -193,7 +195,7 @@ class LongJobs(Simulation):
         self.world = world = super()._new_world(nursery)
         new_guard = partial(GuardWithWorkers, self.configs)
         world.services = ServiceCluster(world, nursery, names=(), new_guard=new_guard)
-        world.services.needs = [IP, PREFERENCE, CHECK_OF_APP]
+        world.services.needs = [IP, PREFERENCE, self.check_of_app]
         self.client = Client(world, [each.name for each in self.configs])
         return world
 
@@ -223,7 +225,8 @@ class LongJobs(Simulation):
         failure = random.choice([None, None, *failures, self._kill_service, self._break_service])
         self.client.patience = MOVE_SECONDS
         self.failed = ""
-        unable = await self._disable_standbys(leader)
+        failing = await self._fail_check_on_standbys(leader)
+        unable = [] if self.check_of_app.can_run_weight else failing
         starts = self._starts_of_app(unable)
         async with trio.open_nursery() as nursery:
             for step in filter(None, [*steps, failure]):
@@ -235,7 +238,7 @@ class LongJobs(Simulation):
         require(cut_short <= {*self.workers}, "the stop of an undeclared service is cut short")
         if failure is None:
             require(not cut_short, "a job ends for no reason")
-            if len(steps) == 1 and steps[0] in moves and not unable:
+            if len(steps) == 1 and steps[0] in moves and not failing:
                 require(self.world.leader != leader, "a planned move does not happen")
         if not steps and self.failed == "app":
             is_spared = self._starts_of_app(unable) == starts
@@ -254,22 +257,25 @@ class LongJobs(Simulation):
             self.journal.record(node, f"{name} needs {each.job_seconds:g} s to stop")
         return max(it.job_seconds for it in workers) + sum(it.job_seconds for it in others)
 
-    async def _disable_standbys(self, leader: str) -> list[str]:
-        """Return the standbys that cannot run `app` in this round, and whose check says so."""
+    async def _fail_check_on_standbys(self, leader: str) -> list[str]:
+        """Return the standbys that fail the check of `app`. With a weight they can still run it."""
         standbys = [each for each in self.world.names if each != leader]
-        unable = self.random.sample(standbys, self.random.choice([0, 0, 0, 1, 2]))
-        for node in unable:
-            self.journal.record(node, "cannot run app")
-            self.journal.count("fault cannot run app")
+        failing = self.random.sample(standbys, self.random.choice([0, 0, 0, 1, 2]))
+        is_preference = bool(self.check_of_app.can_run_weight)
+        what = "is not preferred for app" if is_preference else "cannot run app"
+        for node in failing:
+            self.journal.record(node, what)
+            self.journal.count(f"fault {what}")
             self.world.services.failing[node].add("app")
-            stub_of(self.world, node, "app").broken = "it cannot run here"
-        if unable:
-            # An operator may name such a node, which then has to give up first.
-            self.client.patience += GIVE_UP_SECONDS + MOVE_SECONDS
+            if not is_preference:
+                stub_of(self.world, node, "app").broken = "it cannot run here"
+        if failing:
+            # Such a node may get the lead first, and then has to pass it on.
+            self.client.patience += MOVE_SECONDS
             await trio.sleep(CHECK_SECONDS)
-        if len(unable) == len(standbys):
+        if len(failing) == len(standbys) and not is_preference:
             self.client.patience = math.inf
-        return unable
+        return failing
 
     def _starts_of_app(self, nodes: list[str]) -> list[int]:
         return [len(stub_of(self.world, node, "app").tenures) for node in nodes]

@@ -88,7 +88,7 @@ class Evidence:
             is_only_slow=failure is not None and failure.is_only_slow,
             to_move=frozenset(self._records.to_move),
             companions=self._records.companions,
-            yielded=frozenset(self._records.yielded),
+            has_yielded=self._records.has_yielded,
             onward=self._onward(),
         )
 

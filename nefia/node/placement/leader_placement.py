@@ -203,10 +203,9 @@ class LeaderPlacement:
         """Return a failure of this node that the successor does not share, or ""."""
         records = self.records
         report = records.health.own
-        # A service that this node cannot run has a better chance even where it was given up on.
-        no_better_there = move.to.given_up - report.cannot_run
-        failed = records.yielded | (records.to_move - no_better_there)
-        if failed - move.to.cannot_run:
+        # A companion that this node cannot run has a better chance even where it was given up on.
+        no_better_there = (move.to.given_up - report.cannot_run) | move.to.cannot_run
+        if records.has_yielded or records.to_move - no_better_there:
             return str(causes.ServiceNotWorking())
         # A weighted check states a preference, and a missing file hinders only the next start.
         is_grave = report.failed.fatal or any(check.service for check in report.failing)

@@ -19,6 +19,7 @@ import trio
 from attrs import evolve, field, fields_dict, frozen
 from attrs.validators import max_len
 
+from nefia.api.hub import dns
 from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep
@@ -168,8 +169,18 @@ class Level4Report(Level3Report):
 
     @property
     def cannot_run(self) -> frozenset[str]:
-        """The services whose weighted check fails."""
-        return frozenset(self.lowered_by.split(", ") if self.lowered_by else ())
+        """The companions whose check fails. An operator's weighted check is only a preference.
+
+        `lowered_by` names the companions first. If it is cut off among them, all count as failed.
+        """
+        if not self.lowered_by:
+            return frozenset()
+        companions = frozenset(map(dns.service_name, self.services))
+        names = self.lowered_by.split(", ")
+        is_cut_off = len(self.lowered_by) == MAX_REASON_CHARACTERS
+        if is_cut_off and companions.issuperset(names[:-1]):
+            return companions
+        return companions.intersection(names)
 
     @property
     def weighted_priority(self) -> int:

@@ -78,9 +78,9 @@ class Voter:
     # Its `can_run` checks.
 
     cannot_run: frozenset[str] = frozenset()
-    """The services whose weighted check fails now, as that of a name server does without dnsmasq.
+    """The companions whose check fails now, as that of a name server does without dnsmasq.
 
-    That leaves the voter eligible, while any other failed check makes it unfit.
+    An operator's `can_run` never counts here. It makes the voter unfit, or is only a preference.
     """
     latest: FailedChecks | None = None
     """The checks that failed in their very last run, or None if that is unknown.
@@ -108,8 +108,8 @@ class Picture:
     """The services with `on_failure: auto` that keep failing on this leader."""
     companions: frozenset[str] = frozenset()
     """The services that only accompany another one, as a name server does its tunnel."""
-    yielded: frozenset[str] = frozenset()
-    """The services with `on_failure: yield` that have failed here since all services last ran."""
+    has_yielded: bool = False
+    """True if a service with `on_failure: yield` has failed here since all services last ran."""
     onward: str = ""
     """The voter that the previous leader has just chosen but could not reach, or "".
 
@@ -119,7 +119,7 @@ class Picture:
     @property
     def has_trouble(self) -> bool:
         """True if the leader is ineligible, or a failed service should move."""
-        has_failed_service = bool(self.to_move or self.yielded)
+        has_failed_service = bool(self.to_move) or self.has_yielded
         return has_failed_service or not self.leader.eligibility.ability.is_eligible
 
     @property
@@ -129,26 +129,8 @@ class Picture:
         Suppose that the name server keeps failing on the leader, and that a voter has no dnsmasq.
         That voter is fit only because it has not tried, so here it is as suspect as the leader.
         """
-        failed_here = self.leader.given_up | self.yielded
         heard = [voter for voter in self.others if voter.is_heard]
-        return [_as_suspect(it) if it.cannot_run & failed_here else it for it in heard]
-
-    def shortcomings(self, voter: Voter) -> list[frozenset[str]]:
-        """Return the services that speak against the voter or the leader, the gravest first.
-
-        A service is down on a node that has given up on it. If it is down on the leader, it would
-        also be down on a node that cannot run it. Such a node is the worse of the two, since a node
-        that has only given up may have recovered. A hub without its name server is better than no
-        hub, so the companions come last.
-        """
-        hopeless = voter.cannot_run & self.leader.given_up
-        down = voter.given_up | hopeless
-        return [
-            down - self.companions,
-            hopeless - self.companions,
-            down & self.companions,
-            hopeless & self.companions,
-        ]
+        return [_as_suspect(it) if it.cannot_run & self.leader.given_up else it for it in heard]
 
 
 def _as_suspect(voter: Voter) -> Voter:

@@ -93,8 +93,8 @@ class PlacementRecords:
         """Reset what is not replicated."""
         self.to_move: set[str] = set()
         """The services with `on_failure: auto` that keep failing on this leader."""
-        self.yielded: set[str] = set()
-        """The services with `on_failure: yield` that have failed here since all last ran."""
+        self.has_yielded = False
+        """True if a service with `on_failure: yield` has failed here since all last ran."""
         self.onward = ""
         """The voter to which the previous leader wants the lead passed on, or ""."""
         self.overtakers: set[str] = set()
@@ -354,10 +354,10 @@ class PlacementRecords:
 
     # Failed services.
 
-    async def service_failed(self, service: str) -> None:
+    async def service_failed(self) -> None:
         """Record that a service with `on_failure: yield` has failed on this leader."""
-        self.yielded.add(service)  # The strike alone would move it to a node that cannot run it.
         await self.note_strike(self.raft.node_id, is_suspect=True)
+        self.has_yielded = True
         self.health.notify()
 
     async def give_up(self, service: str, *, has_run: bool) -> bool:
@@ -386,7 +386,7 @@ class PlacementRecords:
         health = self.health
         if self.services().has_no_failure:
             self.to_move = set()
-            self.yielded = set()
+            self.has_yielded = False
         for name, attempts in health.placement.attempts.items():
             existing = {*health.placement.services, *health.own.services, *self.companions}
             if name not in existing:

@@ -255,29 +255,35 @@ def _wait_for_suspect_leader(picture: Picture, voter: Voter) -> float:
 def _wait_among_suspect(picture: Picture, voter: Voter) -> float:
     """Both are suspect. The only reason to move is that a failed service may work on the voter.
 
-    If the voter has given up on that service too, it gets another try after its back-off.
+    A hub without its name server is better than no hub, so the vital services decide first.
     """
     is_suspect_for_recent_strike = voter.strikes.suspect_until_ms > picture.now_ms
-    if picture.yielded - voter.cannot_run and not is_suspect_for_recent_strike:
+    if picture.has_yielded and not is_suspect_for_recent_strike:
         return NOW
-    helped = _services_helped(picture, voter)
-    if not helped:
+    fail_here = picture.leader.given_up - picture.companions
+    fail_there = voter.given_up - picture.companions
+    if not fail_there.issubset(fail_here):
+        return NEVER  # A service that works here fails there, so the two would take turns for ever.
+    if picture.to_move & (fail_here - fail_there):
+        return NOW
+    return _wait_for_companion(picture, voter)
+
+
+def _wait_for_companion(picture: Picture, voter: Voter) -> float:
+    """No vital service decides between two suspect nodes, so a failed companion may."""
+    fail_here = picture.leader.given_up & picture.companions
+    cannot_run_here = fail_here & picture.leader.cannot_run
+    cannot_run_there = fail_here & voter.cannot_run
+    fail_there = (voter.given_up & picture.companions) | cannot_run_there
+    if not fail_there.issubset(fail_here):
         return NEVER
-    return NOW if helped - voter.given_up else _back_off(picture, voter)
-
-
-def _services_helped(picture: Picture, voter: Voter) -> frozenset[str]:
-    """Return the gravest of the leader's failed services that have a better chance on the voter.
-
-    No service as grave may have a worse chance there, or the two would take turns for ever.
-    """
-    own = picture.shortcomings(picture.leader)
-    for here, there in zip(own, picture.shortcomings(voter), strict=True):
-        if not there.issubset(here):
-            break
-        if helped := picture.to_move & (here - there):
-            return helped
-    return frozenset()
+    if picture.to_move & (fail_here - fail_there):
+        return NOW
+    # It has failed on both. But a voter that has only given up on it may have recovered.
+    worth_another_try = picture.to_move & (cannot_run_here - cannot_run_there)
+    if worth_another_try and cannot_run_there.issubset(cannot_run_here):
+        return _back_off(picture, voter)
+    return NEVER
 
 
 def _wait_for_higher_priority(picture: Picture, voter: Voter) -> float:

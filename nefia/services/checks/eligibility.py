@@ -264,8 +264,10 @@ class EligibilityCheck:
             weights = {WEIGHTED + it.service: it.weight for it in self._conditions if it.weight}
             lost = sum(abs(weights.get(what, 0)) for what in failing)
             most = sum(max(each.can_run_weight, 0) for each in self._configs if each.has_can_run)
-            names = ", ".join(what.removeprefix(WEIGHTED) for what in failing if what in weights)
-            lowered_by = printable(names, MAX_REASON_CHARACTERS - len("..."))
+            names = [what.removeprefix(WEIGHTED) for what in failing if what in weights]
+            # Only a companion's name has a colon. Those go first, for `Level4Report.cannot_run`.
+            names.sort(key=lambda name: ":" not in name)
+            lowered_by = printable(", ".join(names), MAX_REASON_CHARACTERS - len("..."))
             changes |= {"weight": most - lost, "lowered_by": lowered_by, "is_examined": True}
         failed = FailedChecks(fatal, len(vital) - fatal - can_run, can_run, lost)
         self._member_health.update(failed=failed, **changes)

@@ -82,6 +82,6 @@ class RoleMonitor:
         # Until a change has reached the node, its check may still be a plain or a weighted one.
         if FailedCheck("can_run", service) in report.failing:
             return False
-        if service in report.cannot_run:
+        if service in report.lowered_by.split(", "):
             return False
         return service in report.services and not report.lacked_role
