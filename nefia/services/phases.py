@@ -36,7 +36,7 @@ class Phase(Enum):
     HELD_FOR_JOBS = auto()
     """A reload has added or changed it, and a worker that the reload has removed still has jobs."""
     BLOCKED = auto()
-    """It cannot start on this node now, as when its interface is down."""
+    """It cannot start on this node now, as when its interface is down or its name is in use."""
     STOPPED = auto()
     """An operator has stopped it. A restart passes through this phase too."""
     PAUSED = auto()

@@ -239,6 +239,8 @@ class Supervisor:
             return Event.QUEUE
         if self._hold():
             return Event.BLOCK
+        if self._is_name_taken(each):  # The guard goes by names.
+            return Event.BLOCK
         if each.companion_of and each.companion_of.state is not ServiceState.RUNNING:
             return Event.BLOCK
         if obstacle := self._health.obstacle(each.service.config):
@@ -256,7 +258,7 @@ class Supervisor:
         """Return whether a new service must wait for the jobs of a worker that a reload removed.
 
         A new worker must, since it may be the old one under another name. So must a service that
-        takes the old one's name, since the guard goes by names.
+        takes the old one's name.
         """
         busy = [worker.name for worker in self._removed if worker.may_have_jobs]
         if not busy or each.has_run:
@@ -562,6 +564,18 @@ class Supervisor:
 
         A service that cannot adopt its new settings is replaced by a new one from `make`. For
         `stopped`, see `want`.
+
+        Suppose that `ip`, `app` and the worker `jobs` run, and that the last two are changed.
+
+        1. `ip` stays in `all`, beside a new `app` and a new `jobs`. The old two go to `_removed`.
+        2. The old `jobs` is FINISHING_JOBS. Those may need the old `app`, so that stays RUNNING
+           (`_outgoing_serve_on`). Both new services are HELD_FOR_JOBS.
+        3. Once the jobs have ended, the old `app` is LEAVING, and the new services are QUEUED.
+        4. Once it is gone, the new services start in order.
+
+        If the old `app` fails during step 2, it is replaced at once, and only the new `jobs` waits
+        on. If the old `jobs` had failed before the reload, there is no step 2, but the new one is
+        BLOCKED until nothing is left of it.
         """
         removed = {each.name: each for each in self.all}
         companions = self.companions

@@ -428,3 +428,17 @@ async def test_a_dead_target_does_not_delay_the_move_of_a_failed_service(nodes, 
     site.break_for_good("app")
     await trio.sleep(2)
     assert site.running_on() == {"ip": "n3", "app": "n3", "job": "n3"}
+
+
+async def test_a_changed_worker_waits_until_its_failed_predecessor_is_gone(nodes, nursery):
+    site = await Site(nodes, nursery, WORKER, APP).form()
+    site.on_n1["job"].stop_seconds = 2
+    site.on_n1["job"].fail()
+    await trio.sleep(0.2)
+
+    await site.services.reload("n1", *(evolve(each, stop_timeout=9) for each in (WORKER, APP)))
+
+    await trio.sleep(1)
+    assert site.running_on() == {"app": "n1"}
+    await trio.sleep(1.5)
+    assert site.running_on() == {"app": "n1", "job": "n1"}
