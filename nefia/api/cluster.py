@@ -201,7 +201,8 @@ class TransferLeader(Change[Transferred]):
 class CancelTransfer(Change[Changed]):
     """Call off a `transfer_leader` that waits for running jobs. That request then fails with
     `conflict`. So does this one if the services are already stopping, or move for another reason.
-    If no switchover is under way, nothing changes."""
+    Its `changed` is then true if it has called the switchover off all the same. If no switchover
+    is under way, nothing changes."""
 
     action = "cancel_transfer"
     needs_cluster = True

@@ -21,6 +21,7 @@ class SwitchoverLock:
         self.cause: Cause | None = None
         """The cause of the switchover that holds the lock, or None."""
         self._lock = trio.Lock()
+        self._released = trio.Event()
         self._preparation: trio.CancelScope | None = None
         self._why_called_off = ""
 
@@ -42,10 +43,12 @@ class SwitchoverLock:
             self.require_free()
             self._lock.acquire_nowait()
         self.cause = cause
+        self._released = trio.Event()
         try:
             yield
         finally:
             self.cause = None
+            self._released.set()
             self._lock.release()
 
     @contextmanager
@@ -69,5 +72,6 @@ class SwitchoverLock:
         return True
 
     async def until_released(self) -> None:
-        async with self._lock:
-            pass
+        """Wait for the present holder alone. Another one may follow it at once."""
+        if self.cause:
+            await self._released.wait()

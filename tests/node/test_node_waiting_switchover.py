@@ -9,7 +9,15 @@ from nefia.api.history import Failover
 from nefia.api.remarks import causes
 from nefia.base.errors import ChangeInProgress, Conflict
 from nefia.state.cluster.events import what_happened
-from tests.node.test_node_running_job import APP, IP, JOB_SECONDS, WORKER, Site, waiting
+from tests.node.test_node_running_job import (
+    APP,
+    IP,
+    JOB_SECONDS,
+    PLANNED_MOVES,
+    WORKER,
+    Site,
+    waiting,
+)
 from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
@@ -58,6 +66,23 @@ async def test_no_other_move_is_cancelled(nodes, nursery, move):
         await nodes.ask("n1", "cancel_transfer")
     await trio.sleep(JOB_SECONDS + 2)
     assert nodes.leader != "n1"
+
+
+@pytest.mark.parametrize("move", mostly_for_release(["exit", "drain"], landing=1))
+async def test_a_cancellation_says_at_once_that_another_move_remains(nodes, nursery, move):
+    site, call = await waiting(nodes, nursery)
+    PLANNED_MOVES[move](nodes)
+    await trio.sleep(0.5)
+
+    with pytest.raises(Conflict, match=r"is called off, but .* another reason") as raised:
+        await nodes.ask("n1", "cancel_transfer")
+
+    assert raised.value.changed is True
+    assert site.on_n1["job"].runs
+    await trio.sleep(JOB_SECONDS + 2)
+    assert "called off" in call.error.message
+    assert nodes.leader != "n1"
+    assert not site.on_n1["job"].interruptions
 
 
 @pytest.mark.release

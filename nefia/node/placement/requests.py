@@ -73,30 +73,38 @@ class PlacementRequests:
     async def cancel_transfer(self, reason: str) -> Changed:
         """Call off the switchover of `transfer`, if there is one.
 
-        Raises Conflict if the services move all the same.
+        Raises Conflict if the services move all the same, whether or not it was called off.
         """
         self._replica.require_leader()
         lock = self._transfers.lock
         is_requested = isinstance(lock.cause, causes.Requested)
-        if is_requested and lock.call_off(reason or "an operator has cancelled it"):
+        is_called_off = is_requested and lock.call_off(reason or "an operator has cancelled it")
+        if is_called_off:
             await lock.until_released()
-            return Changed(True)
-        if lock.cause or self._transfers.services().job_wait.askers:
-            raise Conflict(
-                "the services are already stopping, or are about to move for another reason than "
-                "transfer-leader",
-                hint="nefia cluster why on the leader gives the reason; nefia cluster resume ends "
-                "a drain",
-            )
-        return Changed(False)
+        # `_transfer_unattended` may still be undoing its records, but it moves nothing any more.
+        askers = self._transfers.services().job_wait.askers - ({self} if is_called_off else set())
+        if not lock.cause and not askers:
+            return Changed(is_called_off)
+        raise Conflict(
+            "the switchover is called off, but the services will move or stop for another reason"
+            if is_called_off
+            else "the services are already stopping, or are about to move for another reason than "
+            "transfer-leader",
+            changed=is_called_off,
+            hint="nefia cluster why on the leader gives the reason; nefia cluster resume ends "
+            "a drain",
+        )
 
     async def _transfer_unattended(self, to: str | None, reason: str) -> None:
         """Go on with a switchover whose client has gone, as when a job outlasts its timeout."""
+        job_wait = self._transfers.services().job_wait
+        job_wait.begin(self, str(causes.Requested(reason)))
         try:
-            with self._transfers.services().job_wait.begun(str(causes.Requested(reason))):
-                await self.transfer(to, reason)
+            await self.transfer(to, reason)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to, reason=error.message)
+        finally:
+            job_wait.end(self)
 
     async def _forgive(self, target: str) -> None:
         """Clear the target's record, or it would transfer the leadership back at once."""
