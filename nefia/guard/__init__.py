@@ -29,9 +29,11 @@ service's other commands may be meant for another daemon on the machine."""
 OWN_WORKER_SOCKET = "NEFIA_OWN_WORKER_SOCKET"
 """The same for the workers' socket. It is set only if that socket grants keys."""
 STOP_TIMEOUT = "NEFIA_STOP_TIMEOUT"
-"""Only `nefia queue work` gets this one, so that it returns its tasks before it is killed."""
+"""Only workers get this one, both commands and units, so that they can return their jobs before
+they are killed."""
 STATE_DIR = "NEFIA_STATE_DIR"
-"""Only `nefia queue work` gets this one too, so that it finds the daemon that has started it."""
+"""Only `nefia queue work` gets this one, so that it finds the daemon that has started it. It is not
+set if the command names a configuration file."""
 FOLLOWER = "follower"
 
 LEFTOVERS_ENVIRONMENT = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}

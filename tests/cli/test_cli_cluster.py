@@ -117,6 +117,7 @@ def test_a_transfer_tells_of_the_jobs_that_a_failure_has_interrupted(tmp_path):
     }
     result, _ = ask(tmp_path, "transfer_leader", answer, "cluster", "transfer-leader")
     assert "running jobs were interrupted, since eth0 is down" in result.stderr
+    assert "queue list" not in result.stderr, "the worker may be another queue's"
 
 
 def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path, monkeypatch):

@@ -72,7 +72,10 @@ def _transfer(setup: Setup, to: str | None, reason: str) -> None:
         else f"{leader} is already the leader, in term {term}; nothing was changed.",
     )
     if failure := answer.result.cut_short_by:
-        note(f"warning: running jobs were interrupted, since {failure}. See nefia queue list.")
+        note(
+            f"warning: running jobs were interrupted, since {failure}. "
+            "Check that their queue runs them again."
+        )
 
 
 @click.command(cls=NefiaCommand)
