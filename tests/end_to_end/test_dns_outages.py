@@ -223,6 +223,7 @@ def test_an_office_without_internet_is_no_outage_until_its_server_is_silent(work
         await_code(leader, "tunnel_dns_upstream_offline", "notice")
         assert leader.problems() == []
         assert hub.dig(INTRANET) == [SERVER]
+        assert "and never have" in leader.ok("tunnel", "test", "laptop")
         with office.silent():
             await_code(leader, "tunnel_dns_fails")
 

@@ -8,6 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nefia.api.hub.dns import DnsSettings, DnsShow, HubDns
+from nefia.api.remarks.dns import UpstreamOffline
 from nefia.base.errors import InvalidArgument
 from nefia.hub.commands.probe import _target, steps
 from nefia.hub.commands.probe.report import FAILED, NOT_TESTED, OK, STEPS, Report, Step
@@ -80,3 +82,67 @@ def test_a_lost_device_fails_the_test():
         FAILED,
         "phone was reported lost, and its key is revoked.",
     )
+
+
+HUB, OFFICE, OTHER = "10.77.0.1", "10.1.0.53", "10.1.0.54"
+SERVFAIL = Resolved(2, ())
+
+
+def dns_step(
+    monkeypatch,
+    *,
+    outside=SERVFAIL,
+    offline=(OFFICE,),
+    upstreams=(OFFICE,),
+    forwards=None,
+    target=None,
+    hub_answers=True,
+):
+    """Ask a hub that answers `outside` for each name that it forwards."""
+
+    def resolve(_server, name, _version):
+        answer = Resolved(0, ()) if hub_answers and name.endswith(".arpa") else outside
+        if isinstance(answer, OSError):
+            raise answer
+        return answer
+
+    def call(request):
+        if isinstance(request, DnsShow):
+            return HubDns("wg0", DnsSettings(HUB, "vpn.internal", upstreams, forwards or {}, {}))
+        notices = [UpstreamOffline("wg0", each, "").coded() for each in offline]
+        notices.append(UpstreamOffline("wg1", OTHER, "").coded())
+        service = SimpleNamespace(detail=SimpleNamespace(remarks=notices))
+        return SimpleNamespace(services=[service], allowed=True, is_member_port=False)
+
+    monkeypatch.setattr(steps.packets, "resolve", resolve)
+    monkeypatch.setattr(steps, "endpoint_host", lambda _: "vpn.example.com")
+    test = object.__new__(steps._Path)
+    hub = SimpleNamespace(service="wg0", portal_host="")
+    test._probe = SimpleNamespace(device=None, hub=hub, hub_addresses=(HUB,))
+    test._setup = SimpleNamespace(call=call)
+    test._file = SimpleNamespace(dns=(HUB,), tunnelled_name_servers=lambda: [HUB])
+    test._target, test._versions, test._reached = target and _target(target), [4], []
+    return test._dns()
+
+
+@pytest.mark.parametrize("target", [None, "10.1.0.20:443"])
+@pytest.mark.parametrize("outside", [SERVFAIL, Resolved(5, ()), TimeoutError()])
+def test_an_upstream_that_never_had_the_internet_passes(monkeypatch, outside, target):
+    step = dns_step(monkeypatch, outside=outside, target=target)
+    assert step.result == OK
+    assert "no names of the internet" in step.detail
+
+
+@pytest.mark.parametrize(
+    "scene",
+    [
+        {"offline": ()},
+        {"upstreams": (OFFICE, OTHER)},
+        {"forwards": {"example.com": (OFFICE,)}},
+        {"target": "wiki.example.com:443"},
+        {"outside": TimeoutError(), "hub_answers": False},
+    ],
+    ids=["it had it", "another had it", "forwarded domain", "given name", "silent hub"],
+)
+def test_any_other_name_without_an_answer_fails(monkeypatch, scene):
+    assert dns_step(monkeypatch, **scene).result == FAILED

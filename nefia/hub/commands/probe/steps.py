@@ -10,7 +10,10 @@ from ipaddress import ip_address, ip_network
 from nefia.admin.client import connect
 from nefia.api.cluster import GetMembers, GetStatus
 from nefia.api.hub import probes as api
+from nefia.api.hub.dns import DnsShow
 from nefia.api.hub.tunnels import Peer
+from nefia.api.remarks import Coded
+from nefia.api.remarks.dns import UpstreamOffline
 from nefia.base.errors import NefiaError, NotFound, ServiceFailed, UnknownAction
 from nefia.base.text import format_address, ip_of
 from nefia.cli.framework import Setup, with_retries
@@ -28,6 +31,7 @@ from nefia.hub.commands.probe.report import (
     sentence,
 )
 from nefia.hub.dns import messages
+from nefia.hub.peers.dns_names import is_in_domain
 from nefia.hub.peers.lost_keys import is_lost_key
 
 USUAL_MTU = 1420
@@ -38,6 +42,8 @@ ABOUT_HUB_DNS = (
     "That is the hub. nefia tunnel dns show says whether its name server runs, and whether the "
     "upstreams answer. If so, let the leader's firewall admit port 53 from the tunnel."
 )
+NO_INTERNET = "answers. Its upstreams resolve no names of the internet, and never have."
+TEST_OFFICE_NAME = "To test them too, give the name of a server in the office, as HOST:PORT."
 MAX_NAME_SERVERS = 3
 """A resolver asks no more (resolv.conf(5))."""
 EXAMPLE_NAME = "example.com"
@@ -98,9 +104,13 @@ def _end(setup: Setup, request: api.ProbeEnd) -> api.ProbeEnded:
 
 
 def _leader_warnings(setup: Setup) -> list[str]:
+    return [each.message for each in _leader_remarks(setup) if each.level == "warning"]
+
+
+def _leader_remarks(setup: Setup) -> list[Coded]:
     with suppress(NefiaError):
         details = [each.detail for each in setup.call(GetMembers()).services if each.detail]
-        return [it.message for each in details for it in each.remarks if it.level == "warning"]
+        return [it for each in details for it in each.remarks]
     return []
 
 
@@ -248,20 +258,15 @@ class _Path:
                 remedy = f"Check that a name server listens there. {remedy}"
             if server in self._probe.hub_addresses:
                 if _answers_by_itself(server):
+                    if self._is_excused(name):
+                        return Step("dns", OK, f"{subject} {NO_INTERNET}", TEST_OFFICE_NAME)
                     detail = f"{subject} answers, but its upstream is silent about {name}."
                     return Step("dns", FAILED, detail, "See nefia tunnel dns show.")
                 remedy = f"{ABOUT_HUB_DNS} If the address is wrong, run: {change}"
             return self._unanswered("dns", subject, server, "53/udp", error, remedy)
         self._reached.append(server)
-        if found.code not in (messages.NO_ERROR, messages.NO_SUCH_NAME):
-            code = messages.RESPONSE_CODES.get(found.code, found.code)
-            remedy = (
-                "Check that it accepts queries from the hub and from the tunnel's network, and "
-                "that it reaches its own upstream servers."
-            )
-            if server in self._probe.hub_addresses:
-                remedy = ABOUT_HUB_DNS
-            return Step("dns", FAILED, f"{subject} answers {code} for {name}.", remedy)
+        if found.error:
+            return self._answered_with_error(server, name, found.error)
         if not found.addresses:
             detail = f"{subject} answers that {name} has no address."
             if needs_address:
@@ -271,6 +276,35 @@ class _Path:
             routed = (each for each in found.addresses if is_within(each, self._routes))
             self._address = next(routed, found.addresses[0])
         return Step("dns", OK, f"{subject} resolves {name} to {found.addresses[0]}.")
+
+    def _answered_with_error(self, server: str, name: str, error: str) -> Step:
+        subject = f"The name server {server}"
+        detail = f"{subject} answers {error} for {name}."
+        if server not in self._probe.hub_addresses:
+            remedy = (
+                "Check that it accepts queries from the hub and from the tunnel's network, and "
+                "that it reaches its own upstream servers. If it is meant to have no internet, "
+                "give a name that it knows, as HOST:PORT."
+            )
+            return Step("dns", FAILED, detail, remedy)
+        if self._is_excused(name):
+            return Step("dns", OK, f"{subject} {NO_INTERNET}", TEST_OFFICE_NAME)
+        return Step("dns", FAILED, detail, ABOUT_HUB_DNS)
+
+    def _is_excused(self, name: str) -> bool:
+        """Tell whether nobody has asked for this name, and its upstreams never had the internet."""
+        if self._target and self._target.host == name:
+            return False
+        service = self._probe.hub.service
+        try:
+            dns = self._setup.call(DnsShow(service)).dns
+        except NefiaError:
+            return False
+        if dns is None or any(is_in_domain(name, domain) for domain in dns.forwards):
+            return False
+        notices = (each.read(UpstreamOffline) for each in _leader_remarks(self._setup))
+        offline = {each.address for each in notices if each and each.service == service}
+        return offline.issuperset(dns.upstreams)
 
     def _resolve(self, server: str, name: str) -> messages.Resolved:
         """As a resolver does, try a name without a dot in the search domains first."""
