@@ -257,4 +257,5 @@ def _done(visit: Visit, changed: api.Changed, done: str) -> Response:
         to = "/" + visit.form["list"]
     else:
         to = _url(changed.device)
-    return visit.done(to, f"{changed.device.label} was {done}.", in_effect=changed.in_effect)
+    notice = f"{changed.device.label} was {done}."
+    return visit.done(to, notice, in_effect=changed.in_effect, warnings=changed.warnings)

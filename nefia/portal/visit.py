@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, time
 from typing import Any
 from urllib.parse import urlencode
@@ -21,6 +21,8 @@ from nefia.portal.words import NOT_IN_EFFECT, Invalid
 
 PAGE_ROWS = 50
 MAX_SEARCH_CHARACTERS = 255
+MAX_WARNINGS = 3
+"""A notice travels in a cookie, which a browser drops if it exceeds 4 KiB."""
 MAX_ACCESS_DAYS = 10 * 365 - 1
 """The cluster stores no longer lifetime."""
 
@@ -54,10 +56,13 @@ class Visit:
             return person.id == self.me.person
         return person.issuer is None and person.subject == self.me.name
 
-    def done(self, to: str, notice: str, *, in_effect: bool) -> Response:
-        if in_effect:
-            return self.site.redirect(to, notice)
-        return self.site.redirect(to, f"{notice} {NOT_IN_EFFECT}", "warn")
+    def done(
+        self, to: str, notice: str, *, in_effect: bool, warnings: Sequence[str] = ()
+    ) -> Response:
+        said = [*warnings[:MAX_WARNINGS]]
+        if not in_effect:
+            said.append(NOT_IN_EFFECT)
+        return self.site.redirect(to, " ".join((notice, *said)), "warn" if said else "good")
 
     def editor(self, **stored: str | None) -> Form:
         """Return the fields of a form that edits these values, and remembers them for `edits`."""

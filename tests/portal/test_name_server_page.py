@@ -1,5 +1,7 @@
 """An administrator changes the name server, and is led to the files that this has outdated."""
 
+import pytest
+
 from nefia.state.commands import SetTunnelDns
 from nefia.state.records import TunnelDns
 from tests.portal.visits import (
@@ -58,3 +60,21 @@ async def test_a_name_server_that_the_rules_drop_is_named_before_any_file_is_mad
     page = await admin.press(await admin.open("/name-servers"), "Save", dns="10.2.0.53")
     assert "nefia tunnel access allow" in page.text
     assert page.one(id="dns").attrs["value"] == "10.2.0.53"
+
+
+@pytest.mark.parametrize("action", ["disable", "remove"])
+async def test_taking_away_the_device_that_is_the_upstream_warns(web, action):
+    admin = await web.admin()
+    await add(web, "resolver")
+    address = (await web.office.peer("resolver"))["allowed_ips"][0].removesuffix("/32")
+    dns = TunnelDns("wg0", "10.77.0.1", "vpn.internal", (address,))
+    cluster = web.office.cluster
+    await cluster.up[cluster.leader].node.replica.change(SetTunnelDns("wg0", dns))
+
+    if action == "disable":
+        page = await admin.press(await admin.open("/"), "Disable resolver")
+    else:
+        page = await admin.press(await admin.open("/device/remove?name=resolver"), "Remove device")
+
+    assert f"resolver was {action}d." in page.text
+    assert f"{address} through resolver. Devices no longer resolve names outside" in page.text

@@ -451,6 +451,8 @@ class Changed(Struct):
     """The peer as it is now."""
     in_effect: bool
     """If false, the change is committed, but the hub is down or has not applied it yet."""
+    warnings: tuple[str, ...] = ()
+    """The upstreams of the hub's DNS that it no longer reaches through this peer, as sentences."""
 
 
 class PortalRemove(OnDevice[Changed]):

@@ -130,7 +130,7 @@ class Visit:
         )
 
     def changed(self, result: PeerResult) -> Changed:
-        return Changed(self.device(result.peer), result.in_effect)
+        return Changed(self.device(result.peer), result.in_effect, result.warnings or ())
 
     async def file(self) -> Callable[[Peer, str], str]:
         """Return the function that makes a peer's file, given its preshared key if that is new.
