@@ -186,7 +186,7 @@ async def situation_of(node: Node, cluster: str = "") -> Situation:
     if members.source != node.leader_id:
         raise node.replica.not_leader()
     voters = [each for each in members.members if each.voter]
-    working = [each for each in voters if each.reachable and not each.disk_stalled]
+    working = [it for it in voters if it.reachable and not (it.disk_stalled or it.lacks_cpu)]
     known = [it for it in open_conditions(history) if it.condition.level != "ignored"]
     holding, gone = _present(node, members)
     moves = [it for it in history if it.kind == Failover.kind() and it.term == node.term]
@@ -220,7 +220,7 @@ def _present(
     gone = {*survey.gone}
     for member in members.members:
         dead = LocatedCondition(member.id, MemberUnreachable(member.id).coded(), (member.id,))
-        if member.reachable or member.disk_stalled:
+        if member.reachable:
             gone.add(dead.key)
         else:
             holding.setdefault(dead.key, dead)

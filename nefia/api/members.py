@@ -46,6 +46,8 @@ class Member(Fitness, kw_only=True):
     """With TLS, the fingerprint of its newest key."""
     disk_stalled: bool | UnsetType = UNSET
     """Present while its disk has stalled."""
+    lacks_cpu: bool | UnsetType = UNSET
+    """Present instead of `disk_stalled` if its writes are late for lack of CPU time."""
     estimate_ms: int | UnsetType | None = UNSET
     """For a learner, how long it may take to catch up."""
 

@@ -628,6 +628,7 @@ class Node:
             now=now,
             reachable=followers.answering(self._raft, now) if self.leads else self._connected(),
             stalled=self.member_health.stalled,
+            starved=self._findings.starved,
             estimate_ms=self._reconciler.estimate_ms,
         )
         own = {"version": nefia.__version__, "build": self._build}

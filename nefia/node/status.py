@@ -168,6 +168,7 @@ def members(
     now: float,
     reachable: AbstractSet[str],
     stalled: AbstractSet[str],
+    starved: AbstractSet[str],
     estimate_ms: Callable[[str], int | None],
 ) -> list[api.Member]:
     """Return one object for each member, reachable or not, sorted by id.
@@ -179,7 +180,9 @@ def members(
         for member in raft.log.configuration.members
     ]
     for member in shown:
-        if member.id in stalled:
+        if member.id in stalled & starved:
+            member.lacks_cpu = True
+        elif member.id in stalled:
             member.disk_stalled = True
         if not member.voter:
             member.estimate_ms = estimate_ms(member.id)

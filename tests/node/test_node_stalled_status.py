@@ -7,6 +7,7 @@ from attrs import evolve
 from nefia.admin.why import degradations, explain
 from nefia.base.errors import WouldLoseQuorum
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
+from nefia.node.placement.findings import Findings
 from tests.admin.statuses import received
 from tests.node.cluster import SETTINGS, Cluster
 
@@ -80,3 +81,15 @@ async def test_a_stalled_follower_is_not_cleaned_up(nursery, has_stored_the_term
     assert "unreachable" not in [each["kind"] for each in events]
     cluster.crash("n5")
     await cluster.until(lambda: "n5" not in cluster.members())
+
+
+async def test_the_list_of_members_does_not_blame_a_starved_members_disk(nursery, monkeypatch):
+    cluster = Cluster(nursery, settings=SETTINGS)
+    await cluster.form("n1", "n2", "n3")
+    await stall(cluster, "n2")
+    monkeypatch.setattr(Findings, "starved", frozenset({"n2"}))
+    await trio.sleep(3)
+    _, starved, sound = (await cluster.ask("n1", "members"))["members"]
+    assert "disk_stalled" not in starved
+    assert (starved["state"], starved["lacks_cpu"]) == ("Follower", True)
+    assert "lacks_cpu" not in sound

@@ -20,6 +20,7 @@ from nefia.base.errors import (
     PeerUnreachable,
 )
 from nefia.node.placement.leadership_transfer import allowance
+from nefia.node.placement.survey_messages import NOTES, Starved
 from tests.node.staged import LOG_END, TERM
 from tests.node.staged_switchover import SwitchingNode
 
@@ -136,6 +137,12 @@ def stall(node, names):
         node.progress[name].is_stalled = True
 
 
+def starve(node, names):
+    stall(node, names)
+    for name in names:
+        node.survey.receive(name, NOTES.encode(Starved(300)))
+
+
 def get_stuck(node):
     node.surveyed("a", is_stuck=True, can_commit=False, black_holes=("b", "c"))
 
@@ -151,6 +158,7 @@ LOST = "large messages from a to b, c are lost"
         (None, lambda node: node.lag("bc"), "no other voter has caught up"),
         (None, lambda node: node.silence("bc"), "no other voter answers"),
         ("b", lambda node: stall(node, "b"), "the disk has stalled on b"),
+        ("b", lambda node: starve(node, "b"), "CPU time is too short on b"),
         ("b", lambda node: (node.lag("b"), get_stuck(node)), LOST),
         (
             "b",
@@ -180,6 +188,11 @@ async def test_a_target_has_until_a_stalled_disk_would_show(nursery, timeout, pa
     ("arrange", "reason"),
     [
         (lambda node: stall(node, "cde"), "the disk has stalled on c, d, e"),
+        (lambda node: starve(node, "cde"), "CPU time is too short on c, d, e"),
+        (
+            lambda node: (stall(node, "c"), starve(node, "de")),
+            "the disk has stalled on c, and CPU time is too short on d, e",
+        ),
         (lambda node: stall(node, "cd"), "no majority stores new entries"),
         (get_stuck, LOST),
     ],

@@ -85,6 +85,8 @@ async def test_the_cpu_is_blamed_only_for_what_concerns_the_starved_member():
     assert node.findings.why_no_commit("c") == NoWorkingMajority("c", ("a", "b"))
     node.surveyed("c", stalled=("b",), can_commit=False)
     assert node.findings.why_no_commit("c") == LacksCpu(("b",))
+    node.surveyed("c", stalled=("a", "b"), can_commit=False)
+    assert node.findings.why_no_commit("c") == NoWorkingMajority("c", stalled=("a",))
     assert node.health.why_stalled("b") == LacksCpu(("b",))
     assert node.health.why_stalled("c") == DiskStalled()
 

@@ -114,7 +114,7 @@ class Findings:
             return LacksCpu((node_id,))
         if (blamed := {*lost, *stalled}) and blamed <= starved:
             return LacksCpu(tuple(sorted(blamed)))
-        return NoWorkingMajority(node_id, lost, stalled)
+        return NoWorkingMajority(node_id, lost, tuple(it for it in stalled if it not in starved))
 
     def why_write_is_late(self) -> Cause:
         node_id = self._raft.node_id

@@ -189,7 +189,7 @@ class LeadershipTransfer:
         voters = raft.log.configuration.voters
         stalled = self._stalled
         if raft.commit_index < enough and len(voters - stalled) < majority(voters):
-            raise _no_quorum(f"the disk has stalled on {', '.join(sorted(stalled))}")
+            raise _no_quorum(self._why_stalled(stalled))
         if target is None or not self._has_caught_up(target, enough):
             self.replica.require_leader()
             raise PeerUnreachable(
@@ -234,6 +234,14 @@ class LeadershipTransfer:
         leader = self.replica.raft.leader
         return leader.stalled_voters if leader else frozenset()
 
+    def _why_stalled(self, voters: frozenset[str]) -> str:
+        reasons = []
+        if disks := voters - self.findings.starved:
+            reasons.append(f"the disk has stalled on {', '.join(sorted(disks))}")
+        if starved := voters - disks:
+            reasons.append(str(causes.LacksCpu(tuple(sorted(starved)))))
+        return ", and ".join(reasons)
+
     def _has_caught_up(self, to: str | None, enough: int) -> bool:
         """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
         caught_up = self._able_to_lead(enough)
@@ -250,8 +258,8 @@ class LeadershipTransfer:
     def _why_behind(self, to: str | None) -> str:
         if cause := self.findings.why_stuck() or self.findings.why_no_commit(to or ""):
             return str(cause)
-        if (successor := to or self._successor(0)) in self._stalled:
-            return f"the disk has stalled on {successor}"
+        if stalled := self._stalled & {to or self._successor(0)}:
+            return self._why_stalled(stalled)
         raft = self.replica.raft
         others = raft.log.configuration.voters - {raft.node_id}
         answering = followers.counting(raft, self.clock.now()) & others
