@@ -56,6 +56,12 @@ def test_whatever_alerts_says_what_to_do() -> None:
     assert [code for code, kind in ALERTING.items() if not kind.remedy.endswith(".")] == []
 
 
+def test_no_remedy_begins_by_sending_the_reader_of_why_to_why() -> None:
+    first = {code: kind.remedy.partition(". ")[0] for code, kind in ALERTING.items()}
+    del first["member_unreachable"]  # No node finds itself unreachable.
+    assert [code for code, sentence in first.items() if "why`" in sentence] == []
+
+
 def test_a_declaration_names_only_what_exists() -> None:
     for code, kind in ALERTING.items():
         assert {*kind.follows_from} <= ALERTING.keys() - {code}, code

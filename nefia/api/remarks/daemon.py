@@ -45,7 +45,8 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
     headline = "the certificate has expired"
     remedy = (
         "Check that machine's clock, and start all daemons, so that the member with the CA key "
-        "renews the certificate. If that does not happen, run `nefia cluster why` on that node."
+        "renews the certificate. If nefia cannot renew it, that node also warns with "
+        "`certificate_needs_operator`, and says why."
     )
     lasts_seconds = 0.0
     subject: Public[str]
@@ -90,7 +91,10 @@ class MembersExpired(StatusWarning, tag="members_expired"):
 class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True):
     """This node's certificate has expired, and nefia cannot renew it. `why` prints the commands."""
 
-    remedy = "Run `nefia cluster why` on that node, and then the commands that it prints."
+    remedy = (
+        "Issue a new certificate by hand, and copy it to that node. `nefia cluster why` there "
+        "prints the commands, with that node's name and paths."
+    )
     reason: str
     node: Public[str]
     host: Public[str]
@@ -177,8 +181,8 @@ class CaExpired(StatusWarning, tag="ca_expired"):
 
     headline = "the CA has expired"
     remedy = (
-        "Check the clocks. If they are right, run `nefia cluster why`, which prints the commands "
-        "for a new CA."
+        "Check the clocks. If they are right, make a new CA, and issue a new certificate for each "
+        "node. `nefia cluster why` on each node prints that node's commands."
     )
     lasts_seconds = 0.0
     subject: Public[str]

@@ -34,7 +34,11 @@ class NotAVoter(Fault, tag="not_a_voter"):
     """This node has not joined a cluster, was removed, or is still catching up."""
 
     says = "{node} is not a voter: its state is {state}"
-    remedy = "Run `nefia cluster why` on that node. A learner becomes a voter by itself."
+    remedy = (
+        "A learner becomes a voter by itself once it has caught up, so keep it running, and check "
+        "its link to the leader. Any other node must be added with `nefia cluster add-peer`; "
+        "`nefia cluster why` on that node says what to do first."
+    )
     lasts_seconds = 600.0  # A new member first receives the whole state.
     node: Public[str]
     state: Public[str]
@@ -74,7 +78,10 @@ class VotersSilent(Fault, tag="voters_silent"):
     """A voter does not count toward a majority, and this node cannot tell which."""
 
     says = "not all voters answer"
-    remedy = "Run `nefia cluster members`, and `nefia cluster why` on the leader."
+    remedy = (
+        "Find the voter that lags or is unreachable in `nefia cluster members -o wide`. Check its "
+        "daemon, its log and its link to the leader."
+    )
     scope = "cluster"
     follows_from = ("member_unreachable", "log_in_repair")
 
@@ -84,8 +91,9 @@ class LogInRepair(Fault, tag="log_in_repair"):
 
     says = "{node} is repairing its corrupt log"
     remedy = (
-        "Delete nothing, and keep all members running. `nefia cluster why` on that node says what "
-        "the repair waits for. Then check its disk."
+        "Delete nothing, and keep all members running: that node fetches the lost entries from "
+        "them by itself. Then check its disk. If you do not see what the repair waits for, run "
+        "`nefia cluster why` there."
     )
     scope = "cluster"
     node: Public[str]
@@ -109,7 +117,11 @@ class NodeUnfit(Fault, tag="node_unfit"):
     """A server could not run the services if it had to."""
 
     headline = "{node} is not eligible to lead"
-    remedy = "Run `nefia cluster why` on that node, and repair what it names."
+    remedy = (
+        "Repair the cause on that node, such as a failing check, or a service that its "
+        "configuration lacks. nefia keeps checking, and the node then becomes eligible by itself. "
+        "If you do not see the cause, run `nefia cluster why` there."
+    )
     scope = "cluster"
     node: Public[str]
     cause: Coded

@@ -184,8 +184,9 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
 class LeaderStuck(StatusWarning, tag="leader_stuck"):
     headline = "changes fail on the leader {leader}"
     remedy = (
-        "Run `nefia cluster why` on the leader, and repair the disks or links that it names. "
-        "Running services are not stopped, but nothing can be changed."
+        "Repair the storage, the links or the lack of CPU time that keeps a majority from storing "
+        "changes. Until then, running services are not stopped, but nothing can be changed. If you "
+        "do not see the cause, run `nefia cluster why` on the leader."
     )
     scope = "cluster"
     follows_from = ("disks_stalled",)
@@ -533,8 +534,9 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
 
     headline = "no other node is ready to take over"
     remedy = (
-        "Run `nefia cluster why` on the other servers, and repair what it names. Until then, do "
-        "not stop the leader."
+        "Start, repair or resume another server, and until then do not stop the leader. `nefia "
+        "cluster members -o wide` shows the state of each. If you do not see a server's cause, run "
+        "`nefia cluster why` there."
     )
     scope = "cluster"
     follows_from = (

@@ -53,8 +53,8 @@ class RoleNotFollowed(Fault, tag="role_not_followed"):
     says = "{holder} has the role that {service} follows, but {service} is still on {leader}"
     headline = "{service} has not followed its role to {holder}"
     remedy = (
-        "Run `nefia cluster why` on the node with the role. Resume or repair that node, or give "
-        "the role to another."
+        "Resume the node with the role if it is drained, repair it if it is not eligible to lead, "
+        "or give the role to another. `nefia cluster members -o wide` shows which applies."
     )
     scope = "cluster"
     is_replicated = True
