@@ -18,7 +18,7 @@ from tests.lab.observer import Check
 from tests.lab.reactors import with_reactors
 from tests.manual.contents import PAGES
 from tests.manual.machines import parse
-from tests.manual.pages import blocks, program
+from tests.manual.pages import blocks, commands, program
 from tests.waiting import until
 
 PROGRAMS = [block for page in PAGES for block in blocks(page) if block.kind == "python"]
@@ -50,7 +50,8 @@ def changed(text, old, new):
 def service_of(page, name, text, workdir):
     """Return the service by which a page runs the program `name`, changed to run `text`."""
     files = [parse(each.text) for each in blocks(page) if each.kind == "yaml"]
-    service = next(it for each in files for it in each["services"] if name in str(it.get("run")))
+    services = [it for each in files for it in each.get("services", ())]
+    service = next(it for it in services if name in str(it.get("run")))
     script = workdir / name
     script.write_text(text)
     for key in service.keys() & {"run", "ready", "check"}:
@@ -218,6 +219,21 @@ def test_a_worker_finishes_its_task_in_a_switchover(pair, workdir, name):
     assert client.wait(slow, timeout=60).result == {"squared": 49}
     assert client.wait(push({"number": 8}), timeout=60).result == {"squared": 64}
     assert pair.leader() is new
+
+
+def test_the_readme_forms_its_plain_cluster_as_the_manual_does():
+    """test_examples.py follows that page."""
+
+    def steps(page):
+        found = [each for block in blocks(page) for each, _ in commands(block)]
+        return {each.partition("#")[0].strip() for each in found}
+
+    def cluster(page):
+        return parse(next(each.text for each in blocks(page) if each.kind == "yaml")).get("cluster")
+
+    page = "docs/start/plain-cluster.md"
+    assert cluster("README.md") == cluster(page)
+    assert steps(page) - steps("README.md") == {"nefia config check", "nefia cluster members"}
 
 
 def test_the_readme_has_the_importer_of_the_guide():
