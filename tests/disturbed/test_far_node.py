@@ -13,7 +13,8 @@ from tests.lab.hosts import needs_hosts
 from tests.lab.network import VIRTUAL_IP
 from tests.waiting import until
 
-pytestmark = [pytest.mark.release, pytest.mark.netns]
+# Busy neighbours add their delay to round trips that are meant to lie just at the limit.
+pytestmark = [pytest.mark.release, pytest.mark.netns, pytest.mark.alone]
 
 BOUND_SECONDS = 15
 STEADY_SECONDS = 5
