@@ -125,10 +125,13 @@ def term_of_write(term: int | None, fenced: bool, environ: Mapping[str, str]) ->
 def socket_of_service(environ: Mapping[str, str]) -> Path | None:
     """Return the socket on which a service reaches the daemon that has started it.
 
-    Return None outside a service, or if its variables name a daemon. Raises Permission.
+    Return None outside a service, or if its variables name another daemon. Raises Permission.
     """
     admin = environ.get(OWN_SOCKET)
-    if not admin or any(map(environ.get, (SOCKET_VARIABLE, STATE_DIR, "NEFIA_CONFIG"))):
+    if not admin or environ.get(SOCKET_VARIABLE) or environ.get("NEFIA_CONFIG"):
+        return None
+    state_dir = environ.get(STATE_DIR)
+    if state_dir and Path(state_dir) != Path(admin).parent:
         return None
     if not _is_denied(admin):
         return Path(admin)

@@ -76,10 +76,15 @@ def launcher_of_worker(service: object) -> str | None:
     return None
 
 
-def works_for_own_daemon(service: object) -> bool:
-    """Return whether a service runs `nefia queue work`, and names no configuration file for it."""
-    if not (isinstance(service, CommandConfig) and service.is_queue_worker):
-        return False
+def works_for_own_daemon(service: ServiceConfig) -> bool:
+    """Return whether a service is a worker, and names no configuration file for nefia's clients.
+
+    Any other service may rely on the default socket, which can be that of another daemon.
+    """
+    if not (isinstance(service, CommandConfig) and service.is_worker):
+        return service.is_worker
     own_words = takewhile(lambda word: word != "--", service.run)  # The rest is the task's command.
     has_option = any(word.partition("=")[0] == "--config" for word in own_words)
-    return not (has_option or dict(service.env).get("NEFIA_CONFIG"))
+    if service.is_queue_worker and has_option:
+        return False
+    return not dict(service.env).get("NEFIA_CONFIG")

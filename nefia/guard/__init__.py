@@ -32,8 +32,8 @@ STOP_TIMEOUT = "NEFIA_STOP_TIMEOUT"
 """Only workers get this one, both commands and units, so that they can return their jobs before
 they are killed."""
 STATE_DIR = "NEFIA_STATE_DIR"
-"""Only `nefia queue work` gets this one, so that it finds the daemon that has started it. It is not
-set if the command names a configuration file."""
+"""Only workers get this one, so that they find the daemon that has started them. See
+`config.queue_worker.works_for_own_daemon`."""
 FOLLOWER = "follower"
 
 LEFTOVERS_ENVIRONMENT = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}

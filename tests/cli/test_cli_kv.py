@@ -158,6 +158,12 @@ class TestInAService:
             nefia.Client().kv.get("k")
         assert "worker_socket.kv" in refused.value.hint
 
+    def test_a_worker_with_its_own_user_still_gets_the_workers_socket(self, own, monkeypatch):
+        monkeypatch.setattr(kv_client, "_is_denied", lambda socket: True)
+        monkeypatch.setenv("NEFIA_STATE_DIR", str(own))
+        monkeypatch.setenv("NEFIA_OWN_WORKER_SOCKET", str(own / "workers.sock"))
+        assert kv_client.socket_of_service(os.environ) == own / "workers.sock"
+
     @pytest.mark.slow
     def test_get_imports_only_what_it_needs(self, own):
         program = (

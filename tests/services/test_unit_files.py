@@ -124,16 +124,19 @@ async def test_a_unit_that_loses_its_gate_is_named_while_it_is_enabled(systemd, 
 
 
 @pytest.mark.parametrize(
-    ("run", "env", "gets_state_dir"),
+    ("run", "keys", "gets_state_dir"),
     [
         ("nefia queue work -- job", {}, True),
         ("nefia queue work -- job --config job.yaml", {}, True),
         ("nefia --config other.yaml queue work -- job", {}, False),
         ("nefia queue work --config=other.yaml -- job", {}, False),
-        ("nefia queue work -- job", {"NEFIA_CONFIG": "other.yaml"}, False),
+        ("nefia queue work -- job", {"env": (("NEFIA_CONFIG", "other.yaml"),)}, False),
+        ("python3 worker.py", {}, False),
+        ("python3 worker.py --config its-own.yaml", {"finishes_jobs": True}, True),
+        ("python3 worker.py", {"finishes_jobs": True, "env": (("NEFIA_CONFIG", "a"),)}, False),
     ],
 )
-async def test_a_worker_gets_the_state_directory_unless_it_names_a_file(run, env, gets_state_dir):
+async def test_a_worker_gets_the_state_directory_unless_it_names_a_file(run, keys, gets_state_dir):
     starts = []
 
     async def ask(make) -> str:
@@ -141,6 +144,6 @@ async def test_a_worker_gets_the_state_directory_unless_it_names_a_file(run, env
         return ""
 
     guard = SimpleNamespace(started={}, services={}, remains={}, ask=ask, send=id, state_dir=Path())
-    config = CommandConfig(name="a", run=tuple(run.split()), env=tuple(env.items()))
+    config = CommandConfig(name="a", run=tuple(run.split()), **keys)
     await ExternalService(config, guard).start(Tenure("node-1", "cluster", 1, "a test"))
     assert ("NEFIA_STATE_DIR" in starts[0].environment) == gets_state_dir
