@@ -48,6 +48,11 @@ class KvClient:
 
         If it is missing, this raises NotFound, or returns `default` with the version 0.
         """
+        if not isinstance(default, str | None):
+            raise InvalidArgument(
+                f"default must be text, as all values are, not {type(default).__name__}",
+                hint='for a number, write default="0", and convert the value with int()',
+            )
         try:
             found = self._ask(api.KvGet(key), None, consistency_of(local))
         except NotFound:

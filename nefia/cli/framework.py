@@ -364,4 +364,6 @@ def commands_of(group: click.Group) -> dict[str, click.Command]:
 def _usage_error(error: click.ClickException) -> InvalidArgument:
     context = error.ctx if isinstance(error, click.UsageError) else None
     hint = f"see `{context.command_path} --help`" if context else ""
+    if isinstance(error, click.NoSuchOption) and error.option_name[1:].isdigit():
+        hint = f"write -- before an argument that begins with a dash, or {hint}"
     return InvalidArgument(error.format_message(), hint=hint)

@@ -173,7 +173,8 @@ def list_keys(setup: Setup, /, limit: int | None, **params: Any) -> None:
 
 
 def _show_page(page: KeyValuePage) -> None:
-    rows = (((each.key, each.version, each.value), ()) for each in page.entries)
+    # A table shows empty text as a dash, which is a value too.
+    rows = (((each.key, each.version, each.value or '""'), ()) for each in page.entries)
     show_records("KEY VERSION VALUE", "", rows)
 
 

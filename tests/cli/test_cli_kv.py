@@ -11,7 +11,15 @@ import pytest
 
 import nefia
 from nefia.admin import kv_client
-from nefia.base.errors import LeaseLost, NoLeader, NotFound, OutcomeUnknown, Permission
+from nefia.base.errors import (
+    InvalidArgument,
+    LeaseLost,
+    NoLeader,
+    NotFound,
+    OutcomeUnknown,
+    Permission,
+)
+from nefia.state.records import KvRefusal
 from tests.cli.fake_daemon import FakeDaemon, ask, run, sent
 
 WRITTEN = {"key": "k", "version": 8}
@@ -128,6 +136,30 @@ def test_a_list_follows_its_pages(tmp_path):
     assert [each["key"] for each in whole["entries"]] == ["a/1", "a/2"]
     assert [each.key for each in listed] == ["a/1", "a/2"]
     assert {(each.params.prefix, each.consistency) for each in daemon.requests} == {("a/", "local")}
+
+
+def test_an_empty_value_is_not_listed_as_a_dash(tmp_path):
+    entries = [{"key": "a", "value": "", "version": 1}, {"key": "b", "value": "-", "version": 2}]
+    result, _ = ask(tmp_path, "kv_list", {"entries": entries, "cursor": None}, "kv", "list")
+    assert result.stdout.split()[3:] == ["a", "1", '""', "b", "2", "-"]
+
+
+def test_a_negative_value_is_told_to_follow_two_dashes(tmp_path):
+    refused = run("kv", "put", "k", "-5")
+    assert refused.exit_code == 2
+    assert "Write -- before" in refused.stderr
+    _, request = ask(tmp_path, "kv_put", WRITTEN, "kv", "put", "k", "--", "-5")
+    assert request.params.value == "-5"
+
+
+def test_a_default_must_be_text_like_any_value(tmp_path):
+    with FakeDaemon(tmp_path, kv_get={"value": "7"}), pytest.raises(InvalidArgument, match="text"):
+        nefia.Client().kv.get("k", default=0)
+
+
+def test_a_wrong_term_is_not_blamed_on_a_successor_that_may_not_exist():
+    error = KvRefusal("lease_lost", "The write is from term 999.").to_error()
+    assert "taken over" not in error.hint
 
 
 class TestInAService:

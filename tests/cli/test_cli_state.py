@@ -282,6 +282,7 @@ class TestForwarding:
 def test_tasks_are_removed(tmp_path: Path) -> None:
     result, request = ask(tmp_path, "queue_remove", {}, "queue", "remove", "1", "7")
     assert (result.exit_code, request.params.ids) == (0, ("1", "7"))
+    assert result.stdout.startswith("The tasks are deleted.")
 
 
 @pytest.mark.parametrize("command", ["start", "stop"])

@@ -382,7 +382,8 @@ def remove(setup: Setup, /, ids: tuple[str, ...], **which: Any) -> None:
     prevents a duplicate. Without --queue, --state leaves out nefia's own queues.
     """
     if ids and not any(which.values()):
-        show(setup.answer(api.QueueRemove(ids)), "None of these tasks exists any more.")
+        answer = setup.answer(api.QueueRemove(ids))
+        show(answer, "The tasks are deleted. An id without a task, if any, was ignored.")
     elif ids or which["state"] is None:
         raise click.UsageError("Give either the IDs of tasks, or --state for all in that state.")
     else:

@@ -82,8 +82,8 @@ class KvRefusal(Refusal, frozen=True, tag=21):
     """A refusal by the key-value store, whose codes call for other steps than the queue's."""
 
     hints: ClassVar[dict[str, str]] = {
-        "lease_lost": "Stop this work, which another run of the service has taken over. Repeating "
-        "the write cannot help.",
+        "lease_lost": "Stop this work, since only a service of the current term may write. "
+        "Repeating the write cannot help.",
         "conflict": "Read the key again, since somebody else has changed it.",
         "overloaded": "Delete keys that are no longer needed; nefia kv list shows them.",
     }
