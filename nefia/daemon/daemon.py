@@ -47,6 +47,7 @@ from nefia.api.action import Request
 from nefia.api.cluster import AddPeer
 from nefia.api.remarks import Remark
 from nefia.api.remarks.net import ListensOnLoopback
+from nefia.api.remarks.node import CpuScarce
 from nefia.api.services import stop_seconds
 from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
@@ -213,6 +214,8 @@ class Daemon:
         self._host = host
         self._serve = serve
         self._clock = TrioNodeClock()
+        lease_seconds = config.cluster.raft.leader_lease
+        self._starvation = StarvationMonitor(self._clock, time.process_time, lease_seconds)
         self._manager = ServiceManager(os.environ)
         self._plain_network = TcpNetwork(config.cluster.raft.transport_timeout)
         self._resolver = Resolver(self._clock)
@@ -281,9 +284,7 @@ class Daemon:
             self._manager.tell("READY=1")
             nursery.start_soon(self._manager.feed_watchdog, self._pulse)
             if self._config.cluster.enabled:  # Not if embedded, where the program may block.
-                lease_seconds = self._config.cluster.raft.leader_lease
-                monitor = StarvationMonitor(self._clock, time.process_time, lease_seconds)
-                nursery.start_soon(monitor.run, self._report_lateness)
+                nursery.start_soon(self._starvation.run, self._report_lateness)
             nursery.start_soon(collect_periodically, self._state_bytes, self._may_pause)
 
     @asynccontextmanager
@@ -695,6 +696,7 @@ class Daemon:
         yield from self._known_addresses.notices()
         if self._on_loopback is not None and not self._is_local_trial():
             yield self._on_loopback
+        yield CpuScarce(self._config.node_id) if self._starvation.is_scarce else None
         yield self._reloader.warning
         yield self._worker_socket.warning
         if self._node is not None and self._node.replica.applier.failure is None:

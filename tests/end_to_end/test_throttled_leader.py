@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.lab.node import CALL_SECONDS
 from tests.lab.throttling import needs_throttling, throttled
 from tests.waiting import until
@@ -51,3 +52,12 @@ def test_a_throttled_leader_names_the_processor(workdir, percent):
         for daemon in cluster.daemons:
             until(lambda by=daemon: not is_named(leader, by=by), "the warning ends", 120)
         cluster.wait_healthy()
+
+
+@pytest.mark.release
+def test_an_idle_leader_with_long_timeouts_names_the_processor(workdir):
+    codes = ("cpu_scarce", "cpu_starved")
+    with new_cluster(workdir, raft=PATIENT, tls=True) as cluster:
+        leader = cluster.form().wait_healthy()
+        with throttled(leader.pid, percent=3):
+            until(partial(is_named, leader, by=leader, codes=codes), "it names its processor", 120)

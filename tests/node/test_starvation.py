@@ -10,7 +10,7 @@ from nefia.api.remarks.causes import DiskStalled, LacksCpu, NoWorkingMajority, W
 from nefia.api.remarks.node import LargeMessagesLost
 from nefia.base.clock import TrioNodeClock
 from nefia.base.feature_levels import STARVATION_LEVEL
-from nefia.node.monitors.starvation import HOLD_SECONDS, StarvationMonitor
+from nefia.node.monitors.starvation import HOLD_SECONDS, Scheduled, StarvationMonitor
 from nefia.node.placement.findings import STARVED_SECONDS
 from nefia.node.placement.survey_messages import NOTES, Starved
 from nefia.raft.configuration import Configuration
@@ -72,6 +72,35 @@ async def test_two_long_waits_are_enough():
 )
 async def test_this_is_no_starvation(scene):
     assert await reports(**scene) == []
+
+
+@pytest.mark.parametrize(
+    ("delays", "ran", "queued", "is_named"),
+    [
+        ([], 0.02, 0.35, True),
+        ([0.2] * 40, 0, 0, True),
+        ([], 0.015, 0.07, False),
+        ([], 0.2, 0.8, False),
+        ([], 0.002, 0.05, False),
+        ([10, 0.2, 0.2], 0, 0, False),
+        ([0.5] * 60, 0.02, 0.9, False),
+    ],
+    ids=["quota", "stolen time", "busy", "busy at work", "short waits", "one pause", "starved"],
+)
+async def test_waits_that_long_timeouts_bear_give_a_notice(delays, ran, queued, is_named):
+    """`ran` and `queued` are shares of the first 40 seconds."""
+    clock = LateClock(delays, is_own_work=False)
+    began = clock.now()
+
+    def scheduled():
+        seconds = min(clock.now() - began, 40)
+        return Scheduled(ran * seconds, queued * seconds)
+
+    monitor = StarvationMonitor(clock, lambda: 0.0, 1.5, scheduled)
+    for seconds, expected in ((40, is_named), (200, False)):
+        with trio.move_on_after(seconds):
+            await monitor.run(lambda _: None)
+        assert monitor.is_scarce == expected
 
 
 async def test_the_cpu_is_blamed_only_for_what_concerns_the_starved_member():

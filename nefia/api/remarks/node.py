@@ -155,6 +155,17 @@ class CpuStarved(StatusWarning, tag="cpu_starved"):
     """A typical wait when the warning began."""
 
 
+class CpuScarce(Notice, tag="cpu_scarce"):
+    """This node's daemon often waits long for the processor, but its timeouts still bear that."""
+
+    remedy = CpuStarved.remedy
+    says = (
+        "{node} is short of CPU time: its daemon often waits long for the processor, so changes "
+        "and switchovers are slow; look for a CPU limit or an overloaded machine"
+    )
+    node: Public[str]
+
+
 # The network and the lease.
 
 
