@@ -256,8 +256,17 @@ def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
 @cert.command()
 @click.argument("files", nargs=-1, required=True, type=click.Path())
 def inspect(files: tuple[str, ...]) -> None:
-    """Show certificates, and whether a node can use them."""
-    shown = [each for file in files for each in _inspected(Path(file))]
+    """Show certificates, and whether a node can use them.
+
+    It judges the usages of each certificate, and of its CAs as far as they are in FILES. Only
+    `nefia config check` tries a node's files in a handshake.
+    """
+    from nefia.tls.certificates import why_not_in_chain
+
+    found = [(path, each) for path in map(Path, files) for each in _described(path)]
+    known = [each for _, each in found]
+    now = datetime.now(UTC)
+    shown = [_fields(path, each, why_not_in_chain(each, known), now) for path, each in found]
     if show_data({"certificates": shown}):
         return
     for number, fields in enumerate(shown):
@@ -266,22 +275,20 @@ def inspect(files: tuple[str, ...]) -> None:
         show_fields({_label(key): _cell(value) for key, value in fields.items()})
 
 
-def _inspected(path: Path) -> Iterator[dict[str, object]]:
+def _described(path: Path) -> Iterator[Description]:
     from nefia.tls.certificates import describe, parse_certificates, untrusted
 
     content = read_file(path)
     try:
         for certificate in parse_certificates(content):
-            described = untrusted(partial(describe, certificate))
-            yield _fields(path, described, datetime.now(UTC))
+            yield untrusted(partial(describe, certificate))
     except ValueError:
         raise TLSFailed(f"{path} {why_not_pem(content, 'certificate')}") from None
 
 
-def _fields(path: Path, certificate: Description, now: datetime) -> dict[str, object]:
-    from nefia.tls.certificates import why_not_node_certificate
-
-    why_not = why_not_node_certificate(certificate)
+def _fields(
+    path: Path, certificate: Description, why_not: str | None, now: datetime
+) -> dict[str, object]:
     usages = certificate.usages
     return {
         "file": str(path),

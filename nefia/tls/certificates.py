@@ -187,6 +187,37 @@ def why_not_node_certificate(certificate: Description) -> str | None:
     return None
 
 
+def why_not_issuer(ca: Description) -> str | None:
+    """Return why this CA's extended key usage rules out every node below it, or None.
+
+    It only explains OpenSSL's rule where there is no key for a handshake, which decides.
+    """
+    if ca.usages is None or ca.usages >= {SERVER, CLIENT}:
+        return None
+    return (
+        f"may not issue certificates for both {SERVER} and {CLIENT}, since its extended key usage "
+        f"is only {', '.join(sorted(ca.usages))}"
+    )
+
+
+def why_not_in_chain(certificate: Description, others: Iterable[Description]) -> str | None:
+    """Like `why_not_node_certificate`, but also judge those of its CAs that are among `others`."""
+    why_not = why_not_node_certificate(certificate)
+    if why_not and certificate.is_ca:
+        limit = why_not_issuer(certificate)
+        return "is a CA's certificate, not a node's" + (f", and {limit}" if limit else "")
+    cas = [each for each in others if each.is_ca and each != certificate]
+    issuer = certificate.issuer
+    while not why_not and (copies := [each for each in cas if each.subject == issuer]):
+        # Of several copies of a renewed CA, one that works may be enough.
+        ca = next((each for each in copies if not why_not_issuer(each)), copies[0])
+        if limit := why_not_issuer(ca):
+            why_not = f"depends on the CA {ca.subject}, which {limit}"
+        cas = [each for each in cas if each not in copies]
+        issuer = ca.issuer
+    return why_not
+
+
 def parse_certificates(pem: bytes) -> tuple[x509.Certificate, ...]:
     """Return the certificates in a PEM file, in order. Raises ValueError for none or a bad one."""
     return untrusted(lambda: tuple(x509.load_pem_x509_certificates(clean_pem(pem))))

@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from nefia.base.errors import EXIT_FAILED, EXIT_PERMISSION, EXIT_USAGE
+from nefia.base.errors import EXIT_FAILED, EXIT_PERMISSION, EXIT_USAGE, TLSFailed
+from nefia.tls.context import require_working_files
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, TlsFiles
 from tests.cli.fake_daemon import run
-from tests.tls.certificates import bake
+from tests.tls.certificates import SIGNERS, Recipe, bake, signer
 
 
 def done(*arguments: str) -> Result:
@@ -144,6 +145,33 @@ def test_inspect_says_why_a_certificate_is_no_nodes(ca_dir: Path, tmp_path: Path
     assert (expired["for_nodes"], expired["valid_now"], expired["days_left"]) == (True, False, -1)
     assert cluster_ca["authority"]
     assert not cluster_ca["for_nodes"]
+
+
+@pytest.mark.parametrize("signed_by", ["authority", "itself"])
+@pytest.mark.parametrize(
+    "usages", [None, ("serverAuth",), ("anyExtendedKeyUsage",), ("serverAuth", "clientAuth")]
+)
+def test_inspect_judges_the_usages_of_a_ca_like_a_handshake(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, usages, signed_by
+) -> None:
+    name = f"CA {signed_by} {len(str(usages))}"
+    monkeypatch.setitem(SIGNERS, name, Recipe(signer=signed_by, ids=(), ca=True, usages=usages))
+    pair = bake(Recipe(usages=("serverAuth", "clientAuth"), signer=name, sends=name), "node-1")
+    root = signer(name if signed_by == "itself" else signed_by).pem
+    try:
+        require_working_files(certificate=pair.certificate, key=pair.key, ca=root, what="it")
+        connects = True
+    except TLSFailed:
+        connects = False
+
+    (tmp_path / CERT).write_bytes(pair.certificate)
+    result = done("cert", "inspect", str(tmp_path / CERT), "-o", "json")
+    node, ca = json.loads(result.stdout)["certificates"]
+    assert node["for_nodes"] == connects
+    assert connects or f"depends on the CA CN=the {name}" in node["why_not"]
+    assert not ca["for_nodes"]
+    assert ca["why_not"].startswith("is a CA's certificate")
+    assert ("may not issue" in ca["why_not"]) != connects
 
 
 def test_inspect_of_a_key_shows_nothing_of_it(ca_dir: Path) -> None:
