@@ -375,10 +375,14 @@ def _not_eligible(status: Status) -> str:
         "is not preferred as leader" if fitness.fitness == "suspect" else "is not eligible to lead"
     )
     said = f"{status.node_id} {verdict}: {fitness.unfit_because}"
-    if is_because(fitness, GaveUpOnService):
-        said += f"; once that is fixed, nefia cluster transfer-leader --to {status.node_id} "
-        said += "or a change of its configuration clears this, as does a long run of the service"
-    return said
+    if not is_because(fitness, GaveUpOnService):
+        return said
+    if status.is_leader:
+        return f"{said}; this clears by itself once the service has run here for a while"
+    return (
+        f"{said}; once that is fixed, nefia cluster transfer-leader --to {status.node_id} "
+        "or a change of its configuration clears this, as does a long run of the service"
+    )
 
 
 # Corrupt logs and snapshots.

@@ -379,7 +379,8 @@ class Node:
         self.conditions.add_source(self._own_conditions)
         self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
         self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
-        self.conditions.add_source(CrashLoops(self.replica, self._clock).notices)
+        crash_loops = CrashLoops(self.replica, self._clock, lambda: self.placement.records.existing)
+        self.conditions.add_source(crash_loops.notices)
         self.backups = Backups(self.replica, self._clock, _utc_ms)
         self.conditions.add_source(self.backups.notices)
 

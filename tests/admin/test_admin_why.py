@@ -466,7 +466,7 @@ class TestRemarks:
     ("cause", "advice"),
     [
         (causes.FailedRecently(), "It stays the leader as long as its services work."),
-        (causes.GaveUpOnService("vpn", 3), "nefia cluster transfer-leader --to node-1"),
+        (causes.GaveUpOnService("vpn", 3), "once the service has run here for a while"),
     ],
 )
 def test_advice_goes_by_the_code_of_the_cause(cause, advice):
@@ -477,6 +477,12 @@ def test_advice_goes_by_the_code_of_the_cause(cause, advice):
     assert advice in said(replace(fitness, unfit_because="in other words"))
     assert advice in said(replace(fitness, cause=None)), "an older daemon sends no code"
     assert advice not in said(because("suspect", causes.ChecksFail(str(cause))))
+
+
+def test_only_a_follower_is_advised_to_transfer_the_leadership_to_itself():
+    fitness = because("suspect", causes.GaveUpOnService("vpn", 3))
+    assert "transfer-leader --to node-1" in " ".join(explain(status(BOTH, fitness=fitness)))
+    assert "transfer-leader" not in " ".join(explain(status(BOTH, **LEADING, fitness=fitness)))
 
 
 def test_what_fails_the_check_is_marked_as_a_fault():

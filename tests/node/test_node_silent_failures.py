@@ -33,7 +33,9 @@ def shown(cluster: Cluster, kind: type) -> list:
 
 async def crash(cluster: Cluster, *, after: float | None) -> None:
     """Record a failure of a service. If `after` is None, it has not even started."""
-    record = cluster.up["n1"].node.history.record
+    node = cluster.up["n1"].node
+    node.member_health.update(services=("app",))
+    record = node.history.record
     if after is not None:
         await record(history.ServiceRuns("app"))
         await trio.sleep(after)
@@ -45,10 +47,32 @@ async def test_a_crash_loop_alerts_once_until_the_service_is_calm(alone: Cluster
         await crash(alone, after=32)
         assert bool(shown(alone, ServiceKeepsFailing)) == (count >= 3)
     await alone.restart("n1")
+    alone.up["n1"].node.member_health.update(services=("app",))
     await alone.new_leader(seconds=200)
     assert shown(alone, ServiceKeepsFailing)
     await trio.sleep(64 + LASTED)
     assert told(alone) == ["+service_keeps_failing", "-service_keeps_failing"]
+
+
+async def test_the_notice_says_when_the_service_runs_again(alone: Cluster) -> None:
+    for _ in range(3):
+        await crash(alone, after=5)
+    assert "runs again" not in str(*shown(alone, ServiceKeepsFailing))
+    await alone.up["n1"].node.history.record(history.ServiceRuns("app"))
+    said = str(*shown(alone, ServiceKeepsFailing))
+    assert said.startswith("service app runs again, and this notice ends once it has run for 30s")
+    assert "keeps failing" not in said
+    await crash(alone, after=None)
+    assert "runs again" not in str(*shown(alone, ServiceKeepsFailing))
+
+
+async def test_the_notice_goes_with_its_service(alone: Cluster) -> None:
+    for _ in range(3):
+        await crash(alone, after=5)
+    assert shown(alone, ServiceKeepsFailing)
+    alone.up["n1"].node.member_health.update(services=())
+    await trio.sleep(5)
+    assert not shown(alone, ServiceKeepsFailing)
 
 
 @pytest.mark.parametrize("after", [None, 50])

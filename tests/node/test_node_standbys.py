@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from nefia.admin.actions.cluster import recorded_conditions
 from nefia.admin.why import degradations, explain
+from nefia.api.remarks.causes import GaveUpOnService
+from nefia.api.remarks.node import NoStandbyReady
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from nefia.node.placement.member_health import Attachment
@@ -179,3 +182,21 @@ async def test_the_networks_of_a_virtual_ip(cluster, monkeypatch, address, netwo
     await cluster.ask("n1", "drain", id="n3")
     await trio.sleep(0.1)
     assert not check(cluster)
+
+
+@pytest.mark.release
+async def test_a_new_leader_knows_at_once_that_a_standby_is_ready(nodes, nursery):
+    def is_gone(leader):
+        process = nodes.up[leader]
+        recorded = recorded_conditions(process.node, process.machine).conditions
+        return [each.is_gone for each in recorded if each.code == "no_standby_ready"]
+
+    services = await form(nodes, nursery)
+    first = nodes.up["n1"].node
+    warning = NoStandbyReady(dict.fromkeys(("n2", "n3"), GaveUpOnService("app", 3)))
+    first.conditions.add_source(lambda: [warning] if first.leads else [])
+    await trio.sleep(40)
+    assert is_gone("n1") == [False]
+    await nodes.ask("n1", "transfer_leader", to="n2")
+    await run_on(services, "n2")
+    assert is_gone("n2") == [True]

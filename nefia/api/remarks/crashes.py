@@ -14,7 +14,8 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
     headline = "service {service} keeps failing"
     remedy = (
         "`nefia cluster history` shows the first errors, and `journalctl -u nefia-guard` on the "
-        "leader has the service's output. Repair the cause."
+        "leader has the service's output. Repair the cause. The notice ends by itself once the "
+        "service has run without a failure for ten minutes, or longer after a slow loop."
     )
     alerts = True
     scope = "cluster"
@@ -27,9 +28,14 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
     """The time from the first of them to the last."""
     error: str
     """The last error in the history."""
+    must_run_ms: int | None = None
+    """If the service runs again, how long it has to run in all for the notice to end."""
 
     def __str__(self) -> str:
+        how = f"{self.failures} times within {rough_duration(self.within_ms)}: {self.error}"
+        if self.must_run_ms is None:
+            return f"service {self.service} keeps failing after it has started, {how}"
         return (
-            f"service {self.service} keeps failing after it has started, {self.failures} times "
-            f"within {rough_duration(self.within_ms)}: {self.error}"
+            f"service {self.service} runs again, and this notice ends once it has run for "
+            f"{rough_duration(self.must_run_ms)}; it had failed {how}"
         )

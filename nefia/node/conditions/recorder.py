@@ -16,6 +16,7 @@ from collections import defaultdict
 from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
 from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.api.remarks.node import NoStandbyReady
 from nefia.base.clock import next_tick
 from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.node.conditions import own_events
@@ -88,7 +89,7 @@ class ConditionRecorder:
         gone = frozenset(
             key
             for key, known in self._open.by_key.items()
-            if key not in holding and self._is_over(key, known, clear_seconds=0.0)
+            if key not in holding and self._is_gone(key, known)
         )
         return Survey(holding, gone)
 
@@ -205,6 +206,12 @@ class ConditionRecorder:
         return any((it.kind, it.node_id) == wanted and it.time_ms > since_ms for it in lines)
 
     # Ends.
+
+    def _is_gone(self, key: ConditionKey, known: OpenCondition) -> bool:
+        """Return whether a condition that nobody reports is known not to hold at the moment."""
+        # The record was about the standbys of an earlier leader, and this one sees its own at once.
+        is_about_standbys = known.condition.code == NoStandbyReady.code()
+        return is_about_standbys or self._is_over(key, known, clear_seconds=0.0)
 
     def _is_over(
         self, key: ConditionKey, known: OpenCondition, clear_seconds: float = CLEAR_SECONDS

@@ -11,7 +11,7 @@ a loop goes on for as long as a crash is the last that the history says of the s
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import NamedTuple
 
 from nefia.api import history
@@ -34,7 +34,12 @@ class _Crash(NamedTuple):
 
 
 class CrashLoops:
-    def __init__(self, replica: Replica, clock: NodeClock) -> None:
+    """`services` returns the names of the services that the cluster has now."""
+
+    def __init__(
+        self, replica: Replica, clock: NodeClock, services: Callable[[], Container[str]]
+    ) -> None:
+        self._services = services
         self._replica = replica
         self._clock = clock
         self._newest = 0
@@ -60,8 +65,14 @@ class CrashLoops:
             took_ms = last.time_ms - crashes[0].time_ms
             is_loop = len(crashes) == CRASHES and took_ms <= WITHIN_MS
             ended_ms = now_ms if service in self._unrecovered else self._recovered_ms[service]
-            if is_loop and now_ms < ended_ms + max(MIN_CALM_MS, took_ms):
-                yield ServiceKeepsFailing(service, CRASHES, took_ms, last.error)
+            calm_ms = max(MIN_CALM_MS, took_ms)
+            if is_loop and now_ms < ended_ms + calm_ms and service in self._services():
+                must_run_ms = calm_ms if self._runs_again(service) else None
+                yield ServiceKeepsFailing(service, CRASHES, took_ms, last.error, must_run_ms)
+
+    def _runs_again(self, service: str) -> bool:
+        has_run = self._running.get(service) == self._replica.raft.term
+        return has_run and service not in self._unrecovered
 
     def _read(self, line: Event) -> None:
         self._newest = line.number

@@ -157,6 +157,11 @@ class PlacementRecords:
         services = self.health.placement.services
         return frozenset(dns.service_name(each) for each in tunnels_with_dns if each in services)
 
+    @property
+    def existing(self) -> frozenset[str]:
+        """The names of the services that the cluster or this node has."""
+        return self.companions.union(self.health.placement.services, self.health.own.services)
+
     # Writing.
 
     async def write(self, *commands: Remember) -> None:
@@ -388,8 +393,7 @@ class PlacementRecords:
             self.to_move = set()
             self.has_yielded = False
         for name, attempts in health.placement.attempts.items():
-            existing = {*health.placement.services, *health.own.services, *self.companions}
-            if name not in existing:
+            if name not in self.existing:
                 await self.write(Attempts().stored_for(name))
             elif self._has_worked_for_long(name):
                 # Nothing shows that those nodes are repaired, so they must not preempt this one.
