@@ -166,9 +166,19 @@ def _recorded_sentence(condition: Condition) -> Sentence:
 
 
 def _hits_clients(condition: Condition, status: Status) -> bool:
+    return condition.is_outage and condition.is_problem and _is_on_leader(condition, status)
+
+
+def _tells_of_clients(condition: Condition, status: Status) -> bool:
+    """Even a notice or an ignored warning is shown, so the summary must not deny what it says."""
+    kind = declaration_of(condition)
+    is_known = kind.hits_some_clients or (condition.is_outage and kind.is_certain)
+    return is_known and _is_on_leader(condition, status)
+
+
+def _is_on_leader(condition: Condition, status: Status) -> bool:
     """Only the leader serves clients, so a standby's conditions never hit them."""
-    is_on_leader = condition.node_id in ("", status.leader_id)
-    return condition.is_outage and condition.is_problem and is_on_leader
+    return condition.node_id in ("", status.leader_id)
 
 
 def _who_is_affected(
@@ -198,6 +208,9 @@ def _who_is_affected(
     if stopped := [each.name for each in services or () if not each.wanted]:
         names = ", ".join(stopped)
         return "clients", f"An operator has stopped {names}, whose clients are not served."
+    if minor := [each for each in conditions if _tells_of_clients(each, status)]:
+        codes = ", ".join(dict.fromkeys(each.code for each in minor))
+        return "clients", f"Some clients{_of_services(minor)} are affected: see {codes}."
     if any(each.is_problem for each in conditions):
         return "nobody", "No client is known to be affected, but the cluster needs attention."
     return "nobody", "No member is known to have a fault or a warning."

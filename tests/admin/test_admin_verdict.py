@@ -27,7 +27,7 @@ from tests.admin.statuses import (
     peer,
     status,
 )
-from tests.node.conditions import example
+from tests.node.conditions import DECLARED, example
 
 FOLLOWER = status(BOTH, services=[failed(state="stopped", error=None)])
 """node-1, which follows node-2."""
@@ -73,6 +73,24 @@ def test_who_is_affected(condition, affected, summary):
     assert verdict.affected == affected
     assert verdict.summary.startswith(summary)
     assert verdict.explanation[0].text == verdict.summary
+
+
+@pytest.mark.parametrize(
+    ("code", "level"),
+    [
+        ("tunnel_dns_group_closed", "notice"),
+        ("tunnel_hosts_silent", "notice"),
+        ("access_group_lost", "warning"),
+        ("tunnel_dns_denied", "ignored"),
+    ],
+)
+@pytest.mark.parametrize("others", [[], [recorded(WARNING, "node-3")]], ids=["alone", "low disk"])
+def test_the_summary_admits_what_a_condition_says_of_clients(code, level, others):
+    condition = replace(recorded(example(DECLARED[code], "wg0")), level=level)
+    verdict = verdict_of(FOLLOWER, [RUNNING], [condition, *others])
+    assert verdict.affected == "clients"
+    assert verdict.summary == f"Some clients of wg0 are affected: see {code}."
+    assert verdict.is_ok == (level != "warning" and not others)
 
 
 def test_a_stopped_service_is_no_fault_but_affects_its_clients():

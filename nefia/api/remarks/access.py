@@ -66,6 +66,7 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
         "device."
     )
     scope = "cluster"
+    hits_some_clients = True
     problem = (
         "these devices have lost their group, and reach nothing: {}; give each a group with nefia "
         "tunnel set or nefia person set, or disable it"

@@ -166,6 +166,7 @@ class HostsSilent(Notice, tag="tunnel_hosts_silent"):
         "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
         "that is an outage"
     )
+    hits_some_clients = True
     service: Public[str]
     hosts: str
     """The first of their addresses, in words."""

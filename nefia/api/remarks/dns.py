@@ -127,6 +127,7 @@ class GroupWithoutDns(Notice, tag="tunnel_dns_group_closed"):
 
     remedy = _ABOUT_GROUPS
     scope = "cluster"
+    hits_some_clients = True
     subject_fields = ("service", "group")
     service: Public[str]
     group: Public[str]

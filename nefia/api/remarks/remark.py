@@ -30,6 +30,8 @@ class Remark(Worded):
     """Whether such an outage hits only the clients that need one network or server."""
     is_certain: ClassVar[bool] = True
     """False if such an outage cannot be told from something harmless, like laptops that close."""
+    hits_some_clients: ClassVar[bool] = False
+    """Whether it says that a few clients lack something, although it is no outage."""
     needs_traffic: ClassVar[bool] = False
     """Whether only the clients' attempts show it. Then it also ends when nobody tries any more, or
     when the hub moves, so its end is no all-clear."""
