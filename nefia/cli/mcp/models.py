@@ -182,12 +182,16 @@ class _Explained(Answer):
     why: list[str] = Field(description="The same in plain words, the most urgent first.")
 
 
+class Repaired(Answer):
+    outcome: str = Field(description="What has happened, and what is left to check.")
+
+
 Conditions = _listed(conditions.Conditions, "conditions", _Condition)
 Status = _model(status.Status, _Explained, "hint", "warning", "notices", state=_State)
 Members = _model(members.Members, _Sourced, "note", members=list[_Member])
 Added = _model(members.PeerAdded, Answer, before=_Quorum, after=_Quorum, member=_Address)
 Removed = _model(members.PeerRemoved, Answer, "warning", before=_Quorum, after=_Quorum)
-Transferred = _model(members.Transferred, Answer, "phases")
+Transferred = _model(members.Transferred, Repaired, "phases")
 History = _listed(cluster.History, "events", _Event)
 Services = _listed(cluster.Services, "services", _Service)
 QueuePage = _model(queue.QueuePage, Answer, queues=Annotated[list[_Queue], BeforeValidator(_named)])

@@ -18,16 +18,18 @@ from pydantic import ValidationError
 from nefia import __version__
 from nefia.api.cluster import GetMembers, GetStatus
 from nefia.base.errors import (
+    Conflict,
     InvalidArgument,
     NefiaError,
     NoLeader,
+    NotFound,
     NotLeader,
     Permission,
     UnknownAction,
 )
 from nefia.base.text import without_controls
 from nefia.cli.mcp.models import Answer, Verdict
-from nefia.cli.mcp.runbook import INSTRUCTIONS, runbook
+from nefia.cli.mcp.runbook import instructions, runbook
 from nefia.cli.mcp.tools import (
     TOOLS,
     Admin,
@@ -37,6 +39,13 @@ from nefia.cli.mcp.tools import (
     tool_name,
 )
 from nefia.cli.output import next_step
+
+_CORRECTIONS = {
+    InvalidArgument.code: "correct the argument, or omit it if it is optional, and call again",
+    NotFound.code: "list what exists, and call again with a name, id or key from that list",
+    Conflict.code: "look at the current state, and call again only if the change is still needed",
+}
+"""The next step after an error that has no hint, and that an agent can deal with by itself."""
 
 
 class Server(MCPServer[Any]):
@@ -97,15 +106,16 @@ def build(
     """Build the server. The tools that the options forbid are hidden and refused."""
     gateway = DaemonGateway(admin, read_only, no_membership)
     listed = [tool for tool in TOOLS if not gateway.forbidding_option(tool.declared)]
+    named = partial(tool_name, names=names)
     server = Server(
         "nefia",
         title="nefia cluster",
-        instructions=INSTRUCTIONS,
+        instructions=instructions(named),
         version=__version__,
         log_level="WARNING",
-        tools=[_registered(tool, gateway, tool_name(tool.name, names)) for tool in listed],
+        tools=[_registered(tool, gateway, named(tool.name)) for tool in listed],
     )
-    _add_resource_and_prompt(server, gateway, partial(tool_name, names=names))
+    _add_resource_and_prompt(server, gateway, named)
     return server
 
 
@@ -169,7 +179,8 @@ def error_text(error: NefiaError) -> str:
     """
     lines = [f"{error.code}: {error.message}", f"changed: {str(error.changed).lower()}"]
     lines += [f"{name}: {value}" for name, value in error.details.items() if value is not None]
-    lines.append(f"next: {next_step(error, for_agents=True) or 'tell the operator'}")
+    step = next_step(error, for_agents=True) or _CORRECTIONS.get(error.code, "tell the operator")
+    lines.append(f"next: {step}")
     # Text that an error quotes must not be able to add a line.
     return "\n".join(without_controls(line).replace("\n", " ") for line in lines)
 

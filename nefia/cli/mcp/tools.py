@@ -11,12 +11,13 @@ import trio
 from attrs import define, field, frozen
 from mcp_types import ToolAnnotations
 from msgspec import to_builtins
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, BeforeValidator, Field
 
 from nefia.admin.client import Answer, CallOptions
 from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api import cluster, conditions, kv, queue, sessions
 from nefia.api.action import Access, Request
+from nefia.api.members import Transferred
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, Permission
 from nefia.cli.mcp import models
@@ -115,6 +116,39 @@ async def _status(gateway: DaemonGateway) -> Any:
     return models.Status(**status.json, verdict=to_builtins(verdict), why=why)
 
 
+def _switchover_outcome(result: Transferred) -> str:
+    if not result.phases:
+        return "The target was already the leader, so nothing has moved."
+    return (
+        "The leadership has moved. The services may not run yet: list them until they are "
+        "`running`, then check the status."
+    )
+
+
+def _restart_outcome(_: object) -> str:
+    return (
+        "The leader has accepted the restart, which may not be over yet. List the services until "
+        "this one is `running` again, which resets its `since_ms`."
+    )
+
+
+def _digits(value: object) -> object:
+    """A condition's data gives a task's id as a number, but the daemon takes a string."""
+    return str(value) if type(value) is int else value
+
+
+_STANDBY = (
+    "only the leader runs services, so on a follower, `stopped` with `wanted: true` is normal"
+)
+
+_TaskId: TypeAlias = Annotated[
+    str,
+    BeforeValidator(_digits, json_schema_input_type=str | int),
+    Field(description="The id of the task, as a string or a number."),
+]
+_OwnServices: TypeAlias = Annotated[
+    bool, Field(description=f"List this node's own services instead of the leader's: {_STANDBY}.")
+]
 _Limit: TypeAlias = Annotated[
     int, Field(ge=1, le=200, description="The maximum number of records to return.")
 ]
@@ -137,6 +171,10 @@ class Tool:
     annotations: ToolAnnotations = READS
     perform: Callable[[DaemonGateway], Awaitable[BaseModel]] | None = None
     """Set if the tool does more than send its request."""
+    outcome: Callable[[Any], str] | None = None
+    """Set if the daemon's result does not show what has happened. It puts that in words."""
+    redefines: dict[str, tuple[Any, Any]] = field(factory=dict)
+    """The type and the default of each parameter that differs from the action's."""
 
     def function(self, gateway: DaemonGateway) -> Callable[..., Awaitable[BaseModel]]:
         """Return the tool as a function, whose signature is its schema."""
@@ -148,10 +186,14 @@ class Tool:
             options: CallOptions = {"consistency": "local" if local else None}
             if forward:  # A follower forwards every other change by itself.
                 options["forward"] = True
-            return self.result(**(await gateway.ask(request, **options)).json)
+            answer = await gateway.ask(request, **options)
+            if self.outcome:
+                return self.result(**answer.json, outcome=self.outcome(answer.result))
+            return self.result(**answer.json)
 
         known = models.fields_of(self.declared) | models.fields_of(self.declared.options)
         known |= {"limit": (_Limit, DEFAULT_PAGE_RECORDS), "local": (_Local, False)}
+        known |= self.redefines
         names = (*self.takes, "local") if self.declared.access is Access.READ else self.takes
         parameters = [_parameter(name, *known[name]) for name in names]
         call.__name__ = self.declared.action
@@ -180,7 +222,8 @@ TOOLS = (
         "Status of the cluster",
         "Start here. `verdict` says who is affected, what is wrong on any member, and what to do "
         "next. It needs no leader. The other fields are this node's state, the leader, the term "
-        "and the commit index. `healthy` says only that there is a leader and all voters answer.",
+        "and the commit index. `healthy` says only that there is a leader and all voters answer. "
+        f"`services` are this node's own: {_STANDBY}. `verdict` and `why` judge the leader's.",
         cluster.GetStatus,
         models.Status,
         perform=_status,
@@ -220,17 +263,20 @@ TOOLS = (
         "Switch over",
         "Move the leadership and the services to another node.\n\nThe services stop on this leader "
         "before they start on the next, so clients are briefly not served. Running jobs finish "
-        "first, which can outlast the call.",
+        "first, which can outlast the call. The answer does not wait for the services to start.",
         cluster.TransferLeader,
         models.Transferred,
         ("to", "reason"),
         DESTROYS,
+        outcome=_switchover_outcome,
     ),
     Tool(
         "cluster.conditions",
         "Recorded faults and warnings",
         "List what the leader has recorded as wrong on any member, with its code, its beginning "
-        "and its remedy. A condition appears once it has lasted, usually for 10 s.",
+        "and its remedy. A condition appears once it has lasted, usually for 10 s. One with "
+        "`is_gone` true does not hold at the moment, and needs no remedy unless it returns. It is "
+        "listed until its end is recorded, which takes seconds, or longer if it keeps returning.",
         conditions.GetConditions,
         models.Conditions,
     ),
@@ -245,9 +291,11 @@ TOOLS = (
     Tool(
         "service.list",
         "The leader's services",
-        "List the leader's services with their state, its age, and their last error.",
+        "List the leader's services with their state, its age, and their last error. With "
+        "`local`, it lists this node's own instead. `node_id` says whose they are.",
         cluster.ServiceList,
         models.Services,
+        redefines={"local": (_OwnServices, False)},
     ),
     Tool(
         "service.restart",
@@ -255,9 +303,10 @@ TOOLS = (
         "Stop and start a service on the leader, which interrupts its clients.\n\nThe answer does "
         "not wait for the restart, so list the services afterwards.",
         cluster.ServiceRestart,
-        models.Answer,
+        models.Repaired,
         ("name",),
         DESTROYS,
+        outcome=_restart_outcome,
     ),
     Tool(
         "queue.stats",
@@ -283,6 +332,7 @@ TOOLS = (
         queue.QueueGet,
         models.OneTask,
         ("id",),
+        redefines={"id": (_TaskId, ...)},
     ),
     Tool(
         "queue.retry",
@@ -292,6 +342,7 @@ TOOLS = (
         models.OneTask,
         ("id",),
         DESTROYS,
+        redefines={"id": (_TaskId, ...)},
     ),
     Tool(
         "session.list",

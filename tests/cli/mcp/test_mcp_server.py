@@ -18,10 +18,13 @@ from nefia.admin.verdict import verdict_of
 from nefia.api.cluster import Init, ServiceRestart
 from nefia.api.conditions import Condition
 from nefia.base.errors import (
+    Conflict,
     Internal,
+    InvalidArgument,
     NefiaError,
     NoDaemon,
     NoLeader,
+    NotFound,
     NotLeader,
     OutcomeUnknown,
     Permission,
@@ -182,6 +185,66 @@ async def test_a_repair_reaches_the_daemon(tool, action, arguments, answer) -> N
         result = await client.call_tool(f"nefia.{tool}", arguments)
     assert result.structured_content.keys() >= {"notice", *answer}
     assert admin.asked == [(action, arguments)]
+
+
+async def use(admin: FakeAdmin, tool: str, **arguments: Any) -> CallToolResult:
+    async with Client(server_of(admin)) as client:
+        return await client.call_tool(f"nefia.{tool}", arguments)
+
+
+@pytest.mark.parametrize(
+    ("phases", "said"),
+    [({"stop_ms": 3}, "may not run yet"), ({}, "already the leader, so nothing has moved")],
+)
+async def test_a_switchover_says_what_has_happened(phases, said) -> None:
+    admin = FakeAdmin({"transfer_leader": {"leader_id": "b", "term": 2, "phases": phases}})
+    shown = (await use(admin, "cluster.transfer_leader", to="b")).structured_content
+    assert said in shown["outcome"]
+    assert shown["phases"] == phases
+
+
+async def test_a_restart_is_confirmed_as_begun() -> None:
+    result = await use(FakeAdmin({"service_restart": {}}), "service.restart", name="vpn")
+    assert "has accepted the restart" in result.structured_content["outcome"]
+
+
+async def test_the_descriptions_explain_what_looks_broken() -> None:
+    tools = await tools_of(server_of(FakeAdmin({})))
+    listing = tools["nefia.service.list"]
+    local = listing.input_schema["properties"]["local"]["description"]
+    for text in (tools["nefia.cluster.status"].description, local):
+        assert "on a follower, `stopped` with `wanted: true` is normal" in text
+    assert "stale" not in local
+    assert "`is_gone`" in tools["nefia.cluster.conditions"].description
+
+
+@pytest.mark.parametrize(
+    ("tool", "arguments", "error", "step"),
+    [
+        ("service.restart", {"name": "ap"}, NotFound("no such service"), "list what exists"),
+        ("queue.retry", {"id": "nope"}, NotFound("no such task"), "list what exists"),
+        ("queue.retry", {"id": "1"}, Conflict("it is pending"), "look at the current state"),
+        ("queue.list", {"cursor": "zz"}, InvalidArgument("no cursor"), "correct the argument"),
+        ("kv.get", {"key": ""}, InvalidArgument("empty"), "correct the argument"),
+        ("cluster.transfer_leader", {"to": ""}, InvalidArgument("empty"), "correct the argument"),
+        ("kv.get", {"key": ""}, InvalidArgument("empty", hint="name a key"), "name a key"),
+    ],
+)
+async def test_an_agent_is_told_to_correct_its_own_mistake(tool, arguments, error, step) -> None:
+    admin = FakeAdmin({each.declared.action: error for each in TOOLS})
+    result = await use(admin, tool, **arguments)
+    assert text_of(result).splitlines()[-1].startswith(f"next: {step}")
+
+
+@pytest.mark.parametrize(("tool", "action"), [("show", "queue_get"), ("retry", "queue_retry")])
+async def test_a_tasks_id_may_be_a_number_as_in_a_condition(tool, action) -> None:
+    admin = FakeAdmin({action: {"task": TASK}})
+    for given in (1, "1", True, 1.5):
+        await use(admin, f"queue.{tool}", id=given)
+    assert admin.asked == [(action, {"id": "1"})] * 2
+    schema = (await tools_of(server_of(admin)))[f"nefia.queue.{tool}"].input_schema
+    assert {each["type"] for each in schema["properties"]["id"]["anyOf"]} == {"string", "integer"}
+    assert schema["properties"]["id"]["description"]
 
 
 async def test_without_membership_every_other_tool_is_offered() -> None:
@@ -382,6 +445,8 @@ class TestTexts:
         assert named <= offered
         assert named >= {"nefia_cluster_status"} | (changing & offered)
         assert "nefia.cluster." not in text
+        for said in (text, server.instructions):
+            assert "`nefia queue show` is nefia_queue_show" in said
 
 
 @pytest.mark.parametrize("answers", [{"identify": {}}, {}], ids=["today", "0.7.0"])
