@@ -205,6 +205,11 @@ def _who_is_affected(
         return "unknown", f"Clients{_of_services(outages)} may be affected."
     if status.services and services is None:
         return "unknown", f"{node} cannot tell whether clients are served."
+    # A service that is only moving is no fault on a follower, but its clients do wait.
+    if moving := [it.name for it in services or () if it.wanted and it.state != "running"]:
+        names = ", ".join(moving)
+        them = "it" if len(moving) == 1 else "them"
+        return "clients", f"Clients of {names} are affected until the leader has started {them}."
     if stopped := [each.name for each in services or () if not each.wanted]:
         names = ", ".join(stopped)
         return "clients", f"An operator has stopped {names}, whose clients are not served."

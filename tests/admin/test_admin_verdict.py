@@ -93,6 +93,12 @@ def test_the_summary_admits_what_a_condition_says_of_clients(code, level, others
     assert verdict.is_ok == (level != "warning" and not others)
 
 
+def test_a_service_that_is_only_moving_is_no_fault_but_affects_its_clients():
+    verdict = verdict_of(FOLLOWER, [failed(state="stopped", error=None, failures=0, since_ms=0)])
+    assert (verdict.is_ok, verdict.affected) == (True, "clients")
+    assert verdict.summary == "Clients of vpn are affected until the leader has started it."
+
+
 def test_a_stopped_service_is_no_fault_but_affects_its_clients():
     verdict = verdict_of(FOLLOWER, [failed(state="stopped", wanted=False)])
     assert verdict.is_ok

@@ -547,7 +547,8 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     remedy = (
         "Start, repair or resume another server, and until then do not stop the leader. `nefia "
         "cluster members -o wide` shows the state of each. If you do not see a server's cause, run "
-        "`nefia cluster why` there."
+        "`nefia cluster why` there. If a service has failed on a server and is repaired, `nefia "
+        "cluster transfer-leader --to NODE` clears that server's record."
     )
     scope = "cluster"
     follows_from = (

@@ -93,7 +93,8 @@ def status(setup: Setup, check: bool) -> int:
         for each in verdict.conditions:
             if each not in failing:
                 _remark(each.level, _described(each))
-        if not verdict.is_ok or verdict.affected != "nobody":
+        # A monitor must not hear of every switchover.
+        if not verdict.is_ok or (verdict.affected != "nobody" and not check):
             _remark("verdict", f"{verdict.summary} For more, run nefia why.")
         if node.hint:
             _remark("hint", node.hint)
