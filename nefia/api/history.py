@@ -21,6 +21,7 @@ from nefia.api.remarks import Coded
 from nefia.api.remarks.causes import AnyCause, Requested
 from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
 from nefia.api.remarks.worded import Seconds, Size, Worded
+from nefia.base.feature_levels import CODED_LEVEL, FINISHES_JOBS_LEVEL
 from nefia.base.text import format_duration, format_size
 
 
@@ -29,6 +30,8 @@ class Happening(Worded):
 
     group: ClassVar[str] = ""
     """The kind of the event, if that is not its code."""
+    coded_from: ClassVar[int] = CODED_LEVEL
+    """The feature level from which all members know its code. Below, its sentence is stored."""
 
     @classmethod
     def kind(cls) -> str:
@@ -426,6 +429,15 @@ class ServicesRunning(Happening, tag="services_running"):
 class ServiceStopped(Happening, tag="service_stopped"):
     group = "service"
     says = "{service} has stopped"
+    service: Public[str]
+
+
+class JobsTimedOut(Happening, tag="jobs_timed_out"):
+    """A worker has not finished its jobs within its `stop_timeout`."""
+
+    group = "service"
+    coded_from = FINISHES_JOBS_LEVEL
+    says = "running jobs were interrupted, since the stop_timeout of {service} has run out"
     service: Public[str]
 
 

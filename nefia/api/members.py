@@ -114,7 +114,7 @@ class Transferred(Struct):
     ran, `jobs_ms` comes first, during which the other services still served. It is empty if the
     target was the leader already."""
     cut_short_by: str = ""
-    """The failure for which running jobs were interrupted, or ""."""
+    """Why running jobs were interrupted: a failure, or a worker's `stop_timeout`. Otherwise ""."""
 
 
 class SnapshotTaken(Struct):

@@ -83,7 +83,8 @@ ROLES_LEVEL = 8
 # Level 9, in 0.8.0: the key-value store, and expectations about all other groups.
 
 FINISHES_JOBS_LEVEL = 9
-"""A member can load a configuration with the key `finishes_jobs`."""
+"""A member can load a configuration with the key `finishes_jobs`, and knows the events of the
+wait for jobs."""
 STARVATION_LEVEL = 9
 """A member reports that it gets too little CPU time, and knows the cause `LacksCpu`."""
 

@@ -37,6 +37,16 @@ def planned_stop_seconds(service: _Stoppable) -> float:
     return service.stop_timeout
 
 
+def job_seconds(service: _Stoppable) -> float:
+    """Return after how long a stopping worker's jobs are interrupted.
+
+    `nefia queue work` ends them itself, in time to return their tasks. Any other worker is killed.
+    """
+    if isinstance(service, CommandConfig) and service.is_queue_worker:
+        return service.stop_timeout
+    return planned_stop_seconds(service)
+
+
 def describe_stops(services: Sequence[ServiceConfig]) -> str:
     """Say for how long the stops of these services, one after the other, can delay a move."""
     seconds = {each.name: planned_stop_seconds(each) for each in services}

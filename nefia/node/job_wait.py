@@ -63,12 +63,15 @@ class JobWait:
     def __init__(self, workers: Workers) -> None:
         self.state = State.WORKING
         self.askers: set[object] = set()
+        self.timed_out: set[str] = set()
+        """The workers whose jobs have outlasted their `stop_timeout` since the wait began."""
         self._workers = workers
 
     def begin(self, asker: object, reason: str) -> None:
         self.askers.add(asker)
         if self.state is State.WORKING:
             self.state = State.AWAITING_JOBS
+            self.timed_out.clear()
             if self._workers.may_have_jobs:
                 _log.info("jobs_awaited", reason=reason)
             self._workers.pause(reason)

@@ -56,6 +56,9 @@ class Reports:
         self._node.watchers.publish("service", to_builtins(event))
         self._history.state_changed(each)
 
+    def jobs_timed_out(self, worker: Supervised) -> None:
+        self._record(history.JobsTimedOut(worker.name))
+
     def failed(self, each: Supervised) -> None:
         self._history.failed(each)
         may_move = each.is_vital or each.companion_of is not None

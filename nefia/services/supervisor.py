@@ -40,7 +40,7 @@ from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import planned_stop_seconds
+from nefia.config.queue_worker import job_seconds, planned_stop_seconds
 from nefia.services import phases
 from nefia.services.interface import HealthSource, Interruptible, Service, ServiceState, Tenure
 from nefia.services.phases import Event, Phase
@@ -74,7 +74,8 @@ class Supervisor:
 
     `memories(name)` returns the values that a service stored in earlier tenures. `on_failure` is
     called at each failure, before the phase changes. `on_phase_change` follows every transition,
-    and `on_state_change` those that status shows. While `hold` returns a reason, no service starts.
+    and `on_state_change` those that status shows. `on_jobs_timeout` gets a worker whose jobs have
+    outlasted its `stop_timeout`. While `hold` returns a reason, no service starts.
     `remains(name)` and `keeps(name)` say whether the guard still finds parts of a service, and
     whether it keeps the service after a lapse. Call `note_remains` when one of these two changes.
     """
@@ -88,6 +89,7 @@ class Supervisor:
         on_failure: Callable[[Supervised], None],
         on_phase_change: Callable[[Supervised], None],
         on_state_change: Callable[[Supervised], None],
+        on_jobs_timeout: Callable[[Supervised], None],
         health: HealthSource,
         hold: Callable[[], str],
         remains: Callable[[str], bool],
@@ -116,6 +118,7 @@ class Supervisor:
         self._on_failure = on_failure
         self._on_phase_change = on_phase_change
         self._on_state_change = on_state_change
+        self._on_jobs_timeout = on_jobs_timeout
         self._health = health
         self._hold = hold
         self._remains = remains
@@ -215,8 +218,14 @@ class Supervisor:
     async def _stop(self, each: Supervised) -> None:
         """Stop the service gracefully, and fence it if that takes longer than `stop_timeout`."""
         seconds = planned_stop_seconds(each.service.config)
-        with self._clock.deadline_scope(self._clock.now() + seconds) as timeout:
+        began = self._clock.now()
+        with self._clock.deadline_scope(began + seconds) as timeout:
             await each.service.stop(each.stop_reason)
+        is_late = timeout.cancelled_caught or (
+            self._clock.now() >= began + job_seconds(each.service.config)
+        )
+        if is_late and each.phase is Phase.FINISHING_JOBS:
+            self._on_jobs_timeout(each)
         if timeout.cancelled_caught:
             _log.warning("service_fenced", service=each.name, after_seconds=seconds)
             each.service.fence()

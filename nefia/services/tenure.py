@@ -151,6 +151,7 @@ class TenureManager(LeaderServices):
             on_failure=self._reports.failed,
             on_phase_change=self._on_phase_change,
             on_state_change=self._reports.state_changed,
+            on_jobs_timeout=self._on_jobs_timeout,
             health=self._health,
             hold=self._hold,
             remains=lambda name: self._guard is not None and name in self._guard.remains,
@@ -696,6 +697,10 @@ class TenureManager(LeaderServices):
             self._report_uptime()
         if self.job_wait.state is State.AWAITING_JOBS:
             self._workers.notify()
+
+    def _on_jobs_timeout(self, worker: Supervised) -> None:
+        self._reports.jobs_timed_out(worker)
+        self.job_wait.timed_out.add(worker.name)
 
     def _note_interruption(self) -> None:
         """Count a lapse that has stopped a vital service, if no other node has led since.

@@ -8,7 +8,7 @@ from nefia.alerts.news import is_alerting
 from nefia.api.history import Failover
 from nefia.api.remarks import causes
 from nefia.base.errors import ChangeInProgress, Conflict
-from nefia.state.cluster.events import what_happened
+from nefia.state.cluster.events import shown, what_happened
 from tests.node.test_node_running_job import (
     APP,
     IP,
@@ -26,6 +26,32 @@ pytestmark = pytest.mark.slow
 def recorded_move(nodes):
     events = nodes.up[nodes.leader].machine.history_after(0)
     return [each for each in events if each.kind == Failover.kind()][-1]
+
+
+def sentences(nodes):
+    return [shown(each).sentence for each in nodes.up[nodes.leader].machine.history_after(0)]
+
+
+@pytest.mark.parametrize(
+    ("worker", "job_seconds", "is_interrupted"),
+    [
+        (evolve(WORKER, stop_timeout=1), 1, True),  # It ends the job itself, to return the task.
+        (evolve(WORKER, stop_timeout=1, run=("celery",), finishes_jobs=True), 9, True),
+        (evolve(WORKER, stop_timeout=1, run=("celery",), finishes_jobs=True), 1.5, False),
+    ],
+)
+async def test_a_job_that_outlasts_its_stop_timeout_is_reported(
+    nodes, nursery, worker, job_seconds, is_interrupted
+):
+    site = await Site(nodes, nursery, worker).form()
+    site.on_n1["job"].job_seconds = job_seconds
+
+    answer = await nodes.ask("n1", "transfer_leader", to="n2")
+
+    await trio.sleep(1)
+    why = "the stop_timeout of job has run out"
+    assert answer["cut_short_by"] == (why if is_interrupted else "")
+    assert (f"running jobs were interrupted, since {why}" in sentences(nodes)) == is_interrupted
 
 
 async def test_a_cancelled_switchover_leaves_everything_as_it_was(nodes, nursery):

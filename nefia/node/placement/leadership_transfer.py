@@ -161,7 +161,11 @@ class LeadershipTransfer:
                 # The time for the last check stands for the target's sync, which is not known here.
                 extra_seconds = allowance(recorded - check_began)
                 phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
-        return Transferred(raft.leader_id, raft.term, phases, cut_short_by=str(failure or ""))
+        cut_short_by = str(failure or "")
+        if job_wait.timed_out and not failure:
+            workers = ", ".join(sorted(job_wait.timed_out))
+            cut_short_by = f"the stop_timeout of {workers} has run out"
+        return Transferred(raft.leader_id, raft.term, phases, cut_short_by)
 
     async def require_successor(
         self, to: str | None, *, able: bool, patience: float = 0.0

@@ -2,7 +2,7 @@
 
 A `Happening` is an event's code with its data, such as that a node has moved, and to which address.
 
-From `CODED_LEVEL` on, the detail is the JSON of a `Happening`, and its sentence is made where it is
+From its level `coded_from` on, the detail is the JSON of a `Happening`, and is worded where it is
 shown. Below that level it is the sentence, which members of earlier versions show as it is. Every
 member stores the text that the leader proposed, so all have the same digest either way.
 """
@@ -23,7 +23,6 @@ from nefia.api.history import (
     Undescribed,
 )
 from nefia.api.legacy.history import read_detail, released_detail
-from nefia.base.feature_levels import CODED_LEVEL
 from nefia.base.text import format_instant
 from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
 from nefia.state.records import Event
@@ -35,7 +34,7 @@ def encode_detail(what: Happening, level: int, max_characters: int | None = None
     If the JSON would be too long, the detail is the sentence, shortened to fit.
     """
     coded = msgspec.json.encode(what).decode()
-    if level >= CODED_LEVEL and len(coded) <= (max_characters or MAX_CODED_CHARACTERS):
+    if level >= what.coded_from and len(coded) <= (max_characters or MAX_CODED_CHARACTERS):
         return coded
     return released_detail(what, max_characters or MAX_DETAIL_CHARACTERS)
 
