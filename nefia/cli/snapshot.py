@@ -205,10 +205,9 @@ def restore(
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
     every later term, task token and version of a key is larger than any earlier one. Tunnel peers
-    that were removed stay removed.
+    that were removed stay removed. The services restart, which interrupts the VPN for a moment.
     """
     from nefia.cli.snapshot_changes import changes
-    from nefia.cli.snapshot_rights import differences
     from nefia.state.restore import encode_step, steps
     from nefia.storage.snapshot.backup import opened, summarize
 
@@ -229,19 +228,14 @@ def restore(
     kept = None if old_rights else present
     for sentence in _dropped_peers(setup, summary, status, kept or ()):
         tell(sentence)
-    saved = (*summary.peers, *summary.rights, *summary.disabled)
-    saved_ms = info.described.cluster_ms
-    cases = [] if present is None else [*differences(saved, present, saved_ms)]
-    if saved or cases:
-        tell(OLD_RIGHTS if old_rights else PRESENT_RIGHTS)
-        for sentence in cases:
-            tell(f"  {sentence}")
-        tell("All invitations and sign-ins would end.")
-    others = changes(setup, file, kept or (), saved_ms, dry_run=dry_run)
+    for sentence in _about_rights(setup, summary, present, dry_run=dry_run, old_rights=old_rights):
+        tell(sentence)
+    others = changes(setup, file, kept or (), info.described.cluster_ms, dry_run=dry_run)
     if others:
         tell("Besides the peers and the rights:")
         for sentence in others:
             tell(f"  {sentence}")
+    tell("The services would restart, which interrupts the VPN for a moment.")
     result = {"changed": not dry_run, "snapshot": described(summary), "differences": others}
     if dry_run:
         replaced = "all sessions, tasks, kv keys and tunnel peers"
@@ -280,6 +274,26 @@ def _present_rights(
         error.hint = "finish the upgrade, or add --old-rights to accept the snapshot's rights"
         raise
     return decode_rights(pages.result.records)
+
+
+def _about_rights(
+    setup: Setup, summary: Summary, present: list[Rights] | None, *, dry_run: bool, old_rights: bool
+) -> Iterator[str]:
+    """Yield the preview's lines about the rights."""
+    from nefia.cli.snapshot_rights import differences, openings
+
+    saved = (*summary.peers, *summary.rights, *summary.disabled)
+    saved_ms = summary.info.described.cluster_ms
+    cases = []
+    if present is not None:
+        cases = [*differences(saved, present, saved_ms, old_rights=old_rights)]
+    if not saved and not cases:
+        return
+    yield OLD_RIGHTS if old_rights else PRESENT_RIGHTS
+    yield from (f"  {each}" for each in cases)
+    if old_rights and present:
+        yield from (f"warning: {it}" for it in openings(setup, saved, present, dry_run=dry_run))
+    yield "All invitations and sign-ins would end."
 
 
 def _dropped_peers(

@@ -15,10 +15,12 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from nefia.api.hub.access import described
+from nefia.api.hub.access import AccessOpenings, described, group_in_words
+from nefia.base.errors import NefiaError
 from nefia.base.text import format_duration
+from nefia.cli.framework import Setup
 from nefia.hub.access.comparison import beyond
-from nefia.hub.access.edits import changed_entries
+from nefia.hub.access.edits import changed_entries, shown
 from nefia.state.records import (
     PeerProfile,
     PeerState,
@@ -35,14 +37,24 @@ from nefia.state.tunnels.rule import is_routed
 
 
 def differences(
-    saved: Sequence[TunnelRecord], present: Sequence[Rights], saved_ms: int
+    saved: Sequence[TunnelRecord],
+    present: Sequence[Rights],
+    saved_ms: int,
+    *,
+    old_rights: bool = False,
 ) -> Iterator[str]:
     """Yield a sentence for each difference."""
     then = Tunnels(saved)
-    rules = {it.access.service: it.access for it in present if isinstance(it, TunnelRights)}
+    rules = _rules_by_tunnel(present)
     peers = {it.place: it for it in present if isinstance(it, PeerRights)}
     for service, access in sorted(then.access.table.records.items()):
-        yield from (f"{service}: {each}." for each in _of_rules(access, rules.get(service)))
+        if service not in rules:
+            yield f"{service}: it has no access rules now, and gets those of the snapshot."
+        elif old_rights:
+            yield from (f"{service}: {each}." for each in _of_undone_rules(access, rules[service]))
+        else:
+            staying = _of_kept_rules(access, rules[service])
+            yield from (f"{service}: this would stay: {each}." for each in staying)
     found = [
         f"{peer.name} of {peer.service} is only in the snapshot, and gets the rights it had then."
         for place, peer in then.table.records.items()
@@ -60,6 +72,31 @@ def differences(
             )
         found += [f"{person.name} ({person.id}) {each}.{stays}" for each in cases]
     yield from sorted([*found, *_of_keys(then, present)])
+
+
+def openings(
+    setup: Setup, saved: Sequence[TunnelRecord], present: Sequence[Rights], *, dry_run: bool
+) -> Iterator[str]:
+    """Yield a sentence for each guarded address that the snapshot's access rules would open."""
+    consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
+    rules = _rules_by_tunnel(present)
+    for service, then in sorted(Tunnels(saved).access.table.records.items()):
+        if service not in rules or rules[service] == then:
+            continue
+        try:
+            found = setup.call(AccessOpenings(shown(then.policy), service), consistency=consistency)
+        except NefiaError as error:  # A broken tunnel must not prevent a restore.
+            yield f"nefia cannot tell which guarded addresses of {service} open: {error.message}"
+            continue
+        for gain in found.guarded:
+            yield f"{service}: for {group_in_words(gain.group or '')}, {gain}."
+        if found.has_more_guarded:
+            yield f"{service}: this opens more guarded addresses."
+        yield from (f"{service}: {each}" for each in found.moved)
+
+
+def _rules_by_tunnel(present: Sequence[Rights]) -> dict[str, TunnelAccess]:
+    return {it.access.service: it.access for it in present if isinstance(it, TunnelRights)}
 
 
 def _of_keys(then: Tunnels, present: Sequence[Rights]) -> Iterator[str]:
@@ -104,20 +141,32 @@ def _of_person(then: Person, now: Person) -> Iterator[str]:
     yield from _of_expiry(then.expires_ms, now.expires_ms)
 
 
-def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
-    if now is None:
-        yield "it has no access rules now, and gets those of the snapshot"
-        return
+def _of_undone_rules(then: TunnelAccess, now: TunnelAccess) -> Iterator[str]:
+    if then.default != now.default:
+        yield f"the default would change from {now.default} to {then.default}"
+    yield from _of_groups(then, now, only_then="would gain", only_now="would lose")
+    for change in changed_entries(now.policy, then.policy):
+        yield f"this would change: {change}"
+
+
+def _of_kept_rules(then: TunnelAccess, now: TunnelAccess) -> Iterator[str]:
     if then.default != now.default:
         yield f"the default is {now.default} now, and {then.default} in the snapshot"
+    yield from _of_groups(then, now, only_then="has since lost", only_now="has since gained")
+    for change in changed_entries(then.policy, now.policy):
+        yield f"since the snapshot, {change}"
+
+
+def _of_groups(
+    then: TunnelAccess, now: TunnelAccess, *, only_then: str, only_now: str
+) -> Iterator[str]:
+    """`only_then` and `only_now` are the verbs for what a group reaches at only that time."""
     for group in sorted(then.groups | now.groups):
         old = then.shown_for(group)
         new = now.shown_for(group)
-        for verb, these, others in (("lost", old, new), ("gained", new, old)):
+        for verb, these, others in ((only_then, old, new), (only_now, new, old)):
             if rules := [*beyond(these, others)]:
-                yield f"the group {group} has since {verb} {described(rules)}"
-    for change in changed_entries(then.policy, now.policy):
-        yield f"since the snapshot, {change}"
+                yield f"the group {group} {verb} {described(rules)}"
 
 
 def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:

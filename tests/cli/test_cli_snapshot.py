@@ -280,9 +280,10 @@ class TestRestoring:
         save(tmp_path)
         monkeypatch.setattr("nefia.cli.snapshot.is_terminal", lambda: True)
         result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
-        lost, older, question, *_ = result.stderr.splitlines()
+        lost, older, restart, question, *_ = result.stderr.splitlines()
         assert lost.endswith("All later changes would be lost.")
         assert "cannot tell which settings would change" in older
+        assert restart.startswith("The services would restart")
         assert question.startswith("Replace all sessions")
         assert (result.exit_code, actions) == (5, ["status"])
         assert self.restore(tmp_path, Cluster(), "cluster-a", stdin="y\n")[0].exit_code == 0
@@ -355,12 +356,24 @@ class TestRestoring:
             snapshot_restore=cluster.restore,
         ) as daemon:
             shown = run("snapshot", "restore", str(tmp_path / "f"), *options).stderr
+        undone = [
+            "wg0: the default would change from none to any.",
+            "wg0: the group staff would gain internet.",
+            "wg0: the group staff would lose hub.",
+            "wg0: this would change: rule removed: staff may reach hub.",
+            "wg0: this would change: rule added: staff may reach internet.",
+        ]
+        staying = [
+            "wg0: this would stay: the default is none now, and any in the snapshot.",
+            "wg0: this would stay: the group staff has since lost internet.",
+            "wg0: this would stay: the group staff has since gained hub.",
+            "wg0: this would stay: since the snapshot, rule removed: staff may reach internet.",
+            "wg0: this would stay: since the snapshot, rule added: staff may reach hub.",
+        ]
+        assert "The services would restart, which interrupts the VPN" in shown
+        assert ("cannot tell which guarded addresses of wg0" in shown) == bool(options)
         assert [line[2:] for line in shown.splitlines() if line.startswith("  ")] == [
-            "wg0: the default is none now, and any in the snapshot.",
-            "wg0: the group staff has since lost internet.",
-            "wg0: the group staff has since gained hub.",
-            "wg0: since the snapshot, rule removed: staff may reach internet.",
-            "wg0: since the snapshot, rule added: staff may reach hub.",
+            *(undone if options else staying),
             "laptop of wg0 expires 8h later in the snapshot.",
             "laptop of wg0 has the group guests now, and the group staff in the snapshot.",
             "laptop of wg0 is enabled now, and disabled in the snapshot.",
@@ -370,6 +383,27 @@ class TestRestoring:
         assert restored == {other, *(then if options else now)}
         *_, last = (each for each in daemon.requests if each.action == "snapshot_restore")
         assert last.params.old_rights == bool(options)
+
+    def test_old_rights_announce_what_they_open(self, tmp_path: Path, directory) -> None:
+        then = TunnelAccess("wg0", "none", (AccessRule("staff", "10.1.0.0/24"),))
+        now = replace(then, rules=())
+        make(directory, INDEX + 1, *Tunnels([then]).records())
+        run("snapshot", "save", str(tmp_path / "f"))
+        payroll = {"text": "10.1.0.21 (payroll)", "to": [], "excluded": [], "is_cut": False}
+        payroll |= {"ports": [], "excluded_ports": []}
+        gain = {"group": "staff", "what": payroll, "guard": "it is guarded"}
+        command = ("snapshot", "restore", str(tmp_path / "f"), "--dry-run")
+        with FakeDaemon(
+            tmp_path,
+            status={"cluster_id": "cluster-a"},
+            snapshot_rights={"records": [encode_rights(TunnelRights(now))], "cursor": None},
+            tunnel_access_openings={"guarded": [gain], "has_more_guarded": False, "moved": []},
+        ) as daemon:
+            assert "opens" not in run(*command).stdout
+            shown = run(*command, "--old-rights").stdout
+        assert "wg0: for staff, this opens 10.1.0.21 (payroll), although it is" in shown
+        [asked] = (it.params for it in daemon.requests if it.action == "tunnel_access_openings")
+        assert [rule.to for rule in asked.policy.rules] == ["10.1.0.0/24"]
 
     def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory

@@ -172,7 +172,8 @@ def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(site: S
     for options in (["--dry-run"], [], ["--old-rights"]):
         done = standby.cli("snapshot", "restore", saved, *options)
         assert done.returncode == 0, done.stderr
-        assert f"guests has since lost {address}/32" in done.stdout + done.stderr
+        change = "would gain" if "--old-rights" in options else "has since lost"
+        assert f"guests {change} {address}/32" in done.stdout + done.stderr
         assert "laptop of tunnel has an expiry only now" in done.stdout + done.stderr
         assert (address in office.tunnel("access", "show")) == ("--old-rights" in options)
 

@@ -155,8 +155,8 @@ def test_a_restore_tells_of_no_address_that_a_group_has_had_throughout() -> None
     now = TunnelRights(with_payroll_at("10.1.0.21/32"))
     said = differences([with_payroll_at("10.1.0.20/32")], [now], saved_ms=0)
     assert [each for each in said if "the group" in each] == [
-        "wg0: the group staff has since lost 10.1.0.21/32.",
-        "wg0: the group staff has since gained 10.1.0.20/32.",
+        "wg0: this would stay: the group staff has since lost 10.1.0.21/32.",
+        "wg0: this would stay: the group staff has since gained 10.1.0.20/32.",
     ]
 
 

@@ -131,12 +131,10 @@ class Survey:
         found = questions.differences(self.terrain, before, after, self._groups(before, after))
         first = questions.fair_share(found, answers.MAX_DIFFERENCES)
         wording = Wording(self.terrain, after, before)
-        all_guarded = guarded_gains(self.terrain, before, after, found)
-        guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
-        groups = [each.group for each in first] + [each.group or "" for each in guarded]
+        opened = self._openings(before, after, found)
+        groups = [each.group for each in first] + [each.group or "" for each in opened.guarded]
         in_dns = published_names.changes(self.directory.dns, before, after)
-        of_change = [*islice(moved_into_reach(self.terrain, before, after), MAX_WARNINGS)]
-        of_change += self._unknown_name_servers(first, wording)
+        of_change = [*opened.moved, *self._unknown_name_servers(first, wording)]
         lasting, caused = self._advice_on_change(before, after)
         return answers.Effect(
             edits=[*islice(chain(edits.changes(before, after), in_dns), answers.MAX_DIFFERENCES)],
@@ -145,8 +143,24 @@ class Survey:
             groups=[*map(self.census.members, dict.fromkeys(groups))],
             warnings=[*map(str, lasting), *of_change],
             caused=(*caused, *map(answers.Advice, of_change)),
+            guarded=opened.guarded,
+            has_more_guarded=opened.has_more_guarded,
+        )
+
+    def openings(self, before: AccessPolicy, after: AccessPolicy) -> answers.Openings:
+        """Return the part of the `effect` that is about guarded addresses."""
+        found = questions.differences(self.terrain, before, after, self._groups(before, after))
+        return self._openings(before, after, found)
+
+    def _openings(
+        self, before: AccessPolicy, after: AccessPolicy, found: list[questions.Difference]
+    ) -> answers.Openings:
+        all_guarded = guarded_gains(self.terrain, before, after, found)
+        guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
+        return answers.Openings(
             guarded=guarded,
             has_more_guarded=any(all_guarded),
+            moved=tuple(islice(moved_into_reach(self.terrain, before, after), MAX_WARNINGS)),
         )
 
     def _unknown_name_servers(
