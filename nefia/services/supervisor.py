@@ -529,7 +529,7 @@ class Supervisor:
                 self._ask_to_stop(each, f"an operator {'restarts' if is_wanted else 'stops'} it")
                 self._advance()
 
-    def restart(self, name: str) -> None:
+    def restart(self, name: str, reason: str = "an operator restarts it") -> None:
         """Restart a service. If it waits for its next attempt, start it at once.
 
         Raises NotFound and ServiceFailed.
@@ -546,7 +546,7 @@ class Supervisor:
             )
         if each.state is ServiceState.STOPPED:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
-        self._ask_to_stop(each, "an operator restarts it")
+        self._ask_to_stop(each, reason)
         self._advance()
 
     async def reload(self, name: str) -> str | None:

@@ -127,6 +127,16 @@ class TestOneLeader:
         assert "answers REFUSED" in leader.refused(*ON, "--upstream", strict.ip)
         assert hub.dig(INTRANET) == [MOVED]
 
+    def test_an_unanswered_name_goes_to_the_new_upstream_of_its_domain(self, hub: DnsHub):
+        leader = hub.site.settle()
+        leader.call("tunnel_dns_on", upstreams=[SERVER], force=True)
+        assert hub.dig(INTRANET) is None
+
+        leader.ok(*ON, "--upstream", hub.new.ip, "--upstream-for", f"{INTRANET}={hub.old.ip}")
+
+        assert hub.dig(INTRANET) == [SERVER]
+        assert [each["failures"] for each in leader.status()["services"] if each["failures"]] == []
+
     def test_own_names_are_never_forwarded_and_no_query_is_logged(self, hub: DnsHub):
         leader = hub.switch_on()
         leader.call("tunnel_dns_on", domain="devices.example.com")

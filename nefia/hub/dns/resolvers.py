@@ -133,7 +133,10 @@ class Resolvers:
             if dns and not present:
                 memory = DnsMemory(self._node.replica, name)
                 closed = ClosedGroups(self._node, tunnel, memory)
-                service = DnsService(tunnel, dns, memory, closed, self._guarded, self._clock)
+                restart = partial(services.supervisor.restart, service_name(name))
+                service = DnsService(
+                    tunnel, dns, memory, closed, self._guarded, restart, self._clock
+                )
                 stopped = self._node.member_health.placement.stopped
                 services.supervisor.add_companion(service, name, stopped)
             elif present and not dns:

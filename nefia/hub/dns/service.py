@@ -59,11 +59,14 @@ class DnsService:
         memory: DnsMemory,
         closed_groups: ClosedGroups,
         guarded: Callable[[ServiceConfig], GuardedService],
+        restart: Callable[[str], None],
         clock: NodeClock,
     ) -> None:
+        """`restart` asks the supervisor for a planned restart, and takes the reason."""
         self._tunnel = tunnel
         self._memory = memory
         self._closed_groups = closed_groups
+        self._restart = restart
         self._clock = clock
         self._directory = dnsmasq.DIRECTORY / tunnel.config.interface
         self.config = CommandConfig(
@@ -128,11 +131,24 @@ class DnsService:
             is_outdated = (
                 admission is not self._admission or self._left_out != self._failed_upstreams
             )
+            before = self.dns
             try:
                 if is_outdated and await self._write_files():
-                    os.kill(self._pid, signal.SIGHUP)
-            except OSError as error:
+                    self._load_files(before)
+            except (OSError, NefiaError) as error:
                 return ServiceFailed(f"its names cannot be updated: {error}")
+
+    def _load_files(self, before: TunnelDns) -> None:
+        """Make dnsmasq use the new files. Raises OSError and NefiaError.
+
+        dnsmasq keeps an unanswered query across SIGHUP. When a device asks the same again, it goes
+        to the upstreams of the domain that matched the first time. So an internal name whose domain
+        has just got upstreams of its own would go to the public ones.
+        """
+        if before.upstreams_by_domain.keys() == self.dns.upstreams_by_domain.keys():
+            os.kill(self._pid, signal.SIGHUP)
+        else:
+            self._restart("its forwarded domains have changed")
 
     async def _write_files(self) -> bool:
         """Return whether they have changed. Raises OSError."""
