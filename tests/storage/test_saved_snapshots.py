@@ -163,6 +163,16 @@ def test_the_file_and_its_corrupt_part_are_named(tmp_path, part):
         backup.summarize(path.read_bytes())
 
 
+@pytest.mark.parametrize(
+    "content", [b"", b"default: none\nrules: []\n", b'{"a": 1}\n', b"\x1f\x8b"]
+)
+def test_another_kind_of_file_is_not_called_corrupt(tmp_path, content):
+    path = tmp_path / "access.yaml"
+    path.write_bytes(content)
+    with fails_with(DataDamaged, f"{path} is not a snapshot", hint="nefia snapshot save"):
+        backup.summarize(path)
+
+
 def test_a_newer_format_asks_for_the_newer_nefia(tmp_path, monkeypatch):
     (tmp_path / "saved").write_bytes(snapshot_file())
     monkeypatch.setattr(snapshot_format, "SNAPSHOT_FORMAT", 0)

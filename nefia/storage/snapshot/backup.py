@@ -34,6 +34,7 @@ from nefia.state.records import (
 from nefia.storage import files
 from nefia.storage.snapshot.file_store import DATA_FILE, METADATA_FILE, SNAPSHOTS_DIRECTORY
 from nefia.storage.snapshot.format import (
+    METADATA_START,
     Records,
     SnapshotInfo,
     encode_metadata,
@@ -180,10 +181,26 @@ def opened(source: Path | bytes) -> Iterator[tuple[SnapshotInfo, Records]]:
     where = str(source) if isinstance(source, Path) else "the backup's snapshot"
     with user_errors(Path(where)), ExitStack() as stack:
         file = stack.enter_context(_metadata_file(source))
-        info = read_metadata(file, where)
+        try:
+            info = read_metadata(file, where)
+        except DataDamaged:
+            if isinstance(source, Path) and source.is_file():
+                _require_snapshot(source)
+            raise
         if isinstance(source, Path) and source.is_dir():
             file = stack.enter_context((source / DATA_FILE).open("rb", COPY_BYTES))
         yield info, checked(read_records(file, info, where))
+
+
+def _require_snapshot(path: Path) -> None:
+    """Raise DataDamaged for a file that does not even begin like a snapshot."""
+    with path.open("rb") as file:
+        beginning = file.read(COPY_BYTES).lstrip()
+    if not beginning.startswith(METADATA_START):
+        raise DataDamaged(
+            f"{path} is not a snapshot, or its beginning is lost",
+            hint="use a file of nefia snapshot save, or the file snapshot of an unpacked backup",
+        ) from None
 
 
 def _metadata_file(source: Path | bytes) -> BinaryIO:

@@ -45,6 +45,9 @@ _MAY_NEED_MARK = {
 _LISTED_AT = {7: 11.1, 8: 11.2, 20: 15.1}
 """Sort keys that replace these type bytes, so that the metadata keep their released order."""
 
+METADATA_START = b'{"format":'
+"""What the metadata of every format begin with."""
+
 CHUNK_BYTES = 128 * 1024
 """A chunk ends with the record that reaches this size."""
 MAX_CHUNK_BYTES = 16 * 1024 * 1024
