@@ -137,6 +137,8 @@ class Effect(Struct, kw_only=True):
     caused: tuple[Advice, ...] | None = None
     """The likely mistakes that the policy has only after the change. Null from a leader before
     0.8.0."""
+    advice: tuple[Advice, ...] = ()
+    """The `warnings` with their remedies apart. Empty from a leader before 0.8.0."""
 
 
 class Openings(ReadResult):

@@ -143,6 +143,7 @@ class Survey:
             groups=[*map(self.census.members, dict.fromkeys(groups))],
             warnings=[*map(str, lasting), *of_change],
             caused=(*caused, *map(answers.Advice, of_change)),
+            advice=(*lasting, *map(answers.Advice, of_change)),
             guarded=opened.guarded,
             has_more_guarded=opened.has_more_guarded,
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nefia.base.errors import Conflict
+from nefia.hub.commands.tunnel.policy_file import PolicyFile
 from tests.cli.fake_daemon import FakeDaemon, run
 
 
@@ -132,3 +133,23 @@ def test_a_preview_has_only_the_warnings_that_its_change_causes(tmp_path):
     assert "No peer is in the group b" in said
     assert "Old." not in said
     assert "group a" not in said
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_apply_gives_a_missing_rule_as_lines_for_the_file(tmp_path, options):
+    file = tmp_path / "access.yaml"
+    file.write_text(RULE)
+    missing = [{"group": "staff", "to": "10.77.0.1", "ports": it} for it in ("53/udp", "53/tcp")]
+    advice = [{"text": "No DNS.", "remedy": "Run access allow.", "rules": missing}]
+    effect = {"edits": [], "differences": [], "more_differences": 0, "groups": []}
+    effect |= {"warnings": ["No DNS. Run access allow."], "caused": advice, "advice": advice}
+    rules = {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": []}
+    result = {"access": rules, "changed": False, "in_effect": True, "effect": effect}
+    with FakeDaemon(tmp_path, tunnel_access=rules, tunnel_access_apply=result):
+        done = run("tunnel", "access", "apply", str(file), *options)
+    assert done.exception is None
+    said = done.stderr
+    assert "warning: No DNS.\n" in said
+    assert "access allow" not in said
+    file.write_text("default: none\n" + said.partition("add this to the file:\n")[2])
+    assert {each.ports for each in PolicyFile(file).read().rules} == {"53/udp", "53/tcp"}

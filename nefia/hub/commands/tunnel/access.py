@@ -290,7 +290,11 @@ def _change(setup: Setup, request: api.PolicyChange) -> None:
         if not result.changed:
             note("Nothing was changed.")
     if result.effect:
-        access_output.note_warnings(result.effect, is_preview=request.dry_run)
+        access_output.note_warnings(
+            result.effect,
+            is_preview=request.dry_run,
+            is_from_file=isinstance(request, api.AccessApply),
+        )
     if isinstance(request, api.AccessAllow) and not request.excluded:
         access_output.note_kept_exceptions(request.check(), result.access)
     require_in_effect(setup, in_effect=result.in_effect)

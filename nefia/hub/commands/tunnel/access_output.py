@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
 
 from nefia.api.hub import access as api
-from nefia.api.hub.access_answers import Effect, Reachers
-from nefia.api.hub.access_policy import Policy
+from nefia.api.hub.access_answers import Advice, Effect, Reachers
+from nefia.api.hub.access_policy import Policy, WrittenRule
 from nefia.cli.output import line, note, show_table
 
 
@@ -65,15 +66,33 @@ def _expectation_rows(policy: Policy) -> Iterator[tuple[str, ...]]:
         yield f"all but {groups}", "not reach", only.to, only.ports or "any"
 
 
-def note_warnings(effect: Effect, *, is_preview: bool) -> None:
-    """A preview has only the warnings that its change causes."""
-    warnings = effect.warnings
+def note_warnings(effect: Effect, *, is_preview: bool, is_from_file: bool) -> None:
+    """A preview has only the warnings that its change causes.
+
+    Somebody who applies a file gets a missing rule as lines for that file, since the next `apply`
+    would delete a rule that a command has added.
+    """
+    advice = effect.advice or tuple(map(Advice, effect.warnings))
     if is_preview and effect.caused is not None:
-        warnings = [*map(str, effect.caused)]
-    for warning in warnings:
-        note(f"warning: {warning}")
-    if {*effect.warnings} - {*warnings}:
+        advice = effect.caused
+    for each in advice:
+        note(f"warning: {each.text if is_from_file and each.rules else each}")
+    missing: list[WrittenRule] = []
+    for each in advice:
+        missing += [rule for rule in each.rules if rule not in missing]
+    if is_from_file and missing:
+        note(f"To allow that, add this to the file:\n{lines_for_file(missing)}")
+    if {*effect.warnings} - {*map(str, advice)}:
         note("The rules have other warnings already. See nefia tunnel access show.")
+
+
+def lines_for_file(rules: Sequence[WrittenRule]) -> str:
+    """Return these rules as the file of `apply` has them."""
+    from nefia.cli.formats import to_yaml
+    from nefia.hub.commands.tunnel.policy_file import document
+
+    items = document(Policy(default=api.NONE, rules=tuple(rules)))["rules"]
+    return to_yaml({"rules": items}, sys.stderr.encoding)
 
 
 def note_likely_mistakes(rules: api.AccessRules, before: api.AccessRules | None = None) -> None:

@@ -9,14 +9,15 @@ import click
 from msgspec import to_builtins
 
 from nefia.api.hub import dns as api
-from nefia.api.hub.access import NONE, AccessAllow, AccessShow, is_name
-from nefia.api.hub.access_policy import Policy, WrittenRule
+from nefia.api.hub.access import AccessAllow, AccessShow, is_name
+from nefia.api.hub.access_policy import WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.commands.confirmation import confirm
+from nefia.hub.commands.tunnel.access_output import lines_for_file
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import send
@@ -137,19 +138,11 @@ def _open_to_groups(setup: Setup, hub: api.HubDns, groups: tuple[str, ...] | Non
         changed |= send(setup, rule).result.changed
         note(f"The access rules let {group} reach port 53 of {hub.dns.address}.")
     if groups:
-        note(f"If you apply the rules from a file, add this to it:\n{_lines_for(groups, hub.dns)}")
+        rules = [WrittenRule(group, hub.dns.address, ports) for group in groups for ports in PORTS]
+        note(f"If you apply the rules from a file, add this to it:\n{lines_for_file(rules)}")
     if changed:
         hub.closed_groups = setup.call(api.DnsShow(hub.service)).closed_groups
     return changed
-
-
-def _lines_for(groups: tuple[str, ...], dns: api.DnsSettings) -> str:
-    from nefia.cli.formats import to_yaml
-    from nefia.hub.commands.tunnel.policy_file import document
-
-    rules = tuple(WrittenRule(group, dns.address, ports) for group in groups for ports in PORTS)
-    items = document(Policy(default=NONE, rules=rules))["rules"]
-    return to_yaml({"rules": items}, sys.stderr.encoding)
 
 
 @dns.command()
