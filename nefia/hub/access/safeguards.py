@@ -59,12 +59,16 @@ def violations(
 def explain(
     terrain: Terrain, policy: AccessPolicy, expected: Expectation, violation: Violation
 ) -> str:
-    first = violation.blocks[0]
     if expected.reaches:
+        first = violation.blocks[0]
         lacking = Wording(terrain, policy).of(first, policy.resolved(expected.to))
         return f"no rule opens {lacking.text}"
-    rules = terrain.leading_to(first, flatten(policy).rules_of(violation.group))
-    return why(policy, violation.group, rules[0])
+    return why(policy, violation.group, _opening_rule(terrain, policy, violation))
+
+
+def _opening_rule(terrain: Terrain, policy: AccessPolicy, violation: Violation) -> FlatRule:
+    """Return the first rule by which the group reaches what it must not."""
+    return terrain.leading_to(violation.blocks[0], flatten(policy).rules_of(violation.group))[0]
 
 
 def require_expectations(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> None:
@@ -91,20 +95,40 @@ def _require(
         earlier = dict(violations(terrain, before, expected))
     for group, blocks in found:
         if worse := without(blocks, earlier.get(group, ())):
+            violation = Violation(group, worse)
             raise Conflict(
                 f"this would break the expectation that {expected}: {when}, "
-                f"{explain(terrain, after, expected, Violation(group, worse))}",
-                hint=_how_to_satisfy(after, expected),
+                f"{explain(terrain, after, expected, violation)}",
+                hint=_how_to_satisfy(terrain, before, after, expected, violation),
                 entry=str(expected),
             )
 
 
-def _how_to_satisfy(policy: AccessPolicy, expected: Expectation) -> str:
+def _how_to_satisfy(
+    terrain: Terrain,
+    before: AccessPolicy,
+    after: AccessPolicy,
+    expected: Expectation,
+    violation: Violation,
+) -> str:
     if_outdated = (
         "if the expectation is out of date, an operator must first change it, with nefia tunnel "
         "access export and apply"
     )
-    if expected.reaches or not policy.is_restricted or expected.to in api.NAMED_TARGETS:
+    if expected.reaches:
+        return if_outdated
+    group = violation.group
+    rule = _opening_rule(terrain, after, violation).written
+    if rule is None:  # The default is `any`, or the rules are off.
+        return if_outdated
+    if rule.group != group and rule in before.rules:
+        if not group:  # The default lends the rule to the devices without a group.
+            return if_outdated
+        return (
+            f"{group} gets all that {rule.group} reaches, so give {group} rules of its own "
+            f"instead; {if_outdated}"
+        )
+    if expected.to in (rule.to, *api.NAMED_TARGETS):  # No exception can be written for these.
         return if_outdated
     return f"a rule can leave out {api.in_short(expected.to)} as an exception; {if_outdated}"
 

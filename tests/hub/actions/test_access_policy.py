@@ -226,6 +226,12 @@ async def test_an_old_policy_opens_a_moved_server_as_apply_says(office):
     assert found["guarded"] == applied["effect"]["guarded"]
 
 
+async def test_an_effect_has_each_warning_with_its_remedy_apart(office):
+    typo = POLICY | {"includes": {"finance": ["stafff"]}}
+    effect = (await office.tunnel("access_apply", policy=typo))["effect"]
+    assert [each["text"] for each in effect["advice"]] == effect["warnings"] != []
+
+
 async def test_only_binds_the_groups_that_do_not_exist_yet(office):
     await office.tunnel("access_apply", policy=ONLY_FINANCE)
     for command, asked, cause in (
@@ -238,6 +244,20 @@ async def test_only_binds_the_groups_that_do_not_exist_yet(office):
             await office.tunnel(f"access_{command}", **asked)
     await office.tunnel("access_allow", group="interns", to=["office"], excluded=["payroll"])
     assert (await office.tunnel("access_revoke", group="finance"))["changed"]
+
+
+async def test_an_exception_is_advised_only_for_the_groups_own_wider_rule(office):
+    await office.tunnel("access_apply", policy=ONLY_FINANCE)
+    for command, asked, advice in (
+        ("allow", {"group": "interns", "to": ["office"]}, "a rule can leave out payroll"),
+        ("allow", {"group": "interns", "to": ["payroll"]}, "if the expectation is out of date"),
+        ("include", {"group": "interns", "included": ["finance"]}, "interns gets all that finance"),
+        ("default", {"default": "group:finance"}, "if the expectation is out of date"),
+        ("default", {"default": "any"}, "if the expectation is out of date"),
+    ):
+        with pytest.raises(Conflict) as refusal:
+            await office.tunnel(f"access_{command}", **asked)
+        assert refusal.value.hint.startswith(advice)
 
 
 async def test_only_may_list_the_devices_without_a_group_and_have_ports(office):
