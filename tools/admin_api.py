@@ -73,6 +73,7 @@ These are a request, its answer, and an error:
   After a full close, some of its unanswered requests may have been performed.
 * An error's `changed` is `false`, `true` or `"unknown"`, and a `hint` may say what to do.
   `not_leader` has `leader_id` and `leader_addr`. `timeout` has the `request_id` to retry with.
+  A switchover that fails after it has asked the workers to stop has `workers_stopped`.
 * Durations are text such as `"1m30s"`. Times are RFC 3339 in UTC. Unknown parameters are errors.
 * Queues whose names begin with `{OWN_QUEUE_PREFIX}` are nefia's own. Clients cannot push to them or
   claim from them.

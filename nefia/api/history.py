@@ -96,6 +96,13 @@ class Switchover(Happening, tag="transfer"):
         return self.cause.reason if isinstance(self.cause, Requested) else str(self.cause)
 
 
+class SwitchoverCalledOff(Happening, tag="transfer_cancelled"):
+    """An operator has called off a switchover before any service but the workers was stopped."""
+
+    coded_from = FINISHES_JOBS_LEVEL
+    says = "the switchover is called off"
+
+
 class DevicesBack(Struct, frozen=True):
     """How the devices of all tunnels have answered the calls of a new hub."""
 

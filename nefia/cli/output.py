@@ -123,6 +123,8 @@ def show_error(error: NefiaError) -> None:
     else:
         step = next_step(error)
     changed = _CHANGED.get(error.changed, _CHANGED["unknown"])
+    if error.changed is False and error.details.get("workers_stopped"):
+        changed = "The services have not moved, but the workers were asked to stop, and restart."
     note(f"{changed} {_sentence(step, capital=True)}".rstrip())
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from nefia.base.errors import Conflict
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
@@ -100,6 +101,13 @@ def test_a_transfer_is_cancelled(tmp_path, changed, says):
     result, request = ask(tmp_path, "cancel_transfer", {"changed": changed}, *arguments)
     assert says in result.stdout
     assert sent(request) == {"reason": "wrong day"}
+
+
+def test_a_transfer_that_has_stopped_the_workers_does_not_claim_that_nothing_changed(tmp_path):
+    error = Conflict("the switchover was called off", workers_stopped=True)
+    result, _ = ask(tmp_path, "transfer_leader", error, "cluster", "transfer-leader")
+    assert "Nothing was changed" not in result.stderr
+    assert "the workers were asked to stop" in result.stderr
 
 
 def test_a_cancellation_names_no_target():

@@ -64,6 +64,8 @@ async def test_a_cancelled_switchover_leaves_everything_as_it_was(nodes, nursery
     await trio.sleep(JOB_SECONDS + 1)
     assert call.error.message == "the switchover was called off: wrong day"
     assert not call.error.changed
+    assert call.error.details["workers_stopped"]
+    assert sentences(nodes).count("the switchover is called off; reason: wrong day") == 1
     assert site.on_n1["job"].takes_tasks
     assert not site.on_n1["job"].interruptions
     assert len(site.on_n1["ip"].tenures) == 1
@@ -88,8 +90,9 @@ async def test_a_switchover_whose_client_has_gone_is_cancelled_and_replaced(node
 @pytest.mark.parametrize("move", ["drain", "removal", "exit"])
 async def test_no_other_move_is_cancelled(nodes, nursery, move):
     await waiting(nodes, nursery, move)
-    with pytest.raises(Conflict, match="another reason"):
+    with pytest.raises(Conflict, match="another reason") as raised:
         await nodes.ask("n1", "cancel_transfer")
+    assert "already stopping" not in raised.value.message
     await trio.sleep(JOB_SECONDS + 2)
     assert nodes.leader != "n1"
 

@@ -404,6 +404,8 @@ async def test_it_is_too_late_to_cancel_once_the_services_stop(nursery):
     async with trio.open_nursery() as both:
         both.start_soon(node.requests.transfer, "b", "")
         await trio.sleep(1)
-        with pytest.raises(Conflict, match="already stopping"):
+        with pytest.raises(Conflict, match="already stopping") as raised:
             await node.requests.cancel_transfer("")
+    assert "another reason" not in raised.value.message
+    assert "finishes_jobs" in raised.value.hint
     assert node.raft.leader_id == "b"

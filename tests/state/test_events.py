@@ -131,7 +131,7 @@ def test_an_event_shows_the_same_however_it_is_stored(what, kind, detail):
     assert happening_of(msgspec.structs.replace(sent, code="", data={})) == what, "an older daemon"
 
 
-@pytest.mark.parametrize("what", [h.JobsTimedOut("a")])
+@pytest.mark.parametrize("what", [h.JobsTimedOut("a"), h.SwitchoverCalledOff()])
 def test_an_event_is_stored_as_a_sentence_while_a_member_lacks_its_code(what):
     assert encode_detail(what, 8) == str(what)
     old, new = (stored(what.kind(), encode_detail(what, level)) for level in (8, 9))

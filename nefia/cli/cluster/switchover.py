@@ -46,7 +46,8 @@ def _cancel_transfer(setup: Setup, reason: str) -> None:
     answer = setup.answer(CancelTransfer(reason))
     show(
         answer,
-        "The switchover is called off, and has interrupted no job."
+        "The switchover is called off. A worker that is stopping starts again after its jobs, "
+        "which still have only its stop_timeout."
         if answer.result.changed
         else "No switchover is under way; nothing was changed.",
     )

@@ -5,8 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from attrs import frozen
@@ -17,6 +17,7 @@ from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     CannotServe,
+    NefiaError,
     NoQuorum,
     NotMember,
     OutcomeUnknown,
@@ -132,6 +133,7 @@ class LeadershipTransfer:
                 target, enough = await check()
                 stack.enter_context(job_wait.begun(str(cause)))
                 if job_wait.holds_up_stop():
+                    stack.enter_context(_telling_of_stopped_workers())
                     wait_began = self.clock.now()
                     await await_jobs(self.replica, self.services())
                     self._require_answers(to)
@@ -326,6 +328,16 @@ class LeadershipTransfer:
             "catch_up_ms": _milliseconds(caught_up - began),
             "election_ms": _milliseconds(self.clock.now() - caught_up),
         }
+
+
+@contextmanager
+def _telling_of_stopped_workers() -> Iterator[None]:
+    """Mark the block's errors, since `changed` alone would say that nothing has happened."""
+    try:
+        yield
+    except NefiaError as error:
+        # It is a copy, since other clients may have been given the same error.
+        raise NefiaError.from_json(error.to_json() | {"workers_stopped": True}) from error
 
 
 def _no_quorum(cause: Cause | str) -> NoQuorum:

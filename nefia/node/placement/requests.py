@@ -9,14 +9,14 @@ import structlog
 import trio
 
 from nefia.api.cluster import ServiceChanged
-from nefia.api.history import Drained, Happening, ServiceSwitched, Undrained
+from nefia.api.history import Drained, Happening, ServiceSwitched, SwitchoverCalledOff, Undrained
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
 from nefia.base.errors import Conflict, NefiaError, NotMember
 from nefia.node.cluster import followers
 from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
-from nefia.node.placement.leadership_transfer import LeadershipTransfer
+from nefia.node.placement.leadership_transfer import RECORD_SECONDS, LeadershipTransfer
 from nefia.node.placement.picture import Move
 from nefia.state.cluster.placement import BY_PORTAL, DRAINED, PASSED_OVER, STOPPED, STRIKES, YES
 from nefia.state.commands import Remember
@@ -81,6 +81,15 @@ class PlacementRequests:
         is_called_off = is_requested and lock.call_off(reason or "an operator has cancelled it")
         if is_called_off:
             await lock.until_released()
+            clock = self._transfers.clock
+            with clock.deadline_scope(clock.now() + RECORD_SECONDS):
+                await self._transfers.history.record(SwitchoverCalledOff(), reason=reason)
+        elif is_requested:
+            raise Conflict(
+                "it is too late to call the switchover off: the services are already stopping",
+                hint="only the wait for jobs can be called off. If a service stops slowly because "
+                "it finishes jobs, give it finishes_jobs: true",
+            )
         # `_transfer_unattended` may still be undoing its records, but it moves nothing any more.
         askers = self._transfers.services().job_wait.askers - ({self} if is_called_off else set())
         if not lock.cause and not askers:
@@ -88,8 +97,7 @@ class PlacementRequests:
         raise Conflict(
             "the switchover is called off, but the services will move or stop for another reason"
             if is_called_off
-            else "the services are already stopping, or are about to move for another reason than "
-            "transfer-leader",
+            else "the services move or stop for another reason than transfer-leader",
             changed=is_called_off,
             hint="nefia cluster why on the leader gives the reason; nefia cluster resume ends "
             "a drain",
