@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -38,7 +39,7 @@ from nefia.base.errors import (
     RecoveryRefused,
     UnknownAction,
 )
-from nefia.base.text import format_duration
+from nefia.base.text import format_duration, parse_address
 from nefia.cli.framework import (
     LEADER_WAIT_SECONDS,
     Group,
@@ -286,7 +287,8 @@ def _about_rights(
     saved_ms = summary.info.described.cluster_ms
     cases = []
     if present is not None:
-        cases = [*differences(saved, present, saved_ms, old_rights=old_rights)]
+        ports = _member_ports(summary.info)
+        cases = [*differences(saved, present, saved_ms, old_rights=old_rights, member_ports=ports)]
     if not saved and not cases:
         return
     yield OLD_RIGHTS if old_rights else PRESENT_RIGHTS
@@ -294,6 +296,15 @@ def _about_rights(
     if old_rights and present:
         yield from (f"warning: {it}" for it in openings(setup, saved, present, dry_run=dry_run))
     yield "All invitations and sign-ins would end."
+
+
+def _member_ports(info: SnapshotInfo) -> set[int]:
+    ports = set()
+    for member in info.place.configuration.members:
+        with suppress(ValueError):  # A node without a cluster has no address.
+            _, port = parse_address(member.address)
+            ports.add(port)
+    return ports
 
 
 def _dropped_peers(

@@ -11,7 +11,7 @@ the differences of one kind of record.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -42,8 +42,9 @@ def differences(
     saved_ms: int,
     *,
     old_rights: bool = False,
+    member_ports: Container[int] = (),
 ) -> Iterator[str]:
-    """Yield a sentence for each difference."""
+    """Yield a sentence for each difference. `member_ports` are those of Raft."""
     then = Tunnels(saved)
     rules = _rules_by_tunnel(present)
     peers = {it.place: it for it in present if isinstance(it, PeerRights)}
@@ -51,9 +52,10 @@ def differences(
         if service not in rules:
             yield f"{service}: it has no access rules now, and gets those of the snapshot."
         elif old_rights:
-            yield from (f"{service}: {each}." for each in _of_undone_rules(access, rules[service]))
+            undone = _of_undone_rules(access, rules[service], member_ports)
+            yield from (f"{service}: {each}." for each in undone)
         else:
-            staying = _of_kept_rules(access, rules[service])
+            staying = _of_kept_rules(access, rules[service], member_ports)
             yield from (f"{service}: this would stay: {each}." for each in staying)
     found = [
         f"{peer.name} of {peer.service} is only in the snapshot, and gets the rights it had then."
@@ -141,31 +143,42 @@ def _of_person(then: Person, now: Person) -> Iterator[str]:
     yield from _of_expiry(then.expires_ms, now.expires_ms)
 
 
-def _of_undone_rules(then: TunnelAccess, now: TunnelAccess) -> Iterator[str]:
+def _of_undone_rules(
+    then: TunnelAccess, now: TunnelAccess, member_ports: Container[int]
+) -> Iterator[str]:
     if then.default != now.default:
         yield f"the default would change from {now.default} to {then.default}"
-    yield from _of_groups(then, now, only_then="would gain", only_now="would lose")
+    yield from _of_groups(then, now, member_ports, only_then="would gain", only_now="would lose")
     for change in changed_entries(now.policy, then.policy):
         yield f"this would change: {change}"
 
 
-def _of_kept_rules(then: TunnelAccess, now: TunnelAccess) -> Iterator[str]:
+def _of_kept_rules(
+    then: TunnelAccess, now: TunnelAccess, member_ports: Container[int]
+) -> Iterator[str]:
     if then.default != now.default:
         yield f"the default is {now.default} now, and {then.default} in the snapshot"
-    yield from _of_groups(then, now, only_then="has since lost", only_now="has since gained")
+    yield from _of_groups(
+        then, now, member_ports, only_then="has since lost", only_now="has since gained"
+    )
     for change in changed_entries(then.policy, now.policy):
         yield f"since the snapshot, {change}"
 
 
 def _of_groups(
-    then: TunnelAccess, now: TunnelAccess, *, only_then: str, only_now: str
+    then: TunnelAccess,
+    now: TunnelAccess,
+    member_ports: Container[int],
+    *,
+    only_then: str,
+    only_now: str,
 ) -> Iterator[str]:
     """`only_then` and `only_now` are the verbs for what a group reaches at only that time."""
     for group in sorted(then.groups | now.groups):
         old = then.shown_for(group)
         new = now.shown_for(group)
         for verb, these, others in ((only_then, old, new), (only_now, new, old)):
-            if rules := [*beyond(these, others)]:
+            if rules := [*beyond(these, others, member_ports)]:
                 yield f"the group {group} {verb} {described(rules)}"
 
 

@@ -160,6 +160,21 @@ def test_a_restore_tells_of_no_address_that_a_group_has_had_throughout() -> None
     ]
 
 
+@pytest.mark.parametrize(
+    ("to", "ports", "is_gained"),
+    [
+        ("10.1.0.2/32", "7000/tcp", True),
+        ("169.254.77.7/32", "80/tcp", True),
+        ("10.1.0.2/32", "80/tcp", False),
+    ],
+)
+def test_a_restore_tells_of_what_any_does_not_open(to, ports, is_gained) -> None:
+    now = TunnelAccess("wg0", "none", (AccessRule("staff", "any"),))
+    then = replace(now, rules=(AccessRule("staff", to, ports), *now.rules))
+    said = differences([then], [TunnelRights(now)], 0, old_rights=True, member_ports={7000})
+    assert (f"staff would gain {to}" in "\n".join(said)) == is_gained
+
+
 def test_an_exception_that_another_rule_opens_is_not_described_as_closed() -> None:
     office = Rule("10.1.0.0/24", excluded=("10.1.0.20/32",))
     assert described([office]) == "10.1.0.0/24 except 10.1.0.20/32"

@@ -7,20 +7,27 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 
 from nefia.api.hub import access as api
 from nefia.hub.access.blocks import ALL_PORTS, OTHER_PROTOCOLS, Block, port_texts, ports_of, without
 from nefia.hub.access.spans import Spans
-from nefia.hub.access.targets import ALL_ADDRESSES, PUBLIC_ADDRESSES
+from nefia.hub.access.targets import ALL_ADDRESSES, PUBLIC_ADDRESSES, named_port, names_link_local
+from nefia.state.records import FlatRule
 
 
-def beyond(rules: Sequence[api.Rule], others: Sequence[api.Rule]) -> Iterator[api.Rule]:
+def beyond(
+    rules: Sequence[api.Rule], others: Sequence[api.Rule], member_ports: Container[int] = ()
+) -> Iterator[api.Rule]:
     """Yield what `rules` open and `others` do not, for `api.described`."""
     for rule in rules:
         if rule in others:
             continue
-        covering = [_block(each) for each in others if _can_cover(each.to, rule.to)]
+        covering = [
+            _block(each)
+            for each in others
+            if _can_cover(each.to, rule.to) and _names_as_much(each, rule, member_ports)
+        ]
         ports: defaultdict[Spans, Spans] = defaultdict(Spans)
         for part in without([_block(rule)], covering):
             ports[part.addresses] |= part.ports
@@ -36,6 +43,16 @@ def _can_cover(other: str, target: str) -> bool:
     if other == api.INTERNET:
         return api.is_network(target)
     return other == api.PEERS and bool(api.named_group(target))
+
+
+def _names_as_much(other: api.Rule, rule: api.Rule, member_ports: Container[int]) -> bool:
+    """Only a rule that names a member's port or a link-local address opens it. `any` does not."""
+    wide = FlatRule(other.to, other.ports or "")
+    narrow = FlatRule(rule.to, rule.ports or "")
+    port = named_port(narrow)
+    if port is not None and port in member_ports and named_port(wide) is None:
+        return False
+    return names_link_local(wide) or not names_link_local(narrow)
 
 
 def _possible_addresses(target: str) -> Spans:
