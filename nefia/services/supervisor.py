@@ -678,6 +678,11 @@ class Supervisor:
         known = ", ".join(each.name for each in self.all) or "none"
         raise NotFound(f"no service is named {name}; there are: {known}")
 
+    def has_left_last(self, each: Supervised) -> bool:
+        """Return whether this service has just ended a planned stop of all services."""
+        is_last = self._stop_reason is not None and self._to_stop[-1:] == [each]
+        return is_last and each.phase is Phase.IDLE
+
     def _in_force(self, each: Supervised) -> Supervised:
         """Return the outgoing service that is still there under this one's name, or else this."""
         return next((other for other in self._outgoing if other.name == each.name), each)

@@ -697,6 +697,8 @@ class TenureManager(LeaderServices):
             self._report_uptime()
         if self.job_wait.state is State.AWAITING_JOBS:
             self._workers.notify()
+        if self.supervisor.has_left_last(each):
+            self._replica.hold_proposals(HOLD_SECONDS)  # Its event can share the entry `released`.
 
     def _on_jobs_timeout(self, worker: Supervised) -> None:
         self._reports.jobs_timed_out(worker)
