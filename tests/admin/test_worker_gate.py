@@ -12,30 +12,14 @@ from nefia.state.queue.senders import key_from
 from tests.admin.gated import QUEUES, parsed, through_gate, to
 
 REFUSED_MODULES = {
-    "access",
-    "acme",
     "alerts",
-    "assignments",
-    "audit",
     "backups",
     "certificates",
     "cluster",
     "conditions",
-    "connection_log",
-    "dns",
-    "grants",
-    "name_servers",
-    "lost_machine",
-    "machines",
-    "passkeys",
-    "people",
-    "portal",
-    "probes",
-    "provider_change",
+    "hub",
     "pushes",
-    "rechecks",
     "sessions",
-    "tunnels",
 }
 """The modules of `nefia.api` that have no action for a worker."""
 REFUSED_ACTIONS = {
@@ -52,7 +36,7 @@ REFUSED_ACTIONS = {
 
 
 def module_of(declared):
-    return declared.__module__.removeprefix("nefia.api.")
+    return declared.__module__.split(".")[2]
 
 
 REFUSED = sorted(

@@ -187,7 +187,7 @@ async def test_a_transfer_to_an_ineligible_node_is_refused(
 async def test_a_transfer_to_the_leader_changes_nothing(services: ServiceCluster) -> None:
     cluster, running = services.cluster, services.lives.running()
     raft = cluster.up["n1"].raft
-    unchanged = {"leader_id": "n1", "term": raft.term, "phases": {}}
+    unchanged = {"leader_id": "n1", "term": raft.term, "phases": {}, "cut_short_by": ""}
     for asked in ("n1", "n2"):
         assert await cluster.ask(asked, "transfer_leader", to="n1", forward=True) == unchanged
     assert services.lives.running() == running

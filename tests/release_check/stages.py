@@ -153,7 +153,7 @@ DAEMONS = (
     trial("addresses", "test_virtual_ips.py", NETWORK),
     trial("interruption", "test_running_job.py", NETWORK),
     trial(
-        "declared-workers",
+        "workers",
         "test_declared_workers.py",
         (
             *NETWORK,

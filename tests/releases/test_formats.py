@@ -64,6 +64,8 @@ def request(peer):
         (records.TunnelDefaults("wg0", lifetime_ms=1), 3),
         (records.Grant("0" * 64, records.GrantKind.LINK, "wg0", "Anna"), 3),
         (records.TunnelAccess("wg0"), 3),
+        (records.Request("id", b"", 0, records.KvOutcome(7)), 8),
+        (records.Request("id", b"", 0, records.KvRefusal("not_found", "")), 8),
     ],
 )
 def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(record, expected):
@@ -75,10 +77,10 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
     assert list(snapshot_format.read_records(BytesIO(chunk), info, "file")) == written
 
 
-def test_a_request_record_holds_only_outcomes_of_format_1():
+def test_a_request_record_holds_only_outcomes_whose_format_is_known():
     """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
-    assert tags == {1, 2, 3, 4, 5, 6, 10, records.Denial.__struct_config__.tag}
+    assert tags == {1, 2, 3, 4, 5, 6, 10, 20, 21, records.Denial.__struct_config__.tag}
     cache = RequestCache(())
     cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
     assert "id" not in cache

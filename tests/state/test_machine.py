@@ -128,6 +128,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.StoreSecret("a", b"s"))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     driver.do(commands.PushPeriod((NewTask(b"1", key="k"),), "k", 1))
+    driver.do(commands.PutValue("cursor", "1"))
     for record in RECORDS:
         if isinstance(record, TunnelRecord) and record.stored.level >= 5:
             driver.machine.tunnels.of(type(record)).store(record)
@@ -302,6 +303,9 @@ STRANGE: list[Command] = [
     commands.SetTunnelDns(NO_TEXT, None),
     commands.SetAccess(NO_TEXT, POLICY, NO_TEXT),
     commands.RecordLifetime(LIFETIME),
+    commands.PutValue(NO_TEXT, NO_TEXT),
+    commands.PutValue(NO_TEXT, NO_TEXT, HUGE, -HUGE),
+    commands.DeleteValue(NO_TEXT, HUGE, HUGE),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),

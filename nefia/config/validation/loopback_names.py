@@ -11,9 +11,8 @@ from collections.abc import Callable, Sequence
 
 from nefia.api.remarks.net import ListensOnLoopback
 from nefia.base.text import is_loopback, parse_address
-from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.validation.findings import services_of_kind
+from nefia.config.validation import reactor
 
 LookUp = Callable[[str], Sequence[str]]
 """Returns a host's IP addresses, or none if they are unknown."""
@@ -45,8 +44,7 @@ def warnings(config: Config) -> list[ListensOnLoopback]:
         "cluster.bind_addr": cluster.bind_addr if cluster.enabled else "",
         "http.listen": config.http.listen,
     }
-    for number, reactor in services_of_kind(config, ReactorConfig):
-        listening[f"services[{number}].listen"] = reactor.listen
+    listening |= reactor.listeners(config)
     looked_at = (loopback_name(key, it, _look_up) for key, it in listening.items() if it)
     found = [*filter(None, looked_at)]
     return [] if found and are_on_this_machine(peers, _look_up) else found

@@ -107,3 +107,9 @@ def _alert(key: str, alert: AlertConfig) -> Iterator[Finding]:
     for name, _ in alert.headers:
         if why := why_no_header(name):
             yield Finding((f"{key}.headers",), f"{quoted(name)} {why}")
+
+
+def listeners(config: Config) -> dict[str, str]:
+    """Return the address on which each Reactor listens, by its key."""
+    reactors = services_of_kind(config, ReactorConfig)
+    return {f"services[{number}].listen": each.listen for number, each in reactors}
