@@ -4,7 +4,7 @@ import pytest
 
 from nefia.base.errors import NoQuorum, OutcomeUnknown
 from nefia.cli.sessions import execution
-from tests.cli.test_session_exec import remote as remote
+from tests.cli.fake_ssh import remote as remote
 
 
 @pytest.fixture(autouse=True)

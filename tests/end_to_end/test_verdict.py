@@ -14,7 +14,7 @@ import trio
 
 from nefia.base.errors import EXIT_DEGRADED, EXIT_NO_LEADER
 from nefia.storage.interface import LOW_BYTES
-from tests.cli.mcp.test_mcp_stdio import agent, done
+from tests.cli.mcp.stdio_agent import agent, done
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.disks import needs_mount, small_disk

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.lab.hosts import needs_hosts
-from tests.trials.test_running_job import Jobs
+from tests.trials.running_jobs import Jobs
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_hosts]

@@ -1,6 +1,5 @@
 """While jobs finish, all other services are looked after, and a failure ends the wait."""
 
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,66 +9,25 @@ from attrs import evolve
 from nefia.api.faults import services_down
 from nefia.api.remarks.faults import WorkerAwaitsJobs
 from nefia.base.errors import ChangeInProgress, ServiceFailed
-from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.schema.services import WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.services.checks.eligibility import CONFIRM_SECONDS, FILES_SECONDS
-from tests.node.job_stubs import GuardWithWorkers, StubWorker
-from tests.node.service_stubs import ServiceCluster
+from tests.node.job_site import (
+    APP,
+    DATABASE,
+    IP,
+    JOB_SECONDS,
+    PLANNED_MOVES,
+    WORKER,
+    Site,
+    waiting,
+)
+from tests.node.job_stubs import StubWorker
 
 pytestmark = pytest.mark.slow
 
-JOB_SECONDS = 6
 DATABASE_SECONDS = 3
-CHECK = {"can_run": ("true",), "check_interval": 0.25, "can_run_failures": 1}
-IP = AddressConfig(name="ip", address="192.0.2.10/24", interface="eth0", **CHECK)
 TUNNEL = WireguardConfig(name="wg0", config=Path("wg0.conf"))
-TUNNELS_CHECK = HookConfig(name="wg0", can_run_weight=-10, **CHECK)
-"""It stands in for the tunnel, whose missing file would make all nodes ineligible."""
-DATABASE = HookConfig(name="db", **CHECK)
-APP = CommandConfig(name="app", run=("app",))
-WORKER = CommandConfig(name="job", run=("nefia", "queue", "work"), stop_timeout=600)
-
-
-class Site:
-    """Three nodes with these services. n1 leads, and each of its workers has a job."""
-
-    def __init__(self, nodes, nursery, *configs):
-        new_guard = partial(GuardWithWorkers, configs)
-        self.nodes = nodes
-        self.services = ServiceCluster(nodes, nursery, names=(), new_guard=new_guard)
-        self.services.needs = [IP, TUNNELS_CHECK, DATABASE]
-
-    async def form(self):
-        await self.nodes.form("n1", "n2", "n3")
-        self.on_n1 = {each.config.name: each for each in self.services.guards["n1"].services}
-        await self.nodes.until(lambda: all(each.runs for each in self.on_n1.values()))
-        for each in self.on_n1.values():
-            if isinstance(each, StubWorker):
-                each.job_seconds = JOB_SECONDS
-        await trio.sleep(1)
-        return self
-
-    def running_on(self):
-        return {life.service: life.node for life in self.services.lives.running()}
-
-    def faults(self):
-        return services_down(self.nodes.up["n1"].node.status())
-
-    def last_failover(self):
-        return self.nodes.up[self.nodes.leader].node.failovers.last()
-
-    def break_for_good(self, name):
-        self.on_n1[name].broken = "it is broken"
-        self.on_n1[name].fail()
-
-    def fail_check(self, name):
-        self.services.failing["n1"].add(name)
-
-    async def switch_over(self):
-        await self.nodes.up["n1"].node.services.stand_down("a test")
-
-    def ended(self, name):
-        return self.on_n1[name].life.end
 
 
 OUTAGES = {
@@ -199,23 +157,6 @@ async def test_a_switchover_waits_for_the_job_of_a_worker_that_reloads_replace(n
     assert not nodes.up["n1"].node.services.unfenced()
     await nodes.until(lambda: call.result)
     assert not site.on_n1["job"].interruptions
-
-
-PLANNED_MOVES = {
-    "switchover": lambda nodes: nodes.begin("n1", "transfer_leader", to="n2"),
-    "drain": lambda nodes: nodes.begin("n1", "drain", id="n1"),
-    "removal": lambda nodes: nodes.begin("n1", "remove_peer", id="n1"),
-    "exit": lambda nodes: nodes.nursery.start_soon(nodes.leave, "n1"),
-}
-
-
-async def waiting(nodes, nursery, move="switchover"):
-    """Return a site whose leader waits for a job, and the operator's call."""
-    site = await Site(nodes, nursery, IP, APP, WORKER).form()
-    call = PLANNED_MOVES[move](nodes)
-    await trio.sleep(0.5)
-    assert not site.on_n1["job"].takes_tasks
-    return site, call
 
 
 async def test_a_service_that_dies_during_the_wait_is_reported_and_restarted(nodes, nursery):

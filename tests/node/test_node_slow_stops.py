@@ -6,7 +6,7 @@ from attrs import evolve
 
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
-from tests.node.test_node_running_job import APP, IP, JOB_SECONDS, Site
+from tests.node.job_site import APP, IP, JOB_SECONDS, Site
 
 pytestmark = pytest.mark.slow
 

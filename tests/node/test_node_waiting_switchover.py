@@ -9,7 +9,7 @@ from nefia.api.history import Failover
 from nefia.api.remarks import causes
 from nefia.base.errors import ChangeInProgress, Conflict
 from nefia.state.cluster.events import shown, what_happened
-from tests.node.test_node_running_job import (
+from tests.node.job_site import (
     APP,
     IP,
     JOB_SECONDS,

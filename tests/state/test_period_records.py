@@ -5,8 +5,8 @@ import pytest
 from nefia.state import commands as c
 from nefia.state.records import Period
 from tests.state.filling import used
+from tests.state.periods import finish, from_snapshot, period
 from tests.state.state_driver import DAY_MS, Driver
-from tests.state.test_periods import finish, from_snapshot, period
 
 
 def die(driver, task):

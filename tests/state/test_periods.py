@@ -9,22 +9,9 @@ from nefia.state import commands as c
 from nefia.state.machine import Machine
 from nefia.state.records import Period, Refusal, TaskState
 from nefia.state.restore import decode_step, encode_step, steps
-from tests.state.filling import fill, limited, reloaded, used
+from tests.state.filling import fill, limited, used
+from tests.state.periods import WEEK_MS, finish, from_snapshot, period
 from tests.state.state_driver import DAY_MS, Driver
-
-WEEK_MS = 7 * DAY_MS
-
-
-def period(name, *hosts, schedule="report", ends_in_ms=WEEK_MS, only_newest=False):
-    tasks = tuple(
-        c.NewTask(b"1", "q", host, key=f"{schedule}@{name}/{host}") for host in hosts or [""]
-    )
-    return c.PushPeriod(tasks, schedule, ends_in_ms, only_newest)
-
-
-def finish(driver):
-    task = driver.claim("q")
-    return driver.task(c.AckTask(task.id, task.token, b"null"))
 
 
 def states(driver):
@@ -37,12 +24,6 @@ def restored(driver):
         step = decode_step(encode_step(step))
         step.check()
         assert not isinstance(other.do(step), Refusal)
-    return other
-
-
-def from_snapshot(driver):
-    other = Driver(reloaded(driver.machine), driver.now_ms)
-    assert other.machine.digest() == driver.machine.digest()
     return other
 
 

@@ -18,7 +18,7 @@ from tests.lab.machines.base import Machine
 from tests.lab.services import command
 from tests.lab.site import Site
 from tests.lab.systemd import systemd_on
-from tests.trials.test_running_job import APP, waiting_switchover
+from tests.trials.running_jobs import APP, waiting_switchover
 from tests.waiting import at_leisure
 
 pytestmark = [

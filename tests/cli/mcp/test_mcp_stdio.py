@@ -4,44 +4,22 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 from mcp.client import Client
-from mcp.client.stdio import StdioServerParameters, stdio_client
 from mcp_types import TextContent
 
 from nefia.cli.mcp.models import NOTICE
+from tests.cli.mcp.stdio_agent import SECONDS, agent, done
 from tests.cli.mcp.tools import READING
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 
 pytestmark = pytest.mark.end_to_end
-
-SECONDS = 60.0
-
-
-@asynccontextmanager
-async def agent(daemon: Daemon, *options: str) -> AsyncIterator[Client]:
-    program, *arguments = daemon.argv("mcp", "serve", *options)
-    with trio.fail_after(SECONDS):
-        async with Client(
-            stdio_client(StdioServerParameters(command=program, args=arguments))
-        ) as client:
-            yield client
-
-
-async def done(client: Client, name: str, **arguments: Any) -> dict[str, Any]:
-    group = "" if "." in name else "cluster."
-    result = await client.call_tool(f"nefia.{group}{name}", arguments)
-    assert not result.is_error, result.content
-    assert result.structured_content is not None
-    structured: dict[str, Any] = result.structured_content
-    return structured
 
 
 async def refused(client: Client, name: str, **arguments: Any) -> str:

@@ -11,20 +11,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.actions.rule_admin import RuleAdmin
 from tests.hub.actions.office import MEMBER_PORT, WG0, Office, new_key
-
-POLICY = {
-    "default": "none",
-    "names": {"office": ["10.99.0.0/24"], "payroll": ["10.99.0.20/32"]},
-    "includes": {"finance": ["staff"]},
-    "rules": [
-        {"group": "finance", "to": "payroll", "ports": "443/tcp"},
-        {"group": "staff", "to": "office", "excluded": ["payroll"]},
-    ],
-    "expectations": [
-        {"group": "finance", "to": "payroll", "reaches": True},
-        {"group": "staff", "to": "payroll", "reaches": False},
-    ],
-}
+from tests.hub.actions.payroll_policy import POLICY
 
 
 @pytest.fixture(autouse=True)

@@ -18,24 +18,16 @@ from nefia.state.codec import RECORDS
 from nefia.state.commands import SetTunnelDns
 from nefia.state.differences import is_restored, restored
 from nefia.state.records import TunnelDns
+from tests.hub.actions.dns_stubs import OLD
+from tests.hub.actions.dns_stubs import without_dnsmasq as without_dnsmasq
 from tests.hub.actions.office import Office, new_key, refused
 from tests.hub.actions.restoring import restore, restore_alone, save, without_kernel  # noqa: F401
 
 pytestmark = pytest.mark.slow
 
 HUB = "10.77.0.1"
-OLD = "10.1.0.53"
 NEW = "10.1.0.54"
 IN_BRANCH = "192.168.7.53"
-
-
-@pytest.fixture(autouse=True)
-def without_dnsmasq(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def is_ready(*_) -> Readiness:
-        return Readiness(obstacle="", failed_upstreams={})
-
-    monkeypatch.setattr(dns, "readiness", is_ready)
-    monkeypatch.setattr(dns, "APPLY_SECONDS", 0)
 
 
 async def add(office: Office, name: str, **settings) -> dict:

@@ -6,10 +6,10 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
+from tests.hub.actions.dns_stubs import OLD, without_dnsmasq  # noqa: F401
 from tests.hub.actions.office import PORTAL, Office, new_key
+from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import restore, save, without_kernel  # noqa: F401
-from tests.hub.actions.test_access_policy import POLICY
-from tests.hub.actions.test_dns import OLD, without_dnsmasq  # noqa: F401
 
 NAME = "payroll.vpn.internal"
 
