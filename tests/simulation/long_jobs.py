@@ -153,17 +153,28 @@ class Client:
 
         A crash loop would be recorded from its first crash, but no schedule has one. A round has at
         most one failure, a broken service never starts, and `_repair` always begins a new term.
+
+        A leader that makes way at once may serve only between two looks. The records before and
+        after that moment must then add up to the one downtime that the client has seen.
         """
+        recorded = 0.0
         for event in self._world.up[leader].machine.history_after(0):
             record = what_happened(event)
+            if not isinstance(record, Failover):
+                continue
+            seconds = math.inf if record.downtime_ms is None else record.downtime_ms / 1000
             before = [at for term, at in self._last_up.items() if term < event.term]
-            if isinstance(record, Failover) and before and event.term in self._first_up:
+            if event.term not in self._first_up:
+                recorded += 0 if record.down else seconds
+                continue
+            recorded += seconds
+            if before:
                 real = self._first_up[event.term] - max(before)
-                recorded = math.inf if record.downtime_ms is None else record.downtime_ms / 1000
                 require(
                     abs(recorded - real) <= self.tolerance,
                     f"a downtime of {real:.2f} s is recorded as {recorded:.2f} s",
                 )
+            recorded = 0.0
 
 
 class LongJobs(Simulation):
