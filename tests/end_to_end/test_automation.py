@@ -135,6 +135,8 @@ def use_the_state(run) -> None:
     for verb in ("show", "update --cwd /", "touch", "close"):
         run(f"session {verb} {session}")
     run("session list")
+    for command in ("put cursor 1", "get cursor", "list", "delete cursor"):
+        run(f"kv {command}")
     assert run("event send --type a.b --id mine") == {"id": "mine"}
 
 
@@ -144,7 +146,7 @@ def operate(run) -> None:
         *("config push --yes", "config history", "config diff", "config rollback 1 --dry-run"),
         *("cert ca", "cert issue --node a", "cert inspect a/cluster-cert.pem", "cert operator-key"),
         *(f"cluster {verb}" for verb in ("status", "members", "history", "why", "watch")),
-        *("cluster conditions", "cluster backups"),
+        *("why", "cluster conditions", "cluster backups"),
         *("cluster drain node-2", "cluster resume node-2", "cluster transfer-leader --to node-1"),
         *(f"service {verb} reactor" for verb in ("reload", "stop", "start", "restart")),
         *("service list", "cluster snapshot", "snapshot save s", "snapshot inspect s"),

@@ -32,7 +32,8 @@ LONG_ENOUGH_SECONDS = NO_DNS_SECONDS + 8
 
 
 def codes(node: Machine, level: str = "warning") -> set[str]:
-    return {each["code"] for each in node.status()["remarks"] if each["level"] == level}
+    remarks = node.status().get("remarks", ())  # It is absent while there are none.
+    return {each["code"] for each in remarks if each["level"] == level}
 
 
 def await_code(node: Machine, code: str, level: str = "warning") -> None:

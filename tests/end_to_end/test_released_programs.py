@@ -128,7 +128,8 @@ def test_the_configuration_files_lack_only_the_files_and_groups_that_they_name(r
     node = {"enabled": True, "node_id": "node-1"}
     node |= {"bind_addr": "10.99.0.1:9700", "advertise_addr": "10.99.0.1:9700"}
     files = [YAML(typ="safe").load(b.text) for b in blocks(EXAMPLES[release]) if b.kind == "yaml"]
-    ours = [each for each in files if isinstance(each, dict) and "scrape_configs" not in each]
+    of_other_files = {"scrape_configs", "default"}  # Prometheus's, and an access policy.
+    ours = [each for each in files if isinstance(each, dict) and of_other_files.isdisjoint(each)]
     assert len(ours) > 5
     mistakes = []
     for values in ours:

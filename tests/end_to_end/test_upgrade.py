@@ -30,7 +30,7 @@ GREETED = "greeted"
 
 GATE = "while raft.log.configuration_at(raft.commit_index)[1].features < GREETING:"
 NEWER_BUILD = (
-    Patch("nefia/state/codec.py", f"FEATURES = {FEATURES}\n", f"FEATURES = GREETING = {NEWER}\n"),
+    Patch("nefia/state/codec.py", "FEATURES = NEWEST_LEVEL\n", f"FEATURES = GREETING = {NEWER}\n"),
     Patch(
         "nefia/state/commands/cluster.py",
         "class AdvanceTime(",
