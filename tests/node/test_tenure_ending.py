@@ -37,7 +37,8 @@ async def test_a_planned_stop_is_committed_once_the_guard_finds_nothing(nursery,
         assert await node.shown(at=60) == [STOPPED]
     assert (node.service["db"].stops, node.guard.told[1:]) == ([told], [("end", told)])
     assert node.replica.committed == [PLEDGE, ReleaseTenure(TERM)]
-    assert node.replica.holds == [HOLD_SECONDS, 0]
+    # The last service to leave begins the hold, and the release renews it.
+    assert node.replica.holds == [HOLD_SECONDS, HOLD_SECONDS, 0]
     assert logs[-1]["reason"] == "services have stopped as planned"
     assert (node.replica.resignations, node.leader.may_resume) == ([], False)
 
