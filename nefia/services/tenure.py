@@ -442,7 +442,13 @@ class TenureManager(LeaderServices):
             return
         stop.is_abandoned = bool(self.supervisor.all)
         if stop.is_abandoned and not self.is_serving:
-            self._replica.resign(causes.StopCancelled())
+            self._resign_after_stop()
+
+    def _resign_after_stop(self) -> None:
+        """Nobody else will pass the leadership on. An exit goes on all the same, so it is named."""
+        exiting = causes.DaemonStopping()
+        is_exit = self._stop_reason == str(exiting)
+        self._replica.resign(exiting if is_exit else causes.StopCancelled())
 
     @property
     def resigns_when_stopped(self) -> bool:
@@ -484,7 +490,7 @@ class TenureManager(LeaderServices):
             await self._stop_at_once(end.value)
         self._state.stopped()
         if self.resigns_when_stopped:
-            self._replica.resign(causes.StopCancelled())
+            self._resign_after_stop()
 
     async def _stop_at_once(self, reason: str) -> None:
         """Stop all services within the stop budget. The guard may have begun at the lease's end.

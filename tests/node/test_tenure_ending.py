@@ -78,6 +78,17 @@ async def test_a_leader_whose_stop_was_abandoned_resigns_once_the_services_are_g
     assert node.replica.resignations == CANCELLED
 
 
+@pytest.mark.parametrize("stop_seconds", [0, 1.5], ids=["stopped", "still stopping"])
+async def test_a_leader_that_resumes_during_its_exit_names_the_exit(nursery, stop_seconds):
+    node = await ServingNode(nursery, COMMAND).lead()
+    node.service["db"].stop_seconds = stop_seconds
+    nursery.start_soon(node.services.stand_down, str(causes.DaemonStopping()))
+    await trio.sleep(1)
+    node.services.leadership_begins()
+    await trio.sleep(1)
+    assert node.replica.resignations == [(causes.DaemonStopping(),)]
+
+
 async def test_a_leader_that_had_nothing_to_stop_resigns_only_when_it_gets_a_service(nursery):
     node = await ServingNode(nursery).lead()
     assert not await node.services.stand_down("switchover")
