@@ -70,7 +70,7 @@ def verdict_of(
     affected, summary = _who_is_affected(status, services, conditions)
     is_ok = affected != "unknown" and not any(each.is_problem for each in conditions)
 
-    explanation = [] if is_ok else [Sentence(summary)]
+    explanation = [] if is_ok and affected == "nobody" else [Sentence(summary)]
     explanation += why.explanation(status, leader_services)
     explanation += (_recorded_sentence(each) for each in conditions if not each.is_seen_here)
     next_step = "\n".join(each.text for each in explanation if each.level == STEP)

@@ -90,6 +90,7 @@ def test_the_summary_admits_what_a_condition_says_of_clients(code, level, others
     verdict = verdict_of(FOLLOWER, [RUNNING], [condition, *others])
     assert verdict.affected == "clients"
     assert verdict.summary == f"Some clients of wg0 are affected: see {code}."
+    assert verdict.explanation[0].text == verdict.summary
     assert verdict.is_ok == (level != "warning" and not others)
 
 
@@ -97,6 +98,7 @@ def test_a_service_that_is_only_moving_is_no_fault_but_affects_its_clients():
     verdict = verdict_of(FOLLOWER, [failed(state="stopped", error=None, failures=0, since_ms=0)])
     assert (verdict.is_ok, verdict.affected) == (True, "clients")
     assert verdict.summary == "Clients of vpn are affected until the leader has started it."
+    assert verdict.explanation[0].text == verdict.summary
 
 
 def test_a_stopped_service_is_no_fault_but_affects_its_clients():
@@ -104,6 +106,7 @@ def test_a_stopped_service_is_no_fault_but_affects_its_clients():
     assert verdict.is_ok
     assert verdict.affected == "clients"
     assert verdict.summary.startswith("An operator has stopped vpn")
+    assert verdict.explanation[0].text == verdict.summary
 
 
 def test_a_silent_leader_is_no_all_clear():
