@@ -21,18 +21,19 @@ LookUp = Callable[[str], Sequence[str]]
 def loopback_name(key: str, address: str, look_up: LookUp) -> ListensOnLoopback | None:
     """Return the warning if `address` is on loopback without saying so."""
     host, port = parse_address(address)
-    if is_loopback(host) or not _is_local(address, look_up):
+    if is_loopback(host):
         return None
-    return ListensOnLoopback(key, host, look_up(host)[0], port)
+    ips = look_up(host)
+    return ListensOnLoopback(key, host, ips[0], port) if _are_loopback(ips) else None
 
 
 def are_on_this_machine(others: Sequence[str], look_up: LookUp) -> bool:
     """Return whether there are other nodes, and all are on loopback too, as in a local trial."""
-    return bool(others) and all(_is_local(each, look_up) for each in others)
+    hosts = [parse_address(each)[0] for each in others]
+    return bool(hosts) and all(_are_loopback(look_up(host)) for host in hosts)
 
 
-def _is_local(address: str, look_up: LookUp) -> bool:
-    ips = look_up(parse_address(address)[0])
+def _are_loopback(ips: Sequence[str]) -> bool:
     return bool(ips) and all(map(is_loopback, ips))
 
 
