@@ -49,8 +49,8 @@ class GetMembers(Local[Members]):
 
 
 class Identify(Local[Done]):
-    """Name the program that uses this connection. The history and the log then show the changes
-    that follow as asked by, for example, "root via MCP on node-1"."""
+    """Name the program that uses this connection. Where the history or the log says who has asked
+    for a later change, it then says, for example, "root via MCP on node-1"."""
 
     action = "identify"
     reads_only = True

@@ -337,7 +337,8 @@ TOOLS = (
     Tool(
         "queue.retry",
         "Retry a task",
-        "Requeue a dead or cancelled task, so that a worker runs it again.",
+        "Requeue a dead or cancelled task, so that a worker runs it again.\n\nThe cluster's "
+        "history has no events about tasks, so tell the operator which task you have retried.",
         queue.QueueRetry,
         models.OneTask,
         ("id",),
