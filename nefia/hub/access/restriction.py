@@ -6,15 +6,15 @@ that prefix tells whose packet it is, and no peer can send as another.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 
 from attrs import evolve, frozen
 
 from nefia.api.hub.access import named_group
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.hub.link.device import PeerStatus
+from nefia.hub.link.nesting import WideNetworks
 from nefia.state.records import TunnelAccess
-from nefia.state.tunnels.validation import is_host, span_of
 
 
 @frozen(eq=False)
@@ -53,25 +53,9 @@ class Restriction:
         holders = {ip: key for key, peer in wanted.items() for ip in peer.networks}
         lost = [ip for ip, key in held.items() if holders.get(ip) != key]
         # A peer with 10.1.0.0/16 also loses 10.1.2.3 when another peer gets that address.
-        new_networks = holders.keys() - held.keys()
-        lost += _within(new_networks, [ip for ip in held if not is_host(ip)])
+        wide = WideNetworks(held)
+        lost += [ip for ip in holders.keys() - held.keys() if any(wide.around(ip))]
         if not lost:
             return self
         blocked = dict.fromkeys(lost, None)
         return evolve(self, groups={**self.groups, **blocked})
-
-
-def _within(networks: Iterable[str], wider: Iterable[str]) -> Iterator[str]:
-    """Yield each of `networks` that lies within one of the `wider` networks.
-
-    There may be thousands of both, but only a few prefix lengths. So each network is widened to
-    each of those lengths, and looked up.
-    """
-    spans = {span_of(network) for network in wider}
-    if not spans:
-        return
-    host_masks = {last - first for first, last in spans}
-    for network in networks:
-        first, last = span_of(network)
-        if any((first & ~mask, last | mask) in spans for mask in host_masks):
-            yield network

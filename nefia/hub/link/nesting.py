@@ -8,7 +8,7 @@ so has the peer's access rights. Such a peer must be on the link whenever the ro
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
 from nefia.state.tunnels.validation import is_host, span_of
@@ -19,26 +19,35 @@ class HasNetworks(Protocol):
     def networks(self) -> Collection[str]: ...
 
 
-def inner_peers(peers: Mapping[str, HasNetworks]) -> dict[str, set[str]]:
-    """Return for each peer the others that have a network inside one of its own, if there are any.
+class WideNetworks:
+    """Finds the networks around another, among those that are more than one address.
 
-    There may be thousands of routers, but only a few prefix lengths. So each network is widened to
-    each of those lengths, and looked up.
+    There may be thousands of them, but only a few prefix lengths. So the other network is widened
+    to each of those lengths, and looked up.
     """
-    routers = {
-        span_of(network): key
-        for key, peer in peers.items()
-        for network in peer.networks
-        if not is_host(network)
-    }
-    host_masks = {last - first for first, last in routers}
+
+    def __init__(self, networks: Iterable[str]) -> None:
+        self._by_span = {span_of(each): each for each in networks if not is_host(each)}
+        self._host_masks = {last - first for first, last in self._by_span}
+
+    def around(self, network: str) -> Iterator[str]:
+        """Yield each one that contains `network`, or is equal to it."""
+        for host_mask in self._host_masks:
+            first, last = span_of(network)
+            if found := self._by_span.get((first & ~host_mask, last | host_mask)):
+                yield found
+
+
+def inner_peers(peers: Mapping[str, HasNetworks]) -> dict[str, set[str]]:
+    """Return for each peer the others that have a network inside one of its own, if it has any."""
+    holders = {network: key for key, peer in peers.items() for network in peer.networks}
+    wide = WideNetworks(holders)
     found: defaultdict[str, set[str]] = defaultdict(set)
-    for host_mask in host_masks:
-        for key, peer in peers.items():
-            for first, last in map(span_of, peer.networks):
-                router = routers.get((first & ~host_mask, last | host_mask))
-                if router is not None and router != key:
-                    found[router].add(key)
+    for key, peer in peers.items():
+        for network in peer.networks:
+            for outer in wide.around(network):
+                if holders[outer] != key:
+                    found[holders[outer]].add(key)
     return found
 
 
