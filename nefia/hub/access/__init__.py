@@ -4,7 +4,7 @@ All of it starts from the flat rules of `state.records.access_policy`, and from 
 
 restriction   says which group's rules apply to each source address
 member_ports  finds the ports that only a rule which names them opens
-layout        translates both into chains and sets, with `group_chains` and `pieces`
+layout        translates both into chains and sets, with `group_chains` and `expressions`
 tables        puts a layout into the kernel, twice, and commits only what has changed
 enforcer      keeps the tables in force from before a tunnel's link exists until it is gone
 

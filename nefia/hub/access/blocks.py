@@ -9,6 +9,7 @@ The ports of all protocols are numbered in one sequence: 443/tcp is 443, and 443
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import NamedTuple
@@ -79,6 +80,14 @@ def without(blocks: Iterable[Block], holes: Iterable[Block]) -> list[Block]:
         if any(map(hole.overlaps, left)):
             left = _merged(part for block in left for part in _around(block, hole))
     return left
+
+
+def by_addresses(blocks: Iterable[Block]) -> list[Block]:
+    """Join the blocks that have the same addresses."""
+    ports: defaultdict[Spans, Spans] = defaultdict(Spans)
+    for block in blocks:
+        ports[block.addresses] |= block.ports
+    return [Block(*each) for each in ports.items()]
 
 
 def _around(block: Block, hole: Block) -> list[Block]:

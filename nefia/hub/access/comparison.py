@@ -6,11 +6,18 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 
 from nefia.api.hub import access as api
-from nefia.hub.access.blocks import ALL_PORTS, OTHER_PROTOCOLS, Block, port_texts, ports_of, without
+from nefia.hub.access.blocks import (
+    ALL_PORTS,
+    OTHER_PROTOCOLS,
+    Block,
+    by_addresses,
+    port_texts,
+    ports_of,
+    without,
+)
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.targets import ALL_ADDRESSES, PUBLIC_ADDRESSES, named_port, names_link_local
 from nefia.state.records import FlatRule
@@ -28,11 +35,8 @@ def beyond(
             for each in others
             if _can_cover(each.to, rule.to) and _names_as_much(each, rule, member_ports)
         ]
-        ports: defaultdict[Spans, Spans] = defaultdict(Spans)
-        for part in without([_block(rule)], covering):
-            ports[part.addresses] |= part.ports
-        for addresses, some in ports.items():
-            yield from _as_rules(rule.to, Block(addresses, some))
+        for part in by_addresses(without([_block(rule)], covering)):
+            yield from _as_rules(rule.to, part)
 
 
 def _can_cover(other: str, target: str) -> bool:

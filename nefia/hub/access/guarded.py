@@ -13,7 +13,7 @@ from typing import NamedTuple
 from nefia.api.hub import access as api
 from nefia.api.hub.access_answers import GuardedGain
 from nefia.base.text import listed
-from nefia.hub.access.blocks import ALL_PORTS, Block, within, without
+from nefia.hub.access.blocks import ALL_PORTS, Block, by_addresses, within, without
 from nefia.hub.access.questions import Difference
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
@@ -66,7 +66,7 @@ def guarded_gains(
     def of_group(group: str) -> Iterator[GuardedGain]:
         for target, guard in guards.items():
             parts = within(gained[group], [Block(terrain.addresses(target), ALL_PORTS)])
-            for part in _by_addresses(parts):
+            for part in by_addresses(parts):
                 yield GuardedGain(group or None, wording.of(part, [target]), guard)
 
     waiting = deque(map(of_group, gained))
@@ -75,14 +75,6 @@ def guarded_gains(
         if gain := next(gains, None):
             yield gain
             waiting.append(gains)
-
-
-def _by_addresses(blocks: Iterable[Block]) -> list[Block]:
-    """Join the blocks that have the same addresses."""
-    ports: defaultdict[Spans, Spans] = defaultdict(Spans)
-    for block in blocks:
-        ports[block.addresses] |= block.ports
-    return [Block(*each) for each in ports.items()]
 
 
 def moved_into_reach(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:
