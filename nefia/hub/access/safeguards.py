@@ -43,7 +43,11 @@ def violations(
 ) -> Iterator[Violation]:
     flat = flatten(policy)
     wanted = Block(terrain.addresses_in(policy, expected.to), ports_of(expected.ports))
-    for group in bound_groups(policy, expected):
+    groups = bound_groups(policy, expected)
+    if expected.only:
+        far = terrain.groups_far_from(wanted, policy)
+        groups = [group for group in groups if group not in far]
+    for group in groups:
         opened = terrain.opened(terrain.leading_to(wanted, flat.rules_of(group)))
         if not expected.reaches:
             blocks = within(opened, [wanted])

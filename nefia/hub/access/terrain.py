@@ -13,6 +13,7 @@ policies and real packets.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_network
 
@@ -22,7 +23,7 @@ from nefia.hub.access import targets
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of, tcp_and_udp, without
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.spans import Spans
-from nefia.state.records import AccessPolicy, FlatRule
+from nefia.state.records import AccessPolicy, FlatRule, flatten
 
 _LINK_LOCAL = Block(targets.LINK_LOCAL_ADDRESSES, ALL_PORTS - tcp_and_udp(targets.DNS_PORT))
 
@@ -41,6 +42,7 @@ class Terrain:
         self._members = member_ports
         self._addresses: dict[str, Spans] = {}
         self._blocks: dict[FlatRule, Block] = {}
+        self._holders: dict[AccessPolicy, Mapping[Block, set[str]]] = {}
         self._member_ports = [
             Block(
                 self.addresses(api.HUB if ip in WILDCARDS else str(ip_network(ip))),
@@ -115,3 +117,18 @@ class Terrain:
         """Return the rules that let something through to a part of `wanted`."""
         near = (rule for rule in rules if self.block(rule).overlaps(wanted))
         return [rule for rule in near if any(map(wanted.overlaps, self.opened([rule])))]
+
+    def groups_far_from(self, wanted: Block, policy: AccessPolicy) -> set[str]:
+        """Return the groups that have rules, of which none is about a part of `wanted`.
+
+        This is much quicker than `leading_to` for each of hundreds of groups.
+        """
+        by_group = flatten(policy).by_group
+        if policy not in self._holders:
+            holders = defaultdict(set)
+            for group, rules in by_group.items():
+                for rule in rules:
+                    holders[self.block(rule)].add(group)
+            self._holders[policy] = holders
+        near = (groups for block, groups in self._holders[policy].items() if block.overlaps(wanted))
+        return set(by_group).difference(*near)

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from itertools import product
 from random import Random
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -193,6 +194,18 @@ def test_a_change_is_refused_just_if_it_breaks_an_expectation(survey, seeds):
             assert not holds, seed
         else:
             assert holds, seed
+
+
+def test_only_judges_just_the_groups_with_a_rule_about_its_target(survey, monkeypatch):
+    rules = [{"group": f"team-{n}", "to": f"10.2.0.{n}"} for n in range(50)]
+    only = [{"groups": [rule["group"]], "to": rule["to"]} for rule in rules]
+    policy = stored({"default": "none", "rules": rules, "only": only})
+    leading_to = Mock(wraps=survey.terrain.leading_to)
+    monkeypatch.setattr(survey.terrain, "leading_to", leading_to)
+
+    safeguards.require_expectations(survey.terrain, policy, policy)
+
+    assert not any(call.args[1] for call in leading_to.call_args_list)
 
 
 @seeded(landing=30, release=500)
