@@ -301,6 +301,7 @@ def _hub_in_new_files(directory: PeerDirectory) -> set[str]:
 
 def _pitfalls(directory: PeerDirectory, dns: TunnelDns) -> Iterator[str]:
     yield from map(str, published_names.warnings(dns, directory.policy))
+    yield from settings.expiring_upstreams(directory, dns)
     in_files = [each.lower().rstrip(".") for each in directory.defaults.client.dns or ()]
     if not _hub_in_new_files(directory):
         yield "New files do not name the hub. To change that, run: nefia tunnel dns on"

@@ -6,7 +6,7 @@ contain the hub's public name, or the devices would no longer find the hub.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
 
 from msgspec.structs import replace
@@ -70,23 +70,46 @@ def is_behind_device(directory: PeerDirectory, address: str) -> bool:
 
 
 def lost_upstreams(dns: TunnelDns | None, old: KnownPeer | None, new: KnownPeer) -> tuple[str, ...]:
-    """Warn of each upstream that the hub has reached through a device until this change."""
-
-    def behind(peer: KnownPeer | None, address: str) -> bool:
-        if peer is None or peer.state is not PeerState.ACTIVE:
-            return False
-        return is_within(address, [each for each in peer.allowed_ips if each not in EVERYTHING])
-
+    """Warn of each upstream that this change of a device takes from the hub, now or later."""
+    if dns is None:
+        return ()
     warnings = []
-    for domain, listed in dns.upstreams_by_domain.items() if dns else ():
-        lost = [each for each in listed if behind(old, each) and not behind(new, each)]
+    for domain, listed in dns.upstreams_by_domain.items():
+        lost = [each for each in listed if _is_behind(old, each) and not _is_behind(new, each)]
         if not lost:
             continue
         said = f"The hub's DNS has reached its upstream {', '.join(lost)} through {new.name}."
         if len(lost) == len(listed):
             said += f" Devices no longer resolve {names_in(domain)}."
         warnings.append(f"{said} nefia tunnel dns on sets other upstreams.")
+    if old is None or (old.expires_ms, old.allowed_ips) != (new.expires_ms, new.allowed_ips):
+        warnings += _expiring(new, _addresses_of_upstreams(dns))
     return tuple(warnings)
+
+
+def expiring_upstreams(directory: PeerDirectory, dns: TunnelDns) -> Iterator[str]:
+    """No command runs at the moment of an expiry, so the warning has to come beforehand."""
+    if routed := [it for it in _addresses_of_upstreams(dns) if is_behind_device(directory, it)]:
+        for peer in directory.census.active:
+            yield from _expiring(peer, routed)
+
+
+def _expiring(peer: KnownPeer, upstreams: Iterable[str]) -> Iterator[str]:
+    if peer.expires_ms and (behind := [each for each in upstreams if _is_behind(peer, each)]):
+        yield (
+            f"The hub's DNS reaches its upstream {', '.join(behind)} through {peer.name}, and "
+            "loses it when that device expires. Let neither the device nor its person expire."
+        )
+
+
+def _addresses_of_upstreams(dns: TunnelDns) -> list[str]:
+    return sorted({each.address for each in upstreams_of(dns)})
+
+
+def _is_behind(peer: KnownPeer | None, address: str) -> bool:
+    if peer is None or peer.state is not PeerState.ACTIVE:
+        return False
+    return is_within(address, [each for each in peer.allowed_ips if each not in EVERYTHING])
 
 
 def unknown_groups(directory: PeerDirectory, asked: api.DnsOn) -> list[str]:

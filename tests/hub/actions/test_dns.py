@@ -199,6 +199,20 @@ async def test_taking_away_the_way_to_an_upstream_warns(office, action):
     assert f"{IN_BRANCH} through branch. Devices no longer resolve names outside" in warning
 
 
+async def test_an_upstream_behind_a_device_that_expires_is_warned_of_beforehand(office):
+    address = (await add(office, "resolver"))["allowed_ips"][0].removesuffix("/32")
+    await add(office, "guest", expires="1h")
+    assert (await office.tunnel("dns_on", upstreams=[address]))["hub"]["warnings"] == []
+
+    [warning] = (await office.tunnel("set", name="resolver", expires="1h"))["warnings"]
+
+    assert f"{address} through resolver, and loses it when that device expires" in warning
+    assert (await office.tunnel("dns"))["warnings"] == [warning]
+    assert "warnings" not in await office.tunnel("set", name="resolver", owner="IT")
+    await office.tunnel("set", name="resolver", unset=["expires"])
+    assert (await office.tunnel("dns"))["warnings"] == []
+
+
 async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):
     office = three
     while_off = save(office)
