@@ -96,7 +96,8 @@ def _denial(service: str, group: str, devices: int, address: str) -> str:
 _ABOUT_GROUPS = (
     "Run `nefia tunnel dns on --allow GROUP`, and add the lines that it prints to your file of "
     "rules. If the group is to do without the hub's DNS, run "
-    "`nefia tunnel dns on --without GROUP`, and give its devices new files."
+    "`nefia tunnel dns on --without GROUP`, and give its devices new files. Devices without a "
+    "group need one, or an access default that opens the port."
 )
 
 
@@ -169,6 +170,28 @@ class UpstreamFails(StatusWarning, tag="tunnel_dns_upstream_fails"):
     address: Public[str]
     why: Public[str]
     """What it does instead of answering."""
+
+
+class UpstreamsDiffer(StatusWarning, tag="tunnel_dns_upstreams_differ"):
+    """One upstream resolves names of the internet, and another one never has. The hub asks both
+    and passes on the first answer, which may be an error."""
+
+    says = (
+        "{service}: its devices may fail to resolve names, since the upstream name server "
+        "{address} resolves no names of the internet, and may answer before {other}"
+    )
+    headline = "{service}: its devices may fail to resolve names"
+    remedy = (
+        "Let that name server reach its own forwarders. If it is meant to know only its own "
+        "domain, take it out of `--upstream`, and give it to `nefia tunnel dns on --upstream-for`."
+    )
+    scope = "cluster"
+    subject_fields = ("service", "address")
+    service: Public[str]
+    address: Public[str]
+    """The upstream without the internet."""
+    other: Public[str]
+    """An upstream with the internet."""
 
 
 class UpstreamOffline(Notice, tag="tunnel_dns_upstream_offline"):

@@ -19,7 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from nefia.api.remarks import Remark
-from nefia.api.remarks.dns import UpstreamFails, UpstreamOffline, UpstreamsFail
+from nefia.api.remarks.dns import UpstreamFails, UpstreamOffline, UpstreamsDiffer, UpstreamsFail
 from nefia.base.clock import NodeClock
 from nefia.hub.dns import messages
 from nefia.hub.dns.messages import Resolved
@@ -222,6 +222,20 @@ def remarks(dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]) -> 
         yield UpstreamsFail(dns.service, names_in(domain), ", and ".join(causes))
     for address, why in spare.items():
         yield UpstreamFails(dns.service, address, why)
-    for each in upstreams_of(dns):
-        if each in found and each not in failed and found[each].grade < Grade.RESOLVES:
-            yield UpstreamOffline(dns.service, each.address, found[each].why)
+    yield from _without_internet(dns, found, failed)
+
+
+def _without_internet(
+    dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]
+) -> Iterator[Remark]:
+    """An upstream that has never had the internet does harm only beside one that has it."""
+    in_use = (Upstream("", address) for address in dns.upstreams)
+    working = {it.address: found[it] for it in in_use if it in found and it not in failed}
+    resolving = [address for address, it in working.items() if it.grade is Grade.RESOLVES]
+    for address, finding in working.items():
+        if address in resolving:
+            continue
+        if resolving:
+            yield UpstreamsDiffer(dns.service, address, resolving[0])
+        else:
+            yield UpstreamOffline(dns.service, address, finding.why)
