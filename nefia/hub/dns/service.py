@@ -144,6 +144,9 @@ class DnsService:
         dnsmasq keeps an unanswered query across SIGHUP. When a device asks the same again, it goes
         to the upstreams of the domain that matched the first time. So an internal name whose domain
         has just got upstreams of its own would go to the public ones.
+
+        A server's new name needs no restart. A query that is pending may still get the upstream's
+        answer, which is no worse than the same answer in the device's cache.
         """
         if before.upstreams_by_domain.keys() == self.dns.upstreams_by_domain.keys():
             os.kill(self._pid, signal.SIGHUP)
