@@ -139,11 +139,13 @@ class Client:
 
         It is safe to repeat, so it gets no request id by itself: one would take room in the state.
         """
+        _require_task(task)
         extension = api.QueueExtend(task.id, task.token, _duration("lease", lease))
         return self._retried(extension, request_id).task
 
     def ack(self, task: Task, result: Any = None, *, request_id: str | None = None) -> Task:
         """Finish a claimed task. Raises LeaseLost and Conflict if the lease is over."""
+        _require_task(task)
         return self._change(api.QueueAck(task.id, task.token, Json.of(result)), request_id).task
 
     def fail(
@@ -155,6 +157,7 @@ class Client:
         request_id: str | None = None,
     ) -> Task:
         """Count a failed attempt of a claimed task. Raises LeaseLost and Conflict as `ack` does."""
+        _require_task(task)
         pause = None if retry_after is None else _duration("retry_after", retry_after)
         return self._change(api.QueueFail(task.id, task.token, error, pause), request_id).task
 
@@ -186,6 +189,8 @@ class Client:
         It waits through outages of any length. Raises NotFound, and OutcomeUnknown if the task has
         not finished within `timeout` seconds. The task then stays in the queue.
         """
+        if not isinstance(task, str):
+            _require_task(task)
         task_id = task if isinstance(task, str) else task.id
         seconds = math.inf if timeout is None else _duration("timeout", timeout).ms / 1000
         deadline = time.monotonic() + seconds
@@ -308,6 +313,19 @@ def _default_socket() -> Path:
     is_root = os.geteuid() == 0
     found = state_dir_for_client(state_dir=None, config=None, environ=os.environ, is_root=is_root)
     return found / SOCKET_NAME
+
+
+def _require_task(task: object) -> None:
+    if task is None:
+        raise InvalidArgument(
+            "the task is None, as from a claim that has found no task",
+            hint="check the result of claim first",
+        )
+    if not hasattr(task, "id"):
+        raise InvalidArgument(
+            f"the task must be a nefia.Task, not {type(task).__name__}",
+            hint="pass what push or claim has returned",
+        )
 
 
 def _duration(name: str, seconds: object) -> Duration:

@@ -74,6 +74,13 @@ def test_bad_arguments(client, tmp_path, given):
     assert daemon.requests == []
 
 
+@pytest.mark.parametrize("method", ["wait", "extend", "ack", "fail"])
+@pytest.mark.parametrize(("task", "why"), [(None, "has found no task"), (12, "not int")])
+def test_what_is_no_task_is_refused(client, method, task, why):
+    with pytest.raises(nefia.InvalidArgument, match=why):
+        getattr(client, method)(task)
+
+
 def test_tasks_come_from_all_pages(client, tmp_path):
     pages = in_turn({"tasks": [TASK], "cursor": "12"}, {"tasks": [TASK], "cursor": None})
     with FakeDaemon(tmp_path, queue_list=pages) as daemon:
