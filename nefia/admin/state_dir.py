@@ -75,6 +75,8 @@ def _without_comments(path: Path) -> str | None:
 
     None leaves a file that cannot be searched to the parser, which says what is wrong with it.
     """
+    if not os.path.isfile(path):  # A pipe can be read only once.
+        return None
     try:
         with path.open("rb") as file:
             content = file.read(MAX_SEARCHED_BYTES)

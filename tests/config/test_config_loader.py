@@ -182,6 +182,17 @@ def test_a_client_agrees_with_the_parser(system: Path, before: str, value: str, 
         assert client(system, file=file) == expected
 
 
+def test_a_client_finds_the_key_in_a_pipe(system: Path) -> None:
+    """This is what a shell makes of `--config <(...)`."""
+    reader, writer = os.pipe()
+    os.write(writer, b'{"state_dir": "/configured"}')
+    os.close(writer)
+    try:
+        assert client(system, file=f"/dev/fd/{reader}") == Path("/configured")
+    finally:
+        os.close(reader)
+
+
 def test_a_client_is_told_how_to_do_without_a_file_that_is_no_yaml(system: Path) -> None:
     (system / "var").mkdir()
     written(system / "etc.yaml", "state_dir: configured\nservices: [\n")
