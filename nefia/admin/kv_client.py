@@ -48,11 +48,8 @@ class KvClient:
 
         If it is missing, this raises NotFound, or returns `default` with the version 0.
         """
-        if not isinstance(default, str | None):
-            raise InvalidArgument(
-                f"default must be text, as all values are, not {type(default).__name__}",
-                hint='for a number, write default="0", and convert the value with int()',
-            )
+        if default is not None:
+            require_text("default", default)
         try:
             found = self._ask(api.KvGet(key), None, consistency_of(local))
         except NotFound:
@@ -72,6 +69,7 @@ class KvClient:
         request_id: str | None = None,
     ) -> KeyValue:
         """Store `value`, and return it with its new version."""
+        require_text("value", value)
         put = api.KvPut(key, value, if_version, term_of_write(term, fenced, os.environ))
         return KeyValue(key, value, self._ask(put, request_id or new_id(), None).version)
 
@@ -104,6 +102,15 @@ class KvClient:
 
 def new_id() -> str:
     return os.urandom(REQUEST_ID_BYTES).hex()
+
+
+def require_text(name: str, value: object) -> None:
+    """Refuse what `get` would not return. A Decimal or a date would be sent as text unnoticed."""
+    if not isinstance(value, str):
+        raise InvalidArgument(
+            f"{name} must be text, as all values are, not {type(value).__name__}",
+            hint="convert it first, for example with str() or json.dumps()",
+        )
 
 
 def consistency_of(local: bool) -> Consistency | None:

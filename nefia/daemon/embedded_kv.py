@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import trio
 
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
-from nefia.admin.kv_client import new_id, term_of_write
+from nefia.admin.kv_client import new_id, require_text, term_of_write
 from nefia.admin.typed_client import RETRY_SECONDS, TRANSIENT, unknown_outcome
 from nefia.api import kv as api
 from nefia.api.action import Request
@@ -49,6 +49,8 @@ class EmbeddedKv:
 
         If it is missing, this raises NotFound, or returns `default` with the version 0.
         """
+        if default is not None:
+            require_text("default", default)
         try:
             found = await self._read(api.KvGet(key), local)
         except NotFound:
@@ -68,6 +70,7 @@ class EmbeddedKv:
         request_id: str | None = None,
     ) -> KeyValue:
         """Store `value`, and return it with its new version."""
+        require_text("value", value)
         put = api.KvPut(key, value, if_version, self._term_of_write(term, fenced))
         written = await self._retried(put, request_id=request_id or new_id())
         return KeyValue(key, value, written.version)

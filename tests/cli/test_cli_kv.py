@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from decimal import Decimal
 
 import pytest
 
@@ -152,9 +153,13 @@ def test_a_negative_value_is_told_to_follow_two_dashes(tmp_path):
     assert request.params.value == "-5"
 
 
-def test_a_default_must_be_text_like_any_value(tmp_path):
-    with FakeDaemon(tmp_path, kv_get={"value": "7"}), pytest.raises(InvalidArgument, match="text"):
-        nefia.Client().kv.get("k", default=0)
+@pytest.mark.parametrize("value", [0, b"0", Decimal(0)])
+def test_a_value_and_a_default_must_be_text(value):
+    kv = nefia.Client(timeout=0.01).kv
+    with pytest.raises(InvalidArgument, match="value must be text"):
+        kv.put("k", value)
+    with pytest.raises(InvalidArgument, match="default must be text"):
+        kv.get("k", default=value)
 
 
 def test_a_wrong_term_is_not_blamed_on_a_successor_that_may_not_exist():
