@@ -33,6 +33,7 @@ from nefia.base.errors import (
 DEFAULT_TIMEOUT_SECONDS = 30.0
 CONNECT_TIMEOUT_SECONDS = 5.0
 READ_CHUNK_BYTES = 64 << 10
+REQUEST_ID_BYTES = 16
 ABANDON_SECONDS = 0.1
 """How often a waiting call asks whether it is abandoned."""
 
@@ -72,6 +73,10 @@ class Answer(Generic[R]):
     result: R
     json: dict[str, Any]
     """The result as the daemon has sent it, with the keys that this version does not know."""
+
+
+def new_request_id() -> str:
+    return os.urandom(REQUEST_ID_BYTES).hex()
 
 
 def connect(path: str) -> socket.socket:

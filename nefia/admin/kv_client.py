@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from nefia.admin import SOCKET_VARIABLE
+from nefia.admin.client import new_request_id
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
 from nefia.api.kv import KeyValue as KeyValue
@@ -19,7 +20,6 @@ from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, TERM
 
 R = TypeVar("R")
 
-REQUEST_ID_BYTES = 16
 MAX_TERM_DIGITS = 19
 
 
@@ -71,7 +71,7 @@ class KvClient:
         """Store `value`, and return it with its new version."""
         require_text("value", value)
         put = api.KvPut(key, value, if_version, term_of_write(term, fenced, os.environ))
-        return KeyValue(key, value, self._ask(put, request_id or new_id(), None).version)
+        return KeyValue(key, value, self._ask(put, request_id or new_request_id(), None).version)
 
     def delete(
         self,
@@ -86,7 +86,7 @@ class KvClient:
         """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
         delete = api.KvDelete(key, if_version, term_of_write(term, fenced, os.environ))
         try:
-            self._ask(delete, request_id or new_id(), None)
+            self._ask(delete, request_id or new_request_id(), None)
         except NotFound:
             if not missing_ok:
                 raise
@@ -98,10 +98,6 @@ class KvClient:
             page = self._ask(api.KvList(prefix, cursor=cursor), None, consistency_of(local))
             yield from page.entries
             cursor = page.cursor
-
-
-def new_id() -> str:
-    return os.urandom(REQUEST_ID_BYTES).hex()
 
 
 def require_text(name: str, value: object) -> None:

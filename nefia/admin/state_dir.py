@@ -1,4 +1,4 @@
-"""Finds the state directory of the daemon that a client should ask.
+"""Finds the socket of the daemon that a client should ask.
 
 Parsing nefia.yaml costs more than all the rest of a quick command. So the file is not parsed if
 it does not mention `state_dir`, or only in a line as plain as `state_dir: /srv/nefia`.
@@ -10,6 +10,7 @@ import os
 import re
 from pathlib import Path
 
+from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.base import places
 from nefia.base.encodings import NotText, decode_text
 from nefia.base.errors import InvalidConfiguration, Permission
@@ -21,6 +22,19 @@ _PLAIN = re.compile(
     r"""^state_dir: +(["']?)(?P<path>/[\w./-]*)\1(?: +#.*| *)$(?!\n\s)""", re.MULTILINE
 )
 """An indented line after it could continue the value."""
+
+
+def socket_for_client(*, state_dir: str | None = None, config: str | None = None) -> Path:
+    """Return the socket of `--state-dir` or `--config`, or else `$NEFIA_SOCKET` or the default.
+
+    Raises what `state_dir_for_client` does.
+    """
+    if not (state_dir or config) and (named := os.environ.get(SOCKET_VARIABLE)):
+        return Path(named)
+    directory = state_dir_for_client(
+        state_dir=state_dir, config=config, environ=os.environ, is_root=os.geteuid() == 0
+    )
+    return directory / SOCKET_NAME
 
 
 def state_dir_for_client(

@@ -5,15 +5,13 @@ from __future__ import annotations
 import math
 import os
 import time
-import uuid
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
+from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
 from nefia.admin.kv_client import KvClient, socket_of_service
-from nefia.admin.state_dir import state_dir_for_client
+from nefia.admin.state_dir import socket_for_client
 from nefia.api import queue as api
 from nefia.api import sessions
 from nefia.api.action import Consistency, Request
@@ -65,7 +63,7 @@ class Client:
     ) -> None:
         if not timeout > 0:
             raise InvalidArgument(f"timeout must be above 0 seconds, not {timeout}")
-        self.socket = _default_socket() if socket is None else Path(socket)
+        self.socket = socket_for_client() if socket is None else Path(socket)
         self.timeout = timeout
         self._is_socket_given = socket is not None
 
@@ -266,7 +264,7 @@ class Client:
             cursor = page.cursor
 
     def _change(self, request: Request[R], request_id: str | None, wait: float = 0) -> R:
-        return self._retried(request, request_id or uuid.uuid4().hex, wait)
+        return self._retried(request, request_id or new_request_id(), wait)
 
     def _ask_store(
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
@@ -305,14 +303,6 @@ class Client:
                         raise unknown_outcome(request.action, request_id, error) from error
                     raise
             time.sleep(RETRY_SECONDS)
-
-
-def _default_socket() -> Path:
-    if named := os.environ.get(SOCKET_VARIABLE):
-        return Path(named)
-    is_root = os.geteuid() == 0
-    found = state_dir_for_client(state_dir=None, config=None, environ=os.environ, is_root=is_root)
-    return found / SOCKET_NAME
 
 
 def _require_task(task: object) -> None:

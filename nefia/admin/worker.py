@@ -7,7 +7,6 @@ import logging
 import math
 import threading
 import time
-import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -15,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.client import Abandoned, abandoned_when
+from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.task_text import error_text, result_text, shortened_error
 from nefia.admin.termination import sigterm_deferred
 from nefia.admin.typed_client import TRANSIENT, Client, Task
@@ -312,7 +311,7 @@ class Worker:
         self, change: Callable[..., T], go_on: Callable[[], bool], full_until: float = math.inf
     ) -> T:
         """Retry a change under one request id until it has an outcome or `go_on` returns False."""
-        request_id = uuid.uuid4().hex
+        request_id = new_request_id()
         while True:
             try:
                 return change(request_id=request_id)

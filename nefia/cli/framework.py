@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 import click
 
-from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import AdminClient, Answer, CallOptions
-from nefia.admin.state_dir import state_dir_for_client
+from nefia.admin.client import new_request_id as new_request_id
+from nefia.admin.state_dir import socket_for_client
 from nefia.api.action import Access, Request
 from nefia.base.errors import (
     EXIT_FAILED,
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from nefia.config import Config
 
 
-REQUEST_ID_BYTES = 16
 SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
 LEADER_WAIT_SECONDS = 30.0
@@ -53,10 +52,6 @@ T = TypeVar("T")
 def given(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options that the user has given, so that a request has its own defaults."""
     return {name: value for name, value in options.items() if value is not None}
-
-
-def new_request_id() -> str:
-    return os.urandom(REQUEST_ID_BYTES).hex()
 
 
 def with_retries(
@@ -103,17 +98,7 @@ class Setup:
 
     def socket_path(self) -> Path:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
-        if self.socket:
-            return self.socket
-        if not (self.state_dir or self.config) and (named := os.environ.get(SOCKET_VARIABLE)):
-            return Path(named)
-        directory = state_dir_for_client(
-            state_dir=self.state_dir,
-            config=self.config,
-            environ=os.environ,
-            is_root=os.geteuid() == 0,
-        )
-        return directory / SOCKET_NAME
+        return self.socket or socket_for_client(state_dir=self.state_dir, config=self.config)
 
     def load(self) -> Config:
         """Load and validate nefia.yaml. Raises InvalidConfiguration and Permission."""

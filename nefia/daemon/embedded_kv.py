@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
-from nefia.admin.kv_client import new_id, require_text, term_of_write
+from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, new_request_id
+from nefia.admin.kv_client import require_text, term_of_write
 from nefia.admin.typed_client import RETRY_SECONDS, TRANSIENT, unknown_outcome
 from nefia.api import kv as api
 from nefia.api.action import Request
@@ -72,7 +72,7 @@ class EmbeddedKv:
         """Store `value`, and return it with its new version."""
         require_text("value", value)
         put = api.KvPut(key, value, if_version, self._term_of_write(term, fenced))
-        written = await self._retried(put, request_id=request_id or new_id())
+        written = await self._retried(put, request_id=request_id or new_request_id())
         return KeyValue(key, value, written.version)
 
     async def delete(
@@ -88,7 +88,7 @@ class EmbeddedKv:
         """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
         delete = api.KvDelete(key, if_version, self._term_of_write(term, fenced))
         try:
-            await self._retried(delete, request_id=request_id or new_id())
+            await self._retried(delete, request_id=request_id or new_request_id())
         except NotFound:
             if not missing_ok:
                 raise
