@@ -9,6 +9,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
+from nefia.admin.attempts import RETRY_SECONDS, Attempts
+from nefia.admin.attempts import TRANSIENT as TRANSIENT
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
 from nefia.admin.kv_client import KvClient, socket_of_service
 from nefia.admin.state_dir import socket_for_client
@@ -20,21 +22,12 @@ from nefia.api.queue import Task as Task
 from nefia.api.sessions import Session as Session
 from nefia.api.values import Duration, Json
 from nefia.base.errors import (
-    DiskFailed,
     InvalidArgument,
     NefiaError,
-    NoDaemon,
-    NoLeader,
-    NoQuorum,
-    NotLeader,
     OutcomeUnknown,
     Overloaded,
-    ShuttingDown,
 )
 
-RETRY_SECONDS = 0.2
-TRANSIENT = (NoDaemon, NoLeader, NoQuorum, NotLeader, OutcomeUnknown, ShuttingDown, DiskFailed)
-"""The errors of a failover or of a daemon's restart."""
 FIRST_POLL_SECONDS = 0.05
 MAX_POLL_SECONDS = 1.0
 """A wait for tasks polls, because that works on any node, through failovers, and over the workers'
@@ -282,7 +275,7 @@ class Client:
     ) -> R:
         seconds = self.timeout + wait
         deadline = time.monotonic() + seconds
-        may_have_happened = False
+        attempts = Attempts(request, request_id)
         while True:
             try:
                 with AdminClient(self.socket) as client:
@@ -293,15 +286,9 @@ class Client:
                         forward=True,
                         consistency=consistency,
                     )
-            except (*TRANSIENT, Overloaded) as error:
-                if error.changed is not False and not request.reads_only:  # True or "unknown"
-                    may_have_happened = True
+            except NefiaError as error:
                 seconds = deadline - time.monotonic() - RETRY_SECONDS
-                if seconds < RETRY_SECONDS or isinstance(error, Overloaded):
-                    # The last attempt may have changed nothing though an earlier one has.
-                    if may_have_happened:
-                        raise unknown_outcome(request.action, request_id, error) from error
-                    raise
+                attempts.raise_if_final(error, is_last=seconds < RETRY_SECONDS)
             time.sleep(RETRY_SECONDS)
 
 
@@ -325,11 +312,3 @@ def _duration(name: str, seconds: object) -> Duration:
         return Duration(f"{math.ceil(seconds * 1000)}ms")
     except ValueError as error:
         raise InvalidArgument(f'"{name}": {error}') from None
-
-
-def unknown_outcome(action: str, request_id: str | None, last: NefiaError) -> OutcomeUnknown:
-    return OutcomeUnknown(
-        f"{action} may or may not have happened; the last attempt ended with: {last.message}",
-        hint="repeat the call" + (f" with request_id={request_id!r}" if request_id else ""),
-        request_id=request_id,
-    )

@@ -14,21 +14,18 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
 
+from nefia.admin.attempts import TRANSIENT, UNAVAILABLE
 from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.task_text import error_text, result_text, shortened_error
 from nefia.admin.termination import sigterm_deferred
-from nefia.admin.typed_client import TRANSIENT, Client, Task
+from nefia.admin.typed_client import Client, Task
 from nefia.base.errors import (
-    AddressUnavailable,
     Conflict,
-    DataDamaged,
-    DataInUse,
     Internal,
     InvalidArgument,
     LeaseLost,
     NefiaError,
     NotFound,
-    NotInitialized,
     Overloaded,
     TooLarge,
 )
@@ -46,7 +43,7 @@ ERROR_DROPPED = "the error was dropped, since the state was full"
 CERTAIN_SHARE = 0.95
 """The part of a lease that a worker relies on. The rest allows for clocks that drift."""
 
-_RETRYABLE = (*TRANSIENT, Overloaded, NotInitialized, AddressUnavailable, DataDamaged, DataInUse)
+_RETRYABLE = (*TRANSIENT, *UNAVAILABLE)
 _TASK_IS_GONE = (LeaseLost, Conflict, NotFound)
 
 _log = logging.getLogger("nefia.worker")

@@ -8,13 +8,13 @@ from typing import Any, TypeVar
 
 import trio
 
+from nefia.admin.attempts import RETRY_SECONDS, Attempts
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, new_request_id
 from nefia.admin.kv_client import require_text, term_of_write
-from nefia.admin.typed_client import RETRY_SECONDS, TRANSIENT, unknown_outcome
 from nefia.api import kv as api
 from nefia.api.action import Request
 from nefia.api.kv import KeyValue
-from nefia.base.errors import NotFound, Overloaded
+from nefia.base.errors import NefiaError, NotFound
 from nefia.services.interface import Tenure
 
 R = TypeVar("R")
@@ -114,18 +114,11 @@ class EmbeddedKv:
         """Repeat a request through a failover, as `nefia.Client` does."""
         deadline = trio.current_time() + DEFAULT_TIMEOUT_SECONDS
         params = request.params() | options
-        may_have_happened = False
+        attempts = Attempts(request, options.get("request_id"))
         while True:
             try:
                 return request.result_of(await self._ask(request.action, forward=True, **params))
-            except (*TRANSIENT, Overloaded) as error:
-                if error.changed is not False and not request.reads_only:
-                    may_have_happened = True
-                is_final = isinstance(error, Overloaded) or self._is_over()
-                if is_final or trio.current_time() >= deadline:
-                    if may_have_happened:
-                        raise unknown_outcome(
-                            request.action, options["request_id"], error
-                        ) from error
-                    raise
+            except NefiaError as error:
+                is_last = self._is_over() or trio.current_time() >= deadline
+                attempts.raise_if_final(error, is_last=is_last)
             await trio.sleep(RETRY_SECONDS)

@@ -42,7 +42,9 @@ def test_a_change_is_retried_under_one_request_id(client, tmp_path):
     assert (params.payload.text, params.queue, params.delay.ms) == (b"null", "mail", 1500)
 
 
-@pytest.mark.parametrize("last", [nefia.NoLeader("none"), nefia.Overloaded("full")])
+@pytest.mark.parametrize(
+    "last", [nefia.NoLeader("none"), nefia.Overloaded("full"), nefia.DataDamaged("corrupt")]
+)
 def test_an_unknown_outcome_is_not_hidden_by_a_later_error(client, tmp_path, last):
     client.timeout = 1
     answers = in_turn(nefia.OutcomeUnknown("?"), last)

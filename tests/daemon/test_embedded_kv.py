@@ -39,3 +39,24 @@ async def test_a_value_and_a_default_must_be_text(value):
         await node.kv.put("k", value)
     with pytest.raises(nefia.InvalidArgument, match="default must be text"):
         await node.kv.get("k", default=value)
+
+
+async def test_a_write_is_retried_under_one_request_id(autojump_clock):
+    node = Node(nefia.OutcomeUnknown("?"), nefia.NoLeader("none"), {"key": "k", "version": 8})
+    assert await node.kv.put("k", "v") == nefia.KeyValue("k", "v", 8)
+    assert node.requests == [node.requests[0]] * 3
+    assert node.requests[0]["request_id"]
+
+
+@pytest.mark.parametrize("last", [nefia.NoLeader("none"), nefia.DataDamaged("corrupt")])
+async def test_an_unknown_outcome_is_not_hidden_by_a_later_error(autojump_clock, last):
+    node = Node(nefia.OutcomeUnknown("?"), last)
+    with pytest.raises(nefia.OutcomeUnknown) as raised:
+        await node.kv.put("k", "v", request_id="mine")
+    assert raised.value.details == {"request_id": "mine"}
+
+
+async def test_a_refusal_by_the_state_settles_an_earlier_attempt(autojump_clock):
+    node = Node(nefia.OutcomeUnknown("?"), nefia.LeaseLost("over"))
+    with pytest.raises(nefia.LeaseLost):
+        await node.kv.put("k", "v")
