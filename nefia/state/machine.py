@@ -683,8 +683,9 @@ class Machine:
     def snapshot_records(self) -> Iterator[tuple[str, Record]]:
         """Return the whole current state as (kind, record) pairs, in the same order on all nodes.
 
-        The call only takes references to blocks of records, which costs a millisecond for a million
-        tasks, and to each key. The iterator is lazy, and later changes do not affect it.
+        The call only takes references: to blocks of records, which costs a millisecond for a
+        million tasks, and to each record of the key-value store. The iterator is lazy, and later
+        changes do not affect it.
         """
         tasks = self._queue.table.snapshot()
         requests = self._requests.table.snapshot()
