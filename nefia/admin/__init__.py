@@ -3,7 +3,7 @@
 - `server` and `socket_file` are the daemon's end, and `actions` performs the requests.
 - `worker_gate` decides which requests the workers' socket serves.
 - `client`, `typed_client`, `kv_client` and `worker` are the clients.
-- `state_dir` finds their daemon.
+- `state_dir` finds their daemon, and `attempts` decides when they retry.
 - `protocol`, `parser` and `parameters` check requests against `nefia.api`, and `views` builds
   results.
 - `redaction` removes what programs have printed from a result.
