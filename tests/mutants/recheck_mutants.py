@@ -10,7 +10,7 @@ TOKENS = "nefia/hub/people/tokens.py"
 MOVES = "nefia/state/tunnels/moves.py"
 CLIENT = "nefia/portal/openid.py"
 CASES = "tests/hub/actions/test_rechecks.py"
-LEASE_CASES = "tests/hub/actions/test_leases.py"
+DEADLINE_CASES = "tests/hub/actions/test_leases.py"
 LOSS_CASES = "tests/hub/actions/test_losses.py"
 MOVE_CASES = "tests/hub/actions/test_moves.py"
 ANSWERS = "tests/portal/test_refresh.py"
@@ -41,10 +41,26 @@ RECHECK_MUTANTS = (
     _mutant("another client gets tokens", TOKENS, "self._client_id, ", ""),
     _mutant("a new issuer gets tokens", TOKENS, "self._issuer, ", ""),
     _mutant("a restore spends tokens", "nefia/state/records/secrets.py", "_PRESENT", "_SAVED"),
-    _mutant("no lease starts", ROUNDS, "await self._leases.start(unchecked)", "pass", LEASE_CASES),
-    _mutant("no lease ends", ROUNDS, "self._leases.has_run_out(who, openid)", "False", LEASE_CASES),
     _mutant(
-        "devices stay endless", ROUNDS, "await start_lifetimes(self._gate, openid)", "", LEASE_CASES
+        "nobody gets a deadline",
+        ROUNDS,
+        "await self._deadlines.start(unchecked)",
+        "pass",
+        DEADLINE_CASES,
+    ),
+    _mutant(
+        "no deadline passes",
+        ROUNDS,
+        "self._deadlines.has_passed(who, openid)",
+        "False",
+        DEADLINE_CASES,
+    ),
+    _mutant(
+        "devices stay endless",
+        ROUNDS,
+        "await start_lifetimes(self._gate, openid)",
+        "",
+        DEADLINE_CASES,
     ),
     _mutant(
         "a held loss keeps the role",

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Literal, NamedTuple
+from typing import Literal
 
 import structlog
 
 from nefia.api.history import PersonChanged
-from nefia.api.hub.rechecks import ProviderAnswer, Risk
+from nefia.api.hub.rechecks import ProviderAnswer
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
@@ -17,6 +17,7 @@ from nefia.hub.actions.grants import GrantActions
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
 from nefia.hub.people.comparison import covers
+from nefia.hub.people.findings import Loss
 from nefia.state.commands import RevokeGrants, VouchForPerson
 from nefia.state.records import Identity, PeerProfile
 from nefia.state.tunnels.people import People, vouched
@@ -25,15 +26,6 @@ MAX_NAME_CHARACTERS = 100
 NAMED_PEOPLE = 20
 
 _log = structlog.get_logger()
-
-
-class Loss(NamedTuple):
-    """An answer of the provider's that takes access from a person."""
-
-    risk: Risk
-    detail: str = ""
-    answer: ProviderAnswer | None = None
-    """The answer, if it has claims. Without any, the person is refused."""
 
 
 def name_of(claimed: str) -> str:

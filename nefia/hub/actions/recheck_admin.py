@@ -20,7 +20,8 @@ from nefia.api.remarks import rechecks as remarks
 from nefia.base.errors import Conflict
 from nefia.base.text import format_duration
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.rechecks import AtRisk, Rechecks
+from nefia.hub.actions.rechecks import Rechecks
+from nefia.hub.people.findings import AtRisk, Failed, NoToken
 from nefia.state.records import Identity
 
 DIGEST_CHARACTERS = 16
@@ -100,11 +101,12 @@ class RecheckAdmin:
         found = self._rechecks.found
         if (seconds := (self._hubs.now() - found.finished_ms) // 1000) > openid.recheck:
             yield remarks.RecheckOverdue(format_duration(seconds))
-        if people := self._active(found.no_token):
+        if people := self._active(found.of_kind(NoToken)):
             yield remarks.RecheckNoToken(*self._named(people))
-        if people := self._active(found.causes):
-            cause = next(reversed(found.causes.values()))
-            yield remarks.RecheckFailed(*self._named(people), cause)
+        failed = found.of_kind(Failed)
+        if people := self._active(failed):
+            newest = next(reversed(failed.values()))
+            yield remarks.RecheckFailed(*self._named(people), newest.cause)
         risks = [*self._rechecks.risks()]
         if held := [each for each in risks if each.risk in api.HELD_RISKS]:
             yield remarks.RecheckGrace(*self._named_with_end(held))

@@ -6,8 +6,8 @@ for the person, or its answer is a *loss*: a refusal, or claims that give less a
 
 An answer without a loss applies at once. Losses are judged at the end of the round, because many
 losses together suggest a broken provider. A doubtful loss is *held* until its grace period ends.
-Somebody about whom the provider cannot be asked gets a *lease*, a time within which they must sign
-in again.
+Somebody about whom the provider cannot be asked gets a deadline to sign in again. `people.findings`
+lists these states.
 
 The portal starts the rounds and talks to the provider. The daemon hands it one token at a time,
 since a provider may replace a token at each use. So a failover loses at most one token. A new
@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import TypeVar
 
 import trio
 from attrs import Factory, define
@@ -32,15 +32,15 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.hub.portal import PortalSignIn, refusal
-from nefia.api.hub.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question, Risk
+from nefia.api.hub.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question
 from nefia.base.caller import set_caller
 from nefia.base.errors import Conflict
 from nefia.base.text import printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.lifetimes import start_lifetimes
-from nefia.hub.actions.provider import Loss
-from nefia.hub.people.leases import Leases
+from nefia.hub.people.deadlines import Deadlines
+from nefia.hub.people.findings import AtRisk, Failed, Finding, HeldLoss, Loss, NoToken, risk_of
 from nefia.hub.people.tokens import Token, Tokens
 from nefia.hub.people.verdict import MANY, Tally
 from nefia.hub.vault import Vault
@@ -49,30 +49,35 @@ from nefia.state.tunnels.rule import standing
 
 MAX_CAUSE_CHARACTERS = 400
 
+F = TypeVar("F", bound=Finding)
+
 
 @define
 class _Round:
+    """`vouched` and `losing` are for the tally. A later failure takes nobody out of them."""
+
     waiting: deque[Identity]
     """Who is still to be asked about. The first stays until the answer is stored."""
     handed_out: Token | None = None
     """While a question is open, the token of `waiting[0]` as it was before the question."""
     vouched: set[Identity] = Factory(set)
     """Those who lose nothing."""
-    losers: set[Identity] = Factory(set)
+    losing: set[Identity] = Factory(set)
     """Those who lose something, unless a lost token explains it."""
     failed: dict[Identity, str] = Factory(dict)
     """Those about whom there is no usable answer, each with the cause."""
     unjudged: dict[Identity, Loss] = Factory(dict)
+    """The losses that wait for the end of the round."""
     has_asked_twice: bool = False
 
     def asks_twice(self) -> bool:
-        """Ask once more about the losers, and then about some others. Tell whether anybody waits.
+        """Ask once more about those with a loss, and about some others. Tell whether anybody waits.
 
         A directory that was down at either end of the round would look like a few dismissals.
         """
-        if self.losers and self.vouched and not self.has_asked_twice:
+        if self.losing and self.vouched and not self.has_asked_twice:
             self.has_asked_twice = True
-            self.waiting += _in_order(self.losers) + _in_order(self.vouched)[:MANY]
+            self.waiting += _in_order(self.losing) + _in_order(self.vouched)[:MANY]
         return bool(self.waiting)
 
     def forget(self, who: Identity) -> None:
@@ -80,37 +85,25 @@ class _Round:
         self.failed.pop(who, None)
 
 
-class HeldLoss(NamedTuple):
-    loss: Loss
-    ends_ms: int
-    """When its grace ends."""
-
-
 @define
 class Findings:
-    """What the leader of one term knows. A person is in at most one of the collections."""
+    """What the leader of one term knows."""
 
     term: int
     finished_ms: int
     round: _Round | None = None
-    no_token: set[Identity] = Factory(set)
-    causes: dict[Identity, str] = Factory(dict)
-    """For each person whose last check has failed, the reason."""
-    held: dict[Identity, HeldLoss] = Factory(dict)
+    by_person: dict[Identity, Finding] = Factory(dict)
+    """The newest finding is last."""
+
+    def note(self, who: Identity, finding: Finding) -> None:
+        self.forget(who)
+        self.by_person[who] = finding
 
     def forget(self, who: Identity) -> None:
-        self.no_token.discard(who)
-        self.causes.pop(who, None)
-        self.held.pop(who, None)
+        self.by_person.pop(who, None)
 
-
-class AtRisk(NamedTuple):
-    """Somebody who is about to lose access, or has lost it for lack of a sign-in."""
-
-    who: Identity
-    risk: Risk
-    ends_ms: int
-    detail: str = ""
+    def of_kind(self, kind: type[F]) -> dict[Identity, F]:
+        return {who: each for who, each in self.by_person.items() if isinstance(each, kind)}
 
 
 class Rechecks:
@@ -119,7 +112,7 @@ class Rechecks:
         self._hubs = gate.hubs
         self._node = gate.hubs.node
         self._provider = gate.provider
-        self._leases = Leases(gate.hubs)
+        self._deadlines = Deadlines(gate.hubs)
         self._questions = 0
         self._findings = Findings(term=0, finished_ms=0)
 
@@ -155,10 +148,12 @@ class Rechecks:
 
     def _repeated_loss(self, who: Identity, said: PortalSignIn) -> Loss | None:
         """Return the loss in a sign-in's claims, if one of that kind is held for the person."""
+        held = self.found.by_person.get(who)
+        if not isinstance(held, HeldLoss):
+            return None
         answer = ProviderAnswer(0, "vouched", "", said.claims, said.admin_claims)
-        held = self.found.held.get(who)
-        loss = self._provider.loss_in(answer, who) if held else None
-        return loss if held and loss and loss.risk == held.loss.risk else None
+        loss = self._provider.loss_in(answer, who)
+        return loss if loss and loss.risk == held.loss.risk else None
 
     async def _replace_held_token(self, who: Identity, secret: str, openid: OpenIdConfig) -> None:
         """The new token inherits the start of the grace, so that no sign-in extends that."""
@@ -181,10 +176,10 @@ class Rechecks:
         self._drop_open_question(who)
         self.found.forget(who)
         if await self._keep_token(who, secret, openid):
-            await self._leases.clear([who])
+            await self._deadlines.clear([who])
         else:
-            self.found.no_token.add(who)
-            await self._leases.renew(who)
+            self.found.note(who, NoToken())
+            await self._deadlines.renew(who)
 
     async def _keep_token(self, who: Identity, secret: str, openid: OpenIdConfig) -> bool:
         """Store a sign-in's token, and tell whether the person has a usable one now."""
@@ -218,7 +213,7 @@ class Rechecks:
                 return NextQuestion(question)
             tally = Tally(
                 vouched=len(round_.vouched),
-                losses=len(round_.losers),
+                losses=len(round_.losing),
                 failures=len(round_.failed),
                 is_provider_down=request.is_provider_down,
             )
@@ -229,18 +224,17 @@ class Rechecks:
             return NextQuestion(None)
 
     async def _begin(self, tokens: Tokens, openid: OpenIdConfig) -> _Round:
-        """Return a new round, after dropping the tokens and leases that nobody needs."""
+        """Return a new round, after dropping the tokens and deadlines that nobody needs."""
         await start_lifetimes(self._gate, openid)
         people = await self.holders() if openid.recheck else []
         found = self.found
-        for who in {*found.no_token, *found.causes, *found.held}.difference(people):
+        for who in set(found.by_person).difference(people):
             found.forget(who)
         checked = await tokens.usable_among(people)
-        leased = {each.identity for each in self._leases.records()}
-        await self._leases.clear(_in_order(leased.difference(people)))
+        await self._deadlines.clear(_in_order(set(self._deadlines.people()).difference(people)))
         unchecked = [who for who in people if who not in checked]
-        await self._leases.start(unchecked)
-        if self._leases.wait_for_tokens() or (unchecked and not self._leases.are_stored):
+        await self._deadlines.start(unchecked)
+        if self._deadlines.could_rollback_help() or (unchecked and not self._deadlines.are_stored):
             # A token of another client, issuer or key cannot be told from one that nobody needs.
             known = {each.identity for each in self._node.machine.tunnels.people.records.values()}
             await tokens.delete(known.difference(people))
@@ -277,8 +271,8 @@ class Rechecks:
                 self._questions += 1
                 return Question(self._questions, who.subject, token.secret)
             round_.handed_out = None
-            self.found.forget(round_.waiting.popleft())
-            self.found.no_token.add(who)
+            round_.waiting.popleft()
+            self.found.note(who, NoToken())
             await trio.lowlevel.checkpoint()
         return None
 
@@ -300,15 +294,15 @@ class Rechecks:
             await self._provider.vouch(who, "", answer.claims, answer.admin_claims)
             self.found.forget(who)
             round_.vouched.add(who)
-            round_.losers.discard(who)
+            round_.losing.discard(who)
         elif not is_kept_out:
             await self._provider.apply_to_sign_ins(who, loss)
             round_.unjudged[who] = loss
             if not token.may_be_spent:
                 round_.vouched.discard(who)
-                round_.losers.add(who)
+                round_.losing.add(who)
         if answer.outcome in ("vouched", "refused"):
-            await self._leases.clear([who])
+            await self._deadlines.clear([who])
         round_.waiting.popleft()
         round_.handed_out = None
 
@@ -331,7 +325,7 @@ class Rechecks:
             left_ms = ends_ms - self._hubs.now()
             if tally.holds_loss(may_be_spent=token.may_be_spent, grace_left_ms=left_ms):
                 shown = loss._replace(risk="token_lost") if token.may_be_spent else loss
-                self.found.held[who] = HeldLoss(shown, ends_ms)
+                self.found.note(who, HeldLoss(shown, ends_ms))
             else:
                 await self._provider.apply_loss(who, loss)
             del round_.unjudged[who]
@@ -339,16 +333,15 @@ class Rechecks:
     async def _judge_unchecked(self, round_: _Round, tally: Tally, openid: OpenIdConfig) -> None:
         """Keep out those who have not signed in in time, unless an outage is to blame."""
         for who, cause in round_.failed.items():
-            self.found.forget(who)
-            self.found.causes[who] = printable(cause, MAX_CAUSE_CHARACTERS)
-        unchecked = [*self.found.no_token] if tally.can_people_sign_in else []
+            self.found.note(who, Failed(printable(cause, MAX_CAUSE_CHARACTERS)))
+        unchecked = [*self.found.of_kind(NoToken)] if tally.can_people_sign_in else []
         if tally.are_failures_personal:
-            await self._leases.start(round_.failed)
+            await self._deadlines.start(round_.failed)
             unchecked += round_.failed
         set_caller("recheck_sign_in")
         for who in _in_order(unchecked):
             is_kept_out = self._node.machine.tunnels.person(who).is_refused
-            if self._leases.has_run_out(who, openid) and not is_kept_out:
+            if self._deadlines.has_passed(who, openid) and not is_kept_out:
                 await self._provider.refuse(who)
 
     # What administrators and the people themselves are told.
@@ -356,7 +349,9 @@ class Rechecks:
     async def confirm(self, who: Identity) -> None:
         """Apply a held loss now. Call it in a turn."""
         found = self.found
-        await self._provider.apply_loss(who, found.held[who].loss)
+        held = found.by_person[who]
+        assert isinstance(held, HeldLoss)
+        await self._provider.apply_loss(who, held.loss)
         found.forget(who)
         if found.round:
             found.round.forget(who)
@@ -365,24 +360,22 @@ class Rechecks:
         """Yield the people at risk in no order, except those whom an administrator keeps out."""
         if (openid := self.openid) is None:
             return
-        held = self.found.held
-        for who, (loss, ends_ms) in held.items():
-            if self.standing(who) == "active":
-                yield AtRisk(who, loss.risk, ends_ms, loss.detail)
-        for who in (each.identity for each in self._leases.records()):
-            due_ms = self._leases.ends_ms(who, openid)
-            if due_ms is None or who in held:
-                continue
-            if self.standing(who) == "active":
-                yield AtRisk(who, "unchecked", due_ms)
-            elif self.standing(who) == "refused" and due_ms <= self._hubs.now():
-                yield AtRisk(who, "lapsed", due_ms)
+        findings = self.found.by_person
+        for who in dict.fromkeys([*findings, *self._deadlines.people()]):
+            if risk := risk_of(
+                who,
+                standing=self.standing(who),
+                finding=findings.get(who),
+                deadline_ms=self._deadlines.ends_ms(who, openid),
+                now_ms=self._hubs.now(),
+            ):
+                yield risk
 
     def has_risks(self) -> bool:
         return any(each.risk != "lapsed" for each in self.risks())
 
     def sign_in_by(self, who: Identity) -> str | None:
-        ends_ms = self._leases.ends_ms(who, self.openid) if self.openid else None
+        ends_ms = self._deadlines.ends_ms(who, self.openid) if self.openid else None
         return None if ends_ms is None else self._gate.grants.instant(ends_ms)
 
     def standing(self, who: Identity) -> str:

@@ -1,6 +1,6 @@
-"""The time that somebody has to sign in again, if the provider cannot be asked about them.
+"""The deadline by which somebody has to sign in again, if the provider cannot be asked about them.
 
-Below feature level 6 nothing is stored, so no such time begins before the upgrade is complete.
+Below feature level 6 nothing is stored, so nobody gets a deadline before the upgrade is complete.
 """
 
 from __future__ import annotations
@@ -16,14 +16,17 @@ from nefia.state.records import Identity, UncheckedPerson
 
 
 @frozen
-class Leases:
+class Deadlines:
     _hubs: Hubs
 
     @property
     def are_stored(self) -> bool:
         return self._hubs.node.replica.feature_level >= MarkUnchecked.level
 
-    def records(self) -> Iterable[UncheckedPerson]:
+    def people(self) -> list[Identity]:
+        return [each.identity for each in self._records()]
+
+    def _records(self) -> Iterable[UncheckedPerson]:
         return self._hubs.node.machine.tunnels.of(UncheckedPerson).records.values()
 
     def _of(self, who: Identity) -> UncheckedPerson | None:
@@ -34,18 +37,18 @@ class Leases:
         record = self._of(who)
         return record.since_ms + round(openid.recheck_sign_in * 1000) if record else None
 
-    def has_run_out(self, who: Identity, openid: OpenIdConfig) -> bool:
+    def has_passed(self, who: Identity, openid: OpenIdConfig) -> bool:
         ends_ms = self.ends_ms(who, openid)
         return ends_ms is not None and ends_ms <= self._hubs.now()
 
-    def wait_for_tokens(self) -> bool:
+    def could_rollback_help(self) -> bool:
         """Tell whether a rollback could still save somebody, by making an old token usable."""
         person = self._hubs.node.machine.tunnels.person
-        waiting = (each.identity for each in self.records() if not each.has_signed_in)
+        waiting = (each.identity for each in self._records() if not each.has_signed_in)
         return any(not person(who).is_refused for who in waiting)
 
     async def start(self, people: Iterable[Identity]) -> None:
-        """Start the time to sign in for each of these people, unless it runs already."""
+        """Give each of these people a deadline, unless they have one."""
         new = [who for who in people if self.are_stored and not self._of(who)]
         for some in _batches(new):
             await self._hubs.context.commit(MarkUnchecked(some), "")
