@@ -521,7 +521,7 @@ class Daemon:
             first_run = self._node is None
             self._node = node
             provisioner = self._provisioner
-            self._dispatcher = make_dispatcher(
+            dispatcher = make_dispatcher(
                 node,
                 self._lifetimes,
                 self._requeuer,
@@ -555,6 +555,8 @@ class Daemon:
                         nursery.start_soon(node.udp_port.listen, format_address(ip, port))
                 if not cluster.enabled and not store.identity.cluster_id:
                     await node.bootstrapper.bootstrap(force=True)
+                # Any earlier, a node without a cluster would answer `not_initialized`.
+                self._dispatcher = dispatcher
                 if first_run:
                     task_status.started()
         finally:

@@ -14,6 +14,7 @@ from nefia.admin.actions.table import COMMANDS
 from nefia.base.errors import Permission
 from nefia.config import ClusterConfig, Config
 from nefia.daemon import daemon, main
+from nefia.node.cluster.bootstrap import Bootstrapper
 
 
 def config_in(state_dir: Path) -> Config:
@@ -31,6 +32,24 @@ def test_a_state_directory_that_others_may_write_into_is_refused(
     with pytest.raises(Permission, match="mode 0777"):
         main.start(config_in(tmp_path))
     assert not started
+
+
+async def test_a_first_start_without_a_cluster_is_never_not_initialized(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    starting = daemon.Daemon(config_in(tmp_path))
+    bootstrap = Bootstrapper.bootstrap
+    answers = []
+
+    async def ask_first(self, *, force):
+        answers.append(json.loads(await starting.answer(b'{"action": "queue_stats"}')))
+        return await bootstrap(self, force=force)
+
+    monkeypatch.setattr(Bootstrapper, "bootstrap", ask_first)
+    async with starting.opened() as nursery:
+        await starting.start(nursery)
+        nursery.cancel_scope.cancel()
+    assert [each["error"]["code"] for each in answers] == ["no_leader"]
 
 
 def loaded_by(program: str) -> set[str]:
