@@ -113,4 +113,4 @@ def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
     notice = f"{detail.person.name} {done}."
     if detail.regrouped:
         notice += f" This has changed the group of these devices: {listed(detail.regrouped)}."
-    return visit.done(to, notice, in_effect=detail.in_effect)
+    return visit.done(to, notice, in_effect=detail.in_effect, warnings=detail.warnings)

@@ -115,6 +115,8 @@ class PersonDetail(ReadResult, kw_only=True):
     """The request was to add a person, but has found this one, and has added nobody."""
     regrouped: tuple[str, ...] = ()
     """The names of the devices to which the request has given another group."""
+    warnings: tuple[str, ...] = ()
+    """The upstreams of the hub's DNS that it loses with the person's devices, as sentences."""
 
 
 class PersonPage(ReadResult):

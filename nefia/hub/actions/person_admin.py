@@ -6,8 +6,11 @@ calls the `portal_*` actions. A visitor's command names their sign-in in `by`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Literal, TypeAlias
 
+from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
@@ -15,11 +18,13 @@ from nefia.api.history import DeviceAssigned, PersonChanged, new_settings
 from nefia.api.hub import people as api
 from nefia.api.hub.portal import Changed, refusal
 from nefia.api.hub.tunnels import PeerResult
-from nefia.base.errors import InvalidConfiguration
+from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.visit import Visit, check_settings
+from nefia.hub.dns.settings import lost_upstreams
+from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_settings import duration_ms, require_in_cluster
 from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice, ChangePerson
@@ -174,6 +179,8 @@ class PersonAdmin:
         self._hubs.require_people()
         before = stored()
         old_groups = self._groups_of_devices(command.identity)
+        _, old_devices = before
+        registries = {name: it.store.registry() for name, it in self._hubs.tunnels().items()}
         await self._grants.commit(command, request_id)
         after = stored()
         person, _ = after
@@ -196,7 +203,24 @@ class PersonAdmin:
             changed=after != before,
             in_effect=in_effect,
             regrouped=tuple(regrouped),
+            warnings=await self._lost_upstreams(old_devices, registries),
         )
+
+    async def _lost_upstreams(
+        self, devices: Sequence[TunnelPeer], registries: Mapping[str, PeerRegistry]
+    ) -> tuple[str, ...]:
+        """The arguments are from before the change. `registries` has one for each tunnel."""
+        warnings: list[str] = []
+        for old in devices:
+            registry = registries.get(old.service)
+            if registry is None or old.service not in registry.dns:
+                continue
+            with suppress(NefiaError):  # The change is made, and its answer must not be lost.
+                _, after = await self._hubs.find(old.service)
+                before = evolve(after, registry=registry)
+                new = after.registry.peers.get((old.service, old.public_key), old)
+                warnings += lost_upstreams(after.dns, before.of_record(old), after.of_record(new))
+        return tuple(warnings)
 
     def _groups_of_devices(self, who: Identity) -> dict[TunnelPeer, str]:
         roster = Roster.of(self._hubs)

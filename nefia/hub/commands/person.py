@@ -279,6 +279,8 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
         if detail.same_owner:
             names = ", ".join(detail.same_owner)
             line(f"These peers have the same owner, but do not end with them: {names}.")
+    for warning in detail.warnings:
+        note(f"warning: {warning}")
 
 
 def _access_of(device: api.PersonDevice) -> str:

@@ -199,6 +199,27 @@ async def test_taking_away_the_way_to_an_upstream_warns(office, action):
     assert f"{IN_BRANCH} through branch. Devices no longer resolve names outside" in warning
 
 
+@pytest.mark.parametrize(
+    ("action", "settings", "said"),
+    [
+        ("person_suspend", {}, "Devices no longer resolve"),
+        ("person_remove", {}, "Devices no longer resolve"),
+        ("person_set", {"expires": "1h"}, "loses it when that device expires"),
+    ],
+)
+async def test_ending_the_access_of_an_upstreams_person_warns(office, action, settings, said):
+    address = (await add(office, "resolver"))["allowed_ips"][0].removesuffix("/32")
+    await office.ask("person_add", name="Ann")
+    await office.ask("person_assign", name="resolver", who="Ann", service="wg0")
+    await office.tunnel("dns_on", upstreams=[address])
+    assert (await office.ask("person_set", who="Ann", device_limit=3))["warnings"] == []
+
+    [warning] = (await office.ask(action, who="Ann", **settings))["warnings"]
+
+    assert f"{address} through resolver" in warning
+    assert said in warning
+
+
 async def test_an_upstream_behind_a_device_that_expires_is_warned_of_beforehand(office):
     address = (await add(office, "resolver"))["allowed_ips"][0].removesuffix("/32")
     await add(office, "guest", expires="1h")
