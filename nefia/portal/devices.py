@@ -16,6 +16,7 @@ from starlette.responses import JSONResponse, Response
 
 from nefia.api.hub import portal as api
 from nefia.api.hub.access import described
+from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.people import LOST, Person, PortalAssign, PortalPeople, PortalPerson
 from nefia.api.values import Duration
 from nefia.base.errors import InvalidArgument, NefiaError, NotFound
@@ -104,11 +105,11 @@ async def _hand_out(
 ) -> Response:
     made = await visit.site.ask(request)
     reaches_nothing = False
-    warnings: tuple[str, ...] = ()
+    advice: tuple[Advice, ...] = ()
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
         shown = await visit.site.ask(api.PortalShow(visit.secret, made.public_key))
         reaches_nothing = shown.may_reach == ()
-        warnings = shown.warnings
+        advice = shown.advice
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
     poll = f"/device/connection?{urlencode({'name': made.public_key})}"
     return handout.page(
@@ -118,7 +119,7 @@ async def _hand_out(
         keys,
         poll,
         reaches_nothing=reaches_nothing,
-        file_warnings=warnings,
+        advice=advice,
     )
 
 
@@ -162,7 +163,7 @@ async def device(visit: Visit) -> Response:
         traffic_since=shown.traffic_since,
         may_reach=None if shown.may_reach is None else described(shown.may_reach),
         reaches_nothing=shown.may_reach == (),
-        file_warnings=shown.warnings,
+        all_advice=shown.advice,
         has_lost_group=peer.group == LOST,
         person=person,
         form=form,

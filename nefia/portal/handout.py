@@ -18,6 +18,7 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import Response
 
+from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.portal import Handout
 from nefia.portal import downloads
 from nefia.portal.site import SEED, Form, Site, token
@@ -72,7 +73,7 @@ def page(
     poll: str,
     *,
     reaches_nothing: bool = False,
-    file_warnings: tuple[str, ...] = (),
+    advice: tuple[Advice, ...] = (),
 ) -> Response:
     """The file is part of the page, since no later request could have its private key.
 
@@ -89,7 +90,7 @@ def page(
         file=downloads.offer(file_name(handout.name), text),
         poll=poll,
         reaches_nothing=reaches_nothing,
-        file_warnings=file_warnings,
+        all_advice=advice,
     )
     site.delete_cookie(response, SEED)
     return response

@@ -23,7 +23,7 @@ async def name_servers(visit: Visit) -> Response:
     stored = await visit.site.ask(PortalNameServers(visit.secret))
     form = visit.form or Form(dns=", ".join(stored.dns))
     return visit.page(
-        "name_servers", wrong=wrong, form=form, warnings=stored.warnings, hub=stored.hub
+        "name_servers", wrong=wrong, form=form, all_advice=stored.advice, hub=stored.hub
     )
 
 

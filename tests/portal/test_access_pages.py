@@ -117,6 +117,18 @@ async def test_a_preview_warns_of_what_it_causes_and_offers_the_missing_rule(web
     assert "drop" not in (await admin.press(preview, "Confirm")).text
 
 
+async def test_the_pages_of_a_device_and_of_the_name_servers_offer_the_missing_rule(web, admin):
+    await web.office.tunnel("defaults", client={"dns": ["10.98.0.53"], "routes": ["10.96.0.0/12"]})
+    handout = await admin.press(await admin.open("/add"), "Add device", name="pc", group="office")
+    assert "nefia tunnel" not in handout.text
+    device = await admin.follow(handout, "the device's page")
+
+    for page in (device, await admin.open("/name-servers")):
+        assert "nefia tunnel" not in page.text
+        preview = await admin.press(page, "Let office ask 10.98.0.53")
+        assert "Gains 10.98.0.53" in preview.text
+
+
 async def test_a_form_for_adding_replaces_nothing(web, admin):
     form = await admin.open("/access/name")
     page = await admin.press(form, "Show the effect", name="wiki", networks="10.99.0.31")

@@ -6,6 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.portal import WithSecret
 from nefia.api.hub.tunnels import MAX_DNS
 
@@ -19,6 +20,8 @@ class NameServers(Struct):
     """Each name server that the access rules drop, with the rule that would open it."""
     hub: str | None = None
     """The hub's address, if it answers DNS itself."""
+    advice: tuple[Advice, ...] = ()
+    """The `warnings`, each with its remedy apart if the portal can carry that out."""
 
 
 class PortalNameServers(WithSecret[NameServers]):

@@ -16,6 +16,7 @@ from msgspec import Meta, Struct
 from nefia.api.action import Access, Done, Request
 from nefia.api.history import LastFailover
 from nefia.api.hub.access import Rule
+from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.grants import (
     MAX_PERSON_CHARACTERS,
     InvitationPage,
@@ -426,6 +427,8 @@ class DeviceFile(Struct):
     """When the open link for its new file expires. Null if there is none."""
     traffic_since: str | None = None
     """When the hub started on this node, and began to count traffic. Null if it is down."""
+    advice: tuple[Advice, ...] = ()
+    """The `warnings`, each with its remedy apart if the portal can carry that out."""
 
 
 class PortalShow(OnDevice[DeviceFile]):

@@ -8,7 +8,7 @@ from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.peer_admin import PeerAdmin
-from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.actions.visit import Visit
 
 
 class DefaultDns:
@@ -18,9 +18,7 @@ class DefaultDns:
     @performs(api.PortalNameServers)
     async def show(self, request: api.PortalNameServers) -> api.NameServers:
         async with self._gate.visit(request, admin=True) as visit:
-            warnings = await name_servers.of_tunnel(visit.hubs, visit.grant.service)
-            in_files = visit.directory.defaults.client.dns or ()
-            return api.NameServers(in_files, warnings, _hub_in(visit.directory))
+            return await _shown(visit, visit.directory.defaults.client.dns or ())
 
     @performs(api.PortalSetNameServers)
     async def change(self, request: api.PortalSetNameServers) -> api.NameServers:
@@ -31,11 +29,15 @@ class DefaultDns:
             else:
                 asked = TunnelSetDefaults(service, unset=("dns",))
             result = await PeerAdmin(visit.hubs, visit.hubs.context.commit).set_defaults(asked)
-            warnings = await name_servers.of_tunnel(visit.hubs, service)
-            return api.NameServers(
-                result.defaults.client.dns or (), warnings, _hub_in(visit.directory)
-            )
+            return await _shown(visit, result.defaults.client.dns or ())
 
 
-def _hub_in(directory: PeerDirectory) -> str | None:
-    return directory.dns.address if directory.dns else None
+async def _shown(visit: Visit, in_files: tuple[str, ...]) -> api.NameServers:
+    advice = await name_servers.of_tunnel(visit.hubs, visit.grant.service)
+    own = visit.directory.dns
+    return api.NameServers(
+        dns=in_files,
+        warnings=tuple(map(str, advice)),
+        hub=own.address if own else None,
+        advice=name_servers.for_portal(visit.portal, advice),
+    )

@@ -9,13 +9,16 @@ been committed, so they return nothing if the check itself fails.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
 
 from attrs import evolve
 
+from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.probes import DroppedNameServers
 from nefia.base.errors import NefiaError
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers.reach import MAX_WARNINGS, Reach
@@ -55,7 +58,7 @@ async def of_files(hubs: Hubs, service: str, device: str) -> DroppedNameServers:
 
 async def of_device(
     hubs: Hubs, service: str, device: str, *, only_next: bool = False
-) -> tuple[str, ...]:
+) -> tuple[Advice, ...]:
     """With `only_next`, check only the file that the device would get now."""
     if service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
@@ -63,7 +66,7 @@ async def of_device(
             if only_next:
                 reach = evolve(reach, files=None)
             return await hubs.in_thread(
-                lambda: tuple(reach.dropped_name_servers([reach.directory.require(device)]))
+                lambda: tuple(reach.name_server_advice([reach.directory.require(device)]))
             )
     return ()
 
@@ -71,7 +74,8 @@ async def of_device(
 async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str, ...]:
     """`group` is the one that the invited device will have."""
     if invitation.replaces:
-        return await of_device(hubs, invitation.service, invitation.replaces, only_next=True)
+        found = await of_device(hubs, invitation.service, invitation.replaces, only_next=True)
+        return tuple(map(str, found))
     if invitation.service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
             reach = await reach_of(hubs, invitation.service)
@@ -85,12 +89,17 @@ async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str,
     return ()
 
 
-async def of_tunnel(hubs: Hubs, service: str) -> tuple[str, ...]:
+async def of_tunnel(hubs: Hubs, service: str) -> tuple[Advice, ...]:
     """Check the files that the devices would get now."""
     if service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
             reach = evolve(await reach_of(hubs, service), files=None)
             return await hubs.in_thread(
-                lambda: tuple(reach.dropped_name_servers(reach.directory.peers))
+                lambda: tuple(islice(reach.name_server_advice(reach.directory.peers), MAX_WARNINGS))
             )
     return ()
+
+
+def for_portal(portal: PortalConfig, found: Iterable[Advice]) -> tuple[Advice, ...]:
+    """A portal that cannot add a missing rule has to show the command."""
+    return tuple(Advice(str(it)) if it.rules and not portal.edit_access else it for it in found)

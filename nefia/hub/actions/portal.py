@@ -205,7 +205,7 @@ class PortalActions:
             access = visit.directory.registry.access.get(visit.directory.service)
             may_reach = access.shown_for(as_stored(device.peer.group or "")) if access else None
             service = visit.directory.service
-            warnings = await name_servers.of_device(visit.hubs, service, device.peer.public_key)
+            advice = await name_servers.of_device(visit.hubs, service, device.peer.public_key)
             file = await visit.file()
             opened = visit.rules.tunnels.grants.invitations(service, self._hubs.now())
             link = next((it for it in opened if it.replaces == device.peer.public_key), None)
@@ -213,7 +213,8 @@ class PortalActions:
                 device=device,
                 config=file(device.peer, ""),
                 may_reach=may_reach,
-                warnings=warnings,
+                warnings=tuple(map(str, advice)),
+                advice=name_servers.for_portal(visit.portal, advice),
                 link_expires_at=self._grants.instant(link.expires_ms) if link else None,
                 traffic_since=self._hubs.traffic_since(visit.tunnel),
             )
