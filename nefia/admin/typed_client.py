@@ -9,8 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.attempts import RETRY_SECONDS, Attempts
-from nefia.admin.attempts import TRANSIENT as TRANSIENT
+from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
 from nefia.admin.kv_client import KvClient, socket_of_service
 from nefia.admin.state_dir import socket_for_client

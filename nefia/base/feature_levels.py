@@ -24,7 +24,7 @@ WELCOME_AGAIN_LEVEL = 3
 CODED_LEVEL = 4
 """The history stores an event's code and data, instead of its sentence."""
 DATAGRAM_LEVEL = 4
-"""A peer takes heartbeats and votes by UDP too."""
+"""A peer takes heartbeats and their answers by UDP too."""
 FILE_SETS_LEVEL = 4
 """A push may have a service's `files:`."""
 GATEWAY_LEVEL = 4

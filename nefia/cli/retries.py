@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import TypeVar
 
+from nefia.admin.attempts import TRANSIENT
 from nefia.admin.client import Answer
-from nefia.admin.typed_client import TRANSIENT
 from nefia.api.action import Change
 from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.cli.framework import Setup, new_request_id, with_retries

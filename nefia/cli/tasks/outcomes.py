@@ -6,8 +6,9 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 
+from nefia.admin.attempts import TRANSIENT
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
-from nefia.admin.typed_client import FIRST_POLL_SECONDS, MAX_POLL_SECONDS, TRANSIENT
+from nefia.admin.typed_client import FIRST_POLL_SECONDS, MAX_POLL_SECONDS
 from nefia.api.queue import OneTask, QueueGet, Task
 from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown, Overloaded
 from nefia.base.text import listed

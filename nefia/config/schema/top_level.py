@@ -377,7 +377,7 @@ class Config:
             "",
             "A [second socket](../guides/worker-socket.md) that serves only some queues, for "
             "workers in containers and on other machines. It is off unless `claim` or `push` names "
-            "a queue. A reload applies a change.",
+            "a queue, or `kv` a prefix. A reload applies a change.",
         ),
     )
     session_ttl_minutes: int = setting(
