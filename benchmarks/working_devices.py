@@ -3,12 +3,13 @@
     python -m benchmarks.working_devices [--idle 1000] [--loss 0] [--trials 5] [--ssh] [FAULT ...]
 
 It needs root. Three sites take turns: this checkout and the release with all devices, and this
-checkout with only the working ones. Those are spread evenly over the others, and each pings a
-server 20 times a second. Its pause lasts from the fault until it has a new session. With --ssh,
-somebody types in an ssh session on each, and the figures are the sessions' longest pauses.
+checkout with only the working ones. Those are real WireGuard interfaces, and connect first, so that
+they have the oldest handshakes. Each pings a server 40 times a second, and its pause is the longest
+gap between two replies. With --ssh, somebody types in an ssh session on each, and the figures are
+the sessions' longest pauses.
 
-The idle devices answer the hub's calls, and send nothing else. Without the kernel's WireGuard, each
-device is a process, so a thousand need several gigabytes.
+The idle devices answer the hub's calls, and send nothing else. The last device counts from the
+fault until it has a new session.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ from benchmarks.measure import (
     table,
 )
 from benchmarks.takeover import open_hub
-from nefia.hub.link.working_devices import WORKING_SECONDS
-from nefia.hub.service import POLL_SECONDS
+from nefia.hub.service import POLL_SECONDS, WORKING_KEYS_SECONDS
 from tests.lab.conversations import lost_among
+from tests.lab.devices import IdleDevices
 from tests.lab.faults import MOVES
 from tests.lab.links import Link
 from tests.lab.ssh import SSH_PROGRAMS
@@ -42,7 +43,7 @@ from tests.lab.typing_users import start_server, typing_users
 from tests.releases import RELEASES
 
 WORKING = 10
-PING_SECONDS = 0.05
+PING_SECONDS = 0.025
 ROLL_CALL_SECONDS = 8.0
 """The rounds of one site must be over before the next site is timed."""
 
@@ -54,32 +55,39 @@ class Company:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
         self._hub = open_hub(directory, release, stack)
         link = Link(options.delay / 1000)
-        self._devices = self._hub.connect(WORKING + idle, link)
+        self._working = self._hub.connect(WORKING, link)
+        if idle:
+            self._hub.connect(idle, link, IdleDevices)
         link.loss = options.loss / 100
-        self._working = self._devices.all[:: (WORKING + idle) // WORKING][:WORKING]
         self._has_ssh = options.ssh
         if options.ssh:
             start_server(self._hub)
 
     def trial(self, fault: str) -> tuple[list[float], float, int]:
         """Return the working devices' pauses, the pause of the last device, and the cookies."""
-        devices = self._devices
-        with ExitStack() as stack:
+        groups = self._hub.groups
+        with ExitStack() as work:
             sessions = {}
             if self._has_ssh:
-                sessions = stack.enter_context(typing_users(self._hub, devices, self._working))
+                sessions = work.enter_context(typing_users(self._hub, self._working))
             else:
-                stack.enter_context(devices.sending(self._working, PING_SECONDS))
-            time.sleep(POLL_SECONDS + 1 + random.random())  # The leader has to see the traffic.
-            devices.wire.forget()
+                work.enter_context(self._working.sending(self._working.all, PING_SECONDS))
+            silences = work.enter_context(self._working.silences())
+            # The leader has to see the traffic, and to tell the standbys.
+            time.sleep(POLL_SECONDS + WORKING_KEYS_SECONDS + random.random())
+            for group in groups:
+                group.wire.forget()
             with MOVES[fault](self._hub.site.serving()) as began:
-                last = max(devices.await_back()) - began
-                pauses = [each - began for each in devices.await_back(self._working)]
+                last = max(each for group in groups for each in group.await_back()) - began
                 if lost := lost_among(sessions):
                     sys.exit(f"Sessions were lost: {lost}")
+                time.sleep(10 * PING_SECONDS)
+                work.close()
         self._hub.site.settle()
         time.sleep(max(0, began + ROLL_CALL_SECONDS - time.monotonic()))
-        return [each.pause for each in sessions.values()] or pauses, last, devices.wire.cookies
+        pauses = [each.pause for each in sessions.values()] or [*silences.values()]
+        assert len(pauses) == WORKING
+        return pauses, last, sum(group.wire.cookies for group in groups)
 
 
 def summary(trials: list[tuple[list[float], float, int]]) -> list[str]:
@@ -116,7 +124,6 @@ def main() -> None:
     rows = []
     with ExitStack() as stack:
         companies = {name: Company(*site, options, stack) for name, site in sites.items()}
-        time.sleep(WORKING_SECONDS)  # Each device has pinged the server when it connected.
         for fault in options.faults or MOVES:
             trials = {name: [] for name in companies}
             for name in [*companies] * options.trials:

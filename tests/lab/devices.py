@@ -5,18 +5,24 @@ They are the kernel's if it has WireGuard, and otherwise each is a process of wi
 
 from __future__ import annotations
 
+import json
 import socket
 import struct
+import sys
 import threading
+import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from ipaddress import IPv4Address
+from itertools import pairwise
 from pathlib import Path
 
 from attrs import field, frozen
 
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
+from tests.lab import idle_devices
 from tests.lab.hosts import Host, socket_on
 from tests.lab.tunnels import write_tunnel
 from tests.lab.wire import Handshake, Wire
@@ -70,7 +76,7 @@ class Devices:
         return made
 
     def bring_up(self, hub: dict[str, str], directory: Path) -> None:
-        """`hub` is the [Peer] of each device's file."""
+        """Connect them. `hub` is the [Peer] of each device's file."""
         # IPv6 would send router solicitations, so that no device were idle.
         self.host.run("sysctl", "-qw", "net.ipv6.conf.default.disable_ipv6=1")
         for batch in _in_batches(self.all):
@@ -82,6 +88,7 @@ class Devices:
                 *(f"wg setconf {it.interface} {_file(it, hub, directory)}" for it in batch)
             )
             self._ip(line for each in batch for line in _routing(each))
+        self.await_server()
 
     def _ip(self, lines) -> None:
         self.host.shell("ip -batch - <<END", *lines, "END")
@@ -137,6 +144,32 @@ class Devices:
             ended.set()
             sender.join()
 
+    @contextmanager
+    def silences(self) -> Iterator[dict[str, float]]:
+        """At the block's end, the result has each address's longest gap between two replies."""
+        ended = threading.Event()
+        heard: dict[str, list[float]] = defaultdict(list)
+        longest: dict[str, float] = {}
+
+        def listen() -> None:
+            while not ended.is_set():
+                with suppress(TimeoutError):
+                    packet = replies.recv(64)
+                    if packet[20] == ECHO_REPLY:
+                        heard[socket.inet_ntoa(packet[16:20])].append(time.monotonic())
+
+        with self._icmp_socket() as replies:
+            replies.settimeout(0.1)
+            listener = threading.Thread(target=listen)
+            listener.start()
+            try:
+                yield longest
+            finally:
+                ended.set()
+                listener.join()
+        for address, times in heard.items():
+            longest[address] = max(b - a for a, b in pairwise([*times, time.monotonic()]))
+
     def _ping(self, device: Device) -> None:
         source = struct.pack("4x4s4x", socket.inet_aton(device.address))
         control = [(socket.IPPROTO_IP, IP_PKTINFO, source)]
@@ -146,6 +179,16 @@ class Devices:
     def switch_off(self, device: Device) -> None:
         self.host.run("ip", "link", "delete", device.interface)
         self.all.remove(device)
+
+
+class IdleDevices(Devices):
+    """One program plays them all. They answer the hub's calls, and carry no packets."""
+
+    def bring_up(self, hub: dict[str, str], directory: Path) -> None:
+        program = self.host.start(sys.executable, "-P", idle_devices.__file__)
+        keys = [(each.private_key, each.preshared_key, each.port) for each in self.all]
+        print(json.dumps([hub, keys]), file=program.stdin, flush=True)
+        assert program.stdout.readline() == "connected\n"
 
 
 def _file(device: Device, hub: dict[str, str], directory: Path) -> Path:

@@ -42,19 +42,16 @@ class Hub:
         gateway = {"source": VIRTUAL_IP, "gateway": True, "nat_source": VIRTUAL_IP}
         return [virtual_ip(), self.tunnel.service(**gateway | settings)]
 
-    def connect(self, count: int, link: Link) -> Devices:
+    def connect(self, count: int, link: Link, kind: type[Devices] = Devices) -> Devices:
         """Admit so many new devices behind `link`, and wait until all nodes know where they are."""
         first = self._device_count
         self._device_count += count
-        group = Devices(
-            [Device(first + n) for n in range(count)], SERVER, self.site.add(ExitStack())
-        )
+        group = kind([Device(first + n) for n in range(count)], SERVER, self.site.add(ExitStack()))
         self.groups.append(group)
         self._admit(group.all)
         self._lay(link, group)
         hub = {"PublicKey": self.keys.public, "Endpoint": f"{VIRTUAL_IP}:{PORT}"}
         group.bring_up(hub | {"AllowedIPs": SERVER}, self.directory)
-        group.await_server()
         await_endpoints(self.site, [each.public_key for each in group.all])
         return group
 
