@@ -445,10 +445,9 @@ class Tunnel:
     async def _tell_standbys(self) -> None:
         """Send them the working devices until cancelled. An idle hub sends nothing."""
         while True:
-            keys = self.working.keys(self._clock.now())
-            if keys:
+            if keys := self.working.keys(self._clock.now()):
                 self._send_working_keys(keys)
-            await tick(self._clock, WORKING_KEYS_SECONDS if keys else POLL_SECONDS)
+            await tick(self._clock, WORKING_KEYS_SECONDS)
 
     async def _follow_state(self) -> None:
         """Apply changes for which no request waits: expiries, and those whose client has gone."""
