@@ -157,7 +157,13 @@ async def test_a_lost_phone_of_staff_gets_advice_that_fits_its_person(web):
     form = await admin.follow(await admin.open(url), "It is lost")
     assert "also end its owner's sign-ins" in form.text
     await web.office.ask("person_suspend", who="bob")
-    assert "It is lost" not in (await admin.open(url)).text
+    refused = await admin.press(form, "Revoke key and create link")
+    assert "remove the device to revoke its key" in refused.text
+    page = await admin.open(url)
+    assert "Send a new file" not in page.text
+    await admin.press(await admin.follow(page, "It is lost"), "Remove device")
+    await web.office.ask("person_resume", who="bob")
+    assert phone["public_key"] not in access(web.office)
 
 
 async def test_all_outdated_files_are_replaced_through_links(web):

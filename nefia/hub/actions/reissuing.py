@@ -115,8 +115,10 @@ class Reissuing:
         now = self._hubs.now()
         if peer.identity and rule.standing(tunnels.person(peer.identity), now) != "active":
             raise Conflict(
-                f"the person of {peer.name} is not active, so no link would work",
-                hint=f"if the device is lost, revoke its key with nefia tunnel remove {peer.name}",
+                f"{peer.name} gets no link and its key is not revoked, since its person is not "
+                "active",
+                hint=f"if the device is lost, run nefia tunnel remove {peer.name}, or its key "
+                "works again when the person's access returns",
                 reason="suspended",
             )
         names = {each.name for each in tunnels.grants.invitations(service, now)}

@@ -130,6 +130,7 @@ async def test_a_refused_link_revokes_no_key(office):
     await office.ask("person_suspend", who="bob")
     with pytest.raises(Conflict) as raised:
         await link_for(office, phone["name"], lost=True)
+    assert "its key is not revoked" in raised.value.message
     assert "nefia tunnel remove" in raised.value.hint
     assert (await office.peer(phone["name"]))["public_key"] == phone["public_key"]
 
