@@ -31,7 +31,9 @@ LEAVES is `iifname "wg0" oifname != "wg0"`, and each rule with `udp` has a twin 
 
 The firewalls run between the two counters. ICMP is not counted, since ufw lets it pass anyway. Only
 a connection's first translation counts, so an operator's own rule at `srcnat` wins over
-`translation`. A gateway without NAT lacks the set and the last three chains.
+`translation`. A gateway without NAT lacks the set and the last three chains. If NAT is turned off
+while the tunnel runs, `translation` stays without rules. The kernel translates open connections
+only while some NAT chain exists.
 
 NAT keeps a connection's source port if it can. A peer that sent from port 51820 to another peer's
 endpoint would thus get that peer's handshakes as replies (CVE-2021-3773). So a connection from a
@@ -89,6 +91,7 @@ class GatewayTable:
         self._interface = interface
         self._leaves = matches.comes_from(interface) + matches.goes_to(interface, UNEQUAL)
         self._made_for: Translation | None = None
+        self._has_translated = False
         self.why_unclamped = ""
         """Why the kernel has refused to clamp the MSS, or ""."""
 
@@ -101,6 +104,8 @@ class GatewayTable:
         messages = b"".join([self._table.replace(), *self._counters()])
         if translation is not None:
             messages += b"".join(self._translation(translation))
+        elif self._has_translated:
+            messages += self._translation_chain()
         clamp = b"" if self.why_unclamped else b"".join(self._clamp())
         try:
             self._table.make_from(messages + clamp)
@@ -109,6 +114,8 @@ class GatewayTable:
             self._table.make_from(messages)
             self.why_unclamped = error.strerror or str(error)
         self._made_for = translation
+        if translation is not None:
+            self._has_translated = True
 
     def remove(self) -> None:
         self._table.remove()
@@ -142,12 +149,15 @@ class GatewayTable:
         for passes in (matches.comes_from, matches.goes_to):
             yield self._table.add_rule("clamp", passes(self._interface), is_syn, load, swap, write)
 
+    def _translation_chain(self) -> bytes:
+        return self._table.add_chain("translation", nft.POSTROUTING, _AFTER_SOURCE_NAT, "nat")
+
     def _translation(self, translation: Translation) -> Iterator[bytes]:
         table = self._table
         yield table.add_set(_HUB_PORTS, _PORT_TYPE, _PORT.size)
         yield table.fill_set(_HUB_PORTS, map(_PORT.pack, sorted(translation.hub_ports)))
         yield table.add_chain("other_port", nft.POSTROUTING, _BEFORE_SOURCE_NAT, "nat")
-        yield table.add_chain("translation", nft.POSTROUTING, _AFTER_SOURCE_NAT, "nat")
+        yield self._translation_chain()
         for link, ip in translation.sources:
             family = socket.AF_INET if len(ip) == IPV4_BYTES else socket.AF_INET6
             applies = self._leaves + matches.goes_to(link) + nft.is_family(family)

@@ -51,6 +51,18 @@ def test_an_inserted_copy_carries_on_even_if_the_server_was_too_early(gateway, f
     assert arrives(server)
 
 
+def test_an_open_connection_keeps_its_address_when_nat_is_turned_off(gateway):
+    peer, server = gateway.connect("IPv4", UDP)
+    for _ in range(2):  # The table is made again after a firewall has flushed the ruleset.
+        gateway.on_hub(gateway.table.make, None)
+        peer.send(b"x")
+        assert arrives(server)
+        server.send(b"x")
+        assert arrives(peer)
+    new_peer, new_server = gateway.connect("IPv4", UDP)
+    assert new_server.getpeername() == new_peer.getsockname()
+
+
 def test_a_whole_batch_of_the_longest_entries_can_be_replaced(gateway):
     """Neither the replacements nor the kernel's refusals may overflow a buffer."""
     gateway.connect("IPv6", TCP, HUB_PORT)
