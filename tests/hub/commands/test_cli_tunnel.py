@@ -173,6 +173,14 @@ def test_a_dry_run_asks_the_leader(tmp_path: Path) -> None:
     assert "tunnel_add" not in {each.action for each in fake.requests}
 
 
+def test_a_dry_run_in_parts_says_what_it_cannot_find(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("nefia.api.hub.tunnels.MAX_IMPORTED_PEERS", 2)
+    answer = {"refused": {}, "in_effect": False}
+    with FakeDaemon(tmp_path, tunnel_list=NO_PEERS, tunnel_import=answer):
+        result = run("tunnel", "import", peers_file(tmp_path, "abc"), "--dry-run")
+    assert "checks these peers in 2 separate parts" in result.stderr
+
+
 def test_a_daemon_of_the_last_release_gets_the_peers_one_by_one(tmp_path: Path) -> None:
     unknown = UnknownAction('there is no action "tunnel_import"')
     with FakeDaemon(

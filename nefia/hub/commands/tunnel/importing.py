@@ -217,6 +217,11 @@ def _import(
     """Send the peers to the leader, and return the reason for each refused public key."""
     refused: dict[str, str] = {}
     parts = [*_parts(peers)]
+    if dry_run and len(parts) > 1:
+        note(
+            f"Warning: the leader checks these peers in {len(parts)} separate parts. If peers of "
+            "different parts overlap, only the import itself refuses the later peer."
+        )
     for part in parts:
         is_last = part is parts[-1]
         request = api.TunnelImport(
