@@ -213,6 +213,18 @@ def test_a_port_that_changes_without_the_endpoint_is_pointed_out(listens, endpoi
     assert any("its endpoint keeps the port 443" in line for line in shown) is warns
 
 
+@pytest.mark.parametrize(
+    ("names", "warns"), [(["vpn"], True), (["wg0"], False), (["wg0", "vpn"], False), ([], False)]
+)
+def test_a_renamed_tunnel_is_said_to_lose_its_access_rules(names, warns):
+    def plan(names):
+        tunnels = [{"name": name, "kind": "wireguard", "config": "/wg0.conf"} for name in names]
+        return PushPlan(json.dumps({"services": tunnels}), {})
+
+    shown = describe(plan(["wg0"]), plan(names))
+    assert any("vpn does not get the access rules" in line for line in shown) is warns
+
+
 def test_the_changes_show_no_secrets():
     tunnel = {"name": "wg0", "kind": "wireguard", "config": "/etc/wireguard/wg0.conf"}
     alert = {"action": "alert", "webhook": "https://h/SECRET", "headers": {"X": "SECRET"}}

@@ -71,6 +71,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines = [f"warning: {ungated_warning(unit)}" for unit in sorted(_units(old) - _units(new))]
     if tunnels and _hub_identity(before, old) - _hub_identity(after, new):
         lines.insert(0, "warning: a hub's address, port or key changes; its clients need new files")
+    lines += _renamed_tunnels(old, new)
     lines += _ports_left_behind(before, after)
     lines += provider_warnings(old.values(), new.values())
     lines += _services(old, new, reveal)
@@ -103,6 +104,19 @@ def _hub_identity(plan: PushPlan, services: dict[Any, Any]) -> set[tuple[object,
         for file in (file for path, file in plan.files.items() if path.name == name):
             found |= {(name, value) for value in _HUB_SETTING.findall(file.content)}
     return found
+
+
+def _renamed_tunnels(old: dict[Any, Any], new: dict[Any, Any]) -> Iterator[str]:
+    """Point out a tunnel that comes while another goes. That is all that a renaming shows."""
+    were = {str(each.get("name")) for each in sections_of_tunnels(old.values())}
+    are = {str(each.get("name")) for each in sections_of_tunnels(new.values())}
+    if gone := ", ".join(sorted(were - are)):
+        for name in sorted(are - were):
+            yield (
+                f"warning: {name} does not get the access rules, nor the cluster's peers, of "
+                f"{gone}; they belong to a tunnel's name. Without rules of its own, {name} is "
+                "unrestricted"
+            )
 
 
 def _ports_left_behind(before: PushPlan, after: PushPlan) -> Iterator[str]:
