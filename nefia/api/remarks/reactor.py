@@ -31,6 +31,22 @@ class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
         )
 
 
+class ReactorCertificateExpires(StatusWarning, tag="reactor_certificate_expires"):
+    """The certificate that the Reactor serves to beacons expires soon, or has expired."""
+
+    headline = "the Reactor's certificate must be renewed"
+    remedy = "Renew the Reactor's certificate file, and then run `nefia config push`."
+    scope = "cluster"
+    service: Public[str]
+    file: Public[str]
+    expires_at: Public[str]
+
+    says = (
+        "{service}: beacons accept its certificate only until {expires_at}; renew {file}, then "
+        "nefia config push"
+    )
+
+
 class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
     """The Reactor refuses a host's events, because their tasks have used up its share of the
     state."""

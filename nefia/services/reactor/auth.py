@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
 from hashlib import sha256
 from ssl import SSLContext
 
 import structlog
 import trio
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 from trio.abc import Stream
 
+from nefia.api.remarks.reactor import ReactorCertificateExpires
+from nefia.base.errors import NefiaError
+from nefia.base.text import format_second
+from nefia.config.parsing.portal_files import Certificate, read_certificate
 from nefia.config.parsing.reactor_files import ALL_HOSTS, Hosts, read_tokens, server_context
 from nefia.config.schema.reactor import ReactorConfig
+from nefia.services.portal import EXPIRY_WARNING, EXPIRY_WARNING_SHARE
 
 AUTHORIZATION = b"authorization"
 BEARER = b"bearer"
@@ -31,6 +38,8 @@ class Authenticator:
     """
     context: SSLContext | None = None
     """None without TLS."""
+    certificate: Certificate | None = None
+    """The certificate of `context`, if its dates could be read."""
 
     @classmethod
     def of(cls, tokens: Mapping[bytes, Hosts], context: SSLContext | None = None) -> Authenticator:
@@ -53,6 +62,18 @@ class Authenticator:
             return ()
         return self.tokens.get(sha256(token).digest(), ())
 
+    def expiry_warning(self, config: ReactorConfig) -> ReactorCertificateExpires | None:
+        """Warn as early as the portal does, whose certificate comes from the same kind of CA."""
+        if self.certificate is None:
+            return None
+        end = self.certificate.not_after
+        lifetime = end - self.certificate.not_before
+        left = end - datetime.now(UTC)
+        if left > min(EXPIRY_WARNING, lifetime * EXPIRY_WARNING_SHARE):
+            return None
+        file = str(config.tls_cert_file)
+        return ReactorCertificateExpires(config.name, file, format_second(end.timestamp()))
+
 
 async def load_authenticator(config: ReactorConfig) -> Authenticator:
     """Read the files. Raises InvalidConfiguration and TLSFailed, which name the file."""
@@ -67,4 +88,8 @@ def _read(config: ReactorConfig) -> Authenticator:
         _log.warning("token_line_unclear", service=config.name, reason=reason)
 
     tokens = {} if config.token_file is None else read_tokens(config.token_file, warn)
-    return Authenticator.of(tokens, server_context(config))
+    authenticator = Authenticator.of(tokens, server_context(config))
+    if config.tls_cert_file is not None:
+        with suppress(NefiaError):  # OpenSSL serves some certificates that this parser refuses.
+            return evolve(authenticator, certificate=read_certificate(config.tls_cert_file))
+    return authenticator

@@ -1,7 +1,7 @@
 """Accepts and serves the connections of beacons, within limits, and closes them at the end.
 
-A *beacon* is a program that sends events to the Reactor over a WebSocket. Its token is checked
-once, in the handshake, and decides for which hosts the connection may send.
+A *beacon* is a program that sends events to the Reactor over a WebSocket. Its token decides for
+which hosts the connection may send. It is checked in the handshake, and again at each reload.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from functools import partial
 
 import structlog
 import trio
+from attrs import field, frozen
 from trio.abc import Listener as StreamListener
 from trio.abc import Stream
 from trio_websocket import ConnectionClosed, WebSocketConnection, wrap_server_stream
@@ -71,11 +72,17 @@ AnswerFor = Callable[[Hosts, str | bytes], Awaitable[str]]
 _log = structlog.get_logger()
 
 
-class Listener:
-    """Serves beacons on the listening `sockets`.
+@frozen
+class _Admission:
+    """What a beacon has shown in its handshake, and the hosts for which that lets it send."""
 
-    A reload may replace `config` and `authenticator`, which affects only later connections.
-    """
+    address: str
+    headers: Sequence[tuple[bytes, bytes]] = field(repr=False)
+    hosts: Hosts
+
+
+class Listener:
+    """Serves beacons on the listening `sockets`."""
 
     def __init__(
         self,
@@ -93,7 +100,7 @@ class Listener:
         self._streams: set[Stream] = set()
         self._handshakes = HandshakeLimiter()
         self._budget = YieldBudget(ROUND_BYTES)
-        self._beacons: set[Beacon] = set()
+        self._beacons: dict[Beacon, _Admission] = {}
         self._connected: Counter[str] = Counter()
         """The number of connections from each IP address."""
         self._close_reason: str | None = None
@@ -103,6 +110,23 @@ class Listener:
     @property
     def connections(self) -> int:
         return len(self._beacons)
+
+    def configure(self, config: ReactorConfig, authenticator: Authenticator) -> None:
+        """Switch to a reloaded configuration. Its limits apply only to later connections."""
+        self.config = config
+        self.authenticator = authenticator
+        for beacon, admission in self._beacons.items():
+            self._disconnect_if_outdated(beacon, admission)
+
+    def _disconnect_if_outdated(self, beacon: Beacon, admission: _Admission) -> None:
+        """Disconnect a beacon whose token is gone, or has other hosts now.
+
+        An error would make the beacon drop its events. This way it resends them, with its next
+        token if it has one.
+        """
+        if self.authenticator.hosts_of(admission.headers) != admission.hosts:
+            self._report("beacon_lost", admission.address, "a reload has changed its rights")
+            beacon.disconnect()
 
     async def run(self) -> None:
         """Accept connections. Raises OSError or ClosedResourceError if a listening socket fails."""
@@ -162,24 +186,25 @@ class Listener:
     async def _serve(self, stream: Stream, address: str) -> None:
         async with trio.open_nursery() as nursery:
             if admitted := await self._admit(nursery, stream, address):
-                socket, hosts = admitted
+                socket, admission = admitted
                 bucket = TokenBucket(self.config.events_per_second, self._clock.now())
-                beacon = Beacon(
-                    socket, self._clock, bucket, partial(self._answer_within_budget, hosts)
-                )
-                self._beacons.add(beacon)
+                answer = partial(self._answer_within_budget, admission.hosts)
+                beacon = Beacon(socket, self._clock, bucket, answer)
+                self._beacons[beacon] = admission
                 try:
+                    # A reload may have come during the last step of the handshake.
+                    self._disconnect_if_outdated(beacon, admission)
                     if self._close_reason is not None:
                         await beacon.shut_down(self._close_reason)
                     await beacon.serve()
                 finally:
-                    self._beacons.discard(beacon)
+                    del self._beacons[beacon]
             nursery.cancel_scope.cancel()
 
     async def _admit(
         self, nursery: trio.Nursery, stream: Stream, address: str
-    ) -> tuple[WebSocketConnection, Hosts] | None:
-        """Do the handshakes. Return the WebSocket and its token's hosts, or None on failure."""
+    ) -> tuple[WebSocketConnection, _Admission] | None:
+        """Do the handshakes. Return the WebSocket and its rights, or None on failure."""
         handshake = self._clock.deadline_scope(self._clock.now() + HANDSHAKE_SECONDS)
         with handshake, self._handshakes.entering(handshake):
             if isinstance(stream, trio.SSLStream):
@@ -192,7 +217,7 @@ class Listener:
                 nursery, limited, max_message_size=MAX_MESSAGE_CHARACTERS
             )
             if hosts := self.authenticator.hosts_of(request.headers):
-                return await request.accept(), hosts
+                return await request.accept(), _Admission(address, request.headers, hosts)
             self._report("beacon_refused", address, "the token is missing or wrong")
             error = Permission("the token is missing or wrong")
             await request.reject(401, body=refused(None, error).encode())
@@ -254,6 +279,10 @@ class Beacon:
                 await self._in_flight.acquire()
         with self._until(CLOSE_SECONDS), suppress(*CONNECTION_ERRORS):
             await self._socket.aclose(SERVICE_RESTART, reason)
+        self._serving.cancel()
+
+    def disconnect(self) -> None:
+        """End the connection now. Events in flight get no answer."""
         self._serving.cancel()
 
     async def _read(self, nursery: trio.Nursery) -> None:

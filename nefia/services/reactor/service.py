@@ -127,7 +127,9 @@ class Reactor:
         return True
 
     async def reload(self) -> None:
-        """Apply the rules, tokens, secrets and certificates of `config`. Connections stay open.
+        """Apply the rules, tokens, secrets and certificates of `config`.
+
+        Connections stay open, unless their token is gone or has other hosts.
 
         Raises ServiceFailed, in which case nothing has changed.
         """
@@ -161,7 +163,12 @@ class Reactor:
         applier = self._node.replica.applier
         if self._running is None or applier.failure is not None:
             return detail
-        warnings = dead_actions(applier.machine), self._running.sender_over_share()
+        listener = self._running.listener
+        warnings = (
+            dead_actions(applier.machine),
+            self._running.sender_over_share(),
+            listener.authenticator.expiry_warning(listener.config),
+        )
         return detail.with_remarks(*filter(None, warnings))
 
     def _close_reason(self, tenure: Tenure) -> str:
@@ -236,8 +243,7 @@ class ReactorRun:
         secrets: Mapping[AlertConfig, Secrets],
     ) -> None:
         """Switch to a configuration and the contents of its files in one step."""
-        self.listener.config = config
-        self.listener.authenticator = authenticator
+        self.listener.configure(config, authenticator)
         self.rules = Rules(config.rules)
         self._env = dict(config.env)
         self._commands.mask = Mask(config.env)

@@ -13,7 +13,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
-from trio_websocket import ConnectionClosed, ConnectionRejected
+from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketRequest
 
 from nefia.base.errors import InvalidConfiguration, ServiceFailed, TLSFailed
 from nefia.base.streams import TcpNetwork
@@ -41,6 +41,7 @@ from tests.services.reactor.driving import (
     rule,
     started,
 )
+from tests.tls.certificates import Recipe, bake, write
 from tests.waiting import LIMIT_SECONDS
 
 TOKEN = "0123456789abcdef0123456789abcdef"
@@ -155,6 +156,16 @@ async def test_events_over_tls(tmp_path: Path) -> None:
             await beacon.get_message()
 
 
+@pytest.mark.parametrize("hours_left", [1, -1])
+async def test_status_warns_of_a_certificate_until_it_is_renewed(tmp_path, hours_left):
+    files = write(tmp_path, bake(Recipe(ids=(), valid=(-48, hours_left)), "127.0.0.1"))
+    async with started(reactor_config(tls_cert_file=files.cert, tls_key_file=files.key)) as stage:
+        assert f"renew {files.cert}" in stage.reactor.status().warning
+        certified(tmp_path)
+        await stage.reload()
+        assert not stage.reactor.status().warning
+
+
 async def test_a_beacon_without_tls_is_refused(tmp_path: Path) -> None:
     files = certified(tmp_path)
     config = reactor_config(tls_cert_file=files.cert, tls_key_file=files.key)
@@ -202,7 +213,37 @@ class TestReload:
                     raise AssertionError("let in")
             async with connected(stage.url, token=OTHER):
                 pass
-            assert await asked(beacon, EVENT) == {"ack": "1"}, "who is in stays"
+            with pytest.raises(ConnectionClosed):
+                await asked(beacon, EVENT)
+            assert stage.node.commands == []
+
+    async def test_only_a_beacon_whose_hosts_have_changed_is_disconnected(self, tmp_path):
+        config = reactor_config(token_file=written(tmp_path, f"{TOKEN} web-*\n{OTHER} web-*"))
+        async with (
+            started(config) as stage,
+            connected(stage.url, token=TOKEN) as narrowed,
+            connected(stage.url, token=OTHER) as unchanged,
+        ):
+            written(tmp_path, f"{TOKEN} web-2\n{OTHER} web-*")
+            await stage.reload()
+            with pytest.raises(ConnectionClosed):
+                await asked(narrowed, EVENT)
+            assert await asked(unchanged, EVENT) == {"ack": "1"}
+
+    async def test_a_token_that_is_removed_during_its_handshake(self, tmp_path, monkeypatch):
+        accept = WebSocketRequest.accept
+
+        async def reload_and_accept(request):
+            written(tmp_path, OTHER)
+            await stage.reload()
+            return await accept(request)
+
+        monkeypatch.setattr(WebSocketRequest, "accept", reload_and_accept)
+        async with started(reactor_config(token_file=written(tmp_path, TOKEN))) as stage:
+            with pytest.raises(ConnectionClosed):
+                async with connected(stage.url, token=TOKEN) as beacon:
+                    await asked(beacon, EVENT)
+            assert stage.node.commands == []
 
     async def test_an_invalid_file_changes_nothing(self, tmp_path: Path) -> None:
         config = reactor_config(token_file=written(tmp_path, TOKEN))
