@@ -24,7 +24,13 @@ from typing import TypeAlias
 import structlog
 import trio
 
-from nefia.api.remarks.units import StrayUnitRuns, UnitHasTimer, UnitPartsUnlisted, UnitUngated
+from nefia.api.remarks.units import (
+    StrayUnitRuns,
+    UnitFileChanged,
+    UnitHasTimer,
+    UnitPartsUnlisted,
+    UnitUngated,
+)
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
@@ -51,7 +57,7 @@ _ENDING = ("ActiveState", "Result", "Job")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
 _PARTS = ("Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
 """The properties that `_parts_of` reads."""
-_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState")
+_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload")
 ASK_SECONDS = 5.0
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
@@ -166,6 +172,9 @@ class Units:
         """The units that have left the services, until they are disabled and their gate is gone."""
         self._unstoppable: dict[str, str] = {}
         """The error of each stray unit that systemd did not stop at the last poll."""
+        self._changed: list[str] = []
+        """The units whose files systemd has yet to read. That is left to the operator, because a
+        `daemon-reload` also applies the unfinished edits of all other units."""
         self._mistakes: list[_Mistake] = []
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
@@ -178,9 +187,11 @@ class Units:
     def reconfigured(self) -> None:
         self._reconfigured.set()
 
-    def remarks(self) -> list[StrayUnitRuns | UnitUngated | _Mistake]:
+    def remarks(self) -> list[StrayUnitRuns | UnitUngated | UnitFileChanged | _Mistake]:
         strays = [StrayUnitRuns(unit, error) for unit, error in self._unstoppable.items()]
-        return [*strays, *map(UnitUngated, sorted(self._ungated)), *self._mistakes]
+        ungated = map(UnitUngated, sorted(self._ungated))
+        changed = map(UnitFileChanged, self._changed)
+        return [*strays, *ungated, *changed, *self._mistakes]
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
@@ -223,6 +234,7 @@ class Units:
             elif shown is not None:
                 self._reloaded_in_vain &= self._unread(wanted, shown)
         if shown is not None:
+            self._changed = sorted(u for u in wanted if shown[u]["NeedDaemonReload"] == "yes")
             with suppress(ServiceFailed):
                 self._mistakes = await _mistakes({unit: shown[unit] for unit in wanted})
 

@@ -106,6 +106,16 @@ async def test_another_list_of_files_needs_no_restart(systemd: Systemd, file: Pa
     assert not unit.adopt(evolve(unit.config, unit="b.service"))
 
 
+async def test_a_changed_unit_file_is_named_until_systemd_has_read_it(systemd, tmp_path):
+    units = systemd_units.Units(tmp_path, lambda: {"a.service"}, lambda: {"a.service"})
+    systemd.shown["NeedDaemonReload"] = "yes"
+    await units.update()
+    assert [each.code() for each in units.remarks()] == ["unit_file_changed"]
+    systemd.shown["NeedDaemonReload"] = "no"
+    await units.update()
+    assert not units.remarks()
+
+
 async def test_a_unit_that_loses_its_gate_is_named_while_it_is_enabled(systemd, tmp_path, nursery):
     systemd.shown["UnitFileState"] = "enabled"
     systemd_units.write_gates(tmp_path, ["a.service"])

@@ -75,6 +75,18 @@ class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
     )
 
 
+class UnitFileChanged(Notice, tag="unit_file_changed"):
+    """A unit's file or drop-ins have changed, as by a push, and systemd still uses the old ones."""
+
+    subject_fields = ("unit",)
+    unit: Public[str]
+
+    says = (
+        "the unit file of {unit} has changed, and systemd has not read it; run systemctl "
+        "daemon-reload on each node, and then systemctl restart {unit} on the leader"
+    )
+
+
 class UnitUngated(Notice, tag="unit_ungated"):
     """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
 
