@@ -1,6 +1,7 @@
 """`--failed` of `nefia queue list` and `nefia queue retry`."""
 
 import json
+from datetime import UTC, datetime
 
 import pytest
 
@@ -108,6 +109,28 @@ def test_another_schedule_settles_nothing_and_a_copy_keeps_its_period(tmp_path):
     with daemon_with(tmp_path, tasks) as daemon:
         run("queue", "retry", "--failed", "--queue=fleet")
     assert changes(daemon) == [("", "backup@2026-03/retry-of-1")]
+
+
+@pytest.mark.parametrize(
+    ("key", "hours"),
+    [
+        ("backup@2026-03", 7 * 24 + 12),
+        ("backup@2026-W13/host/retry-of-7", 5 * 24 + 12),
+        ("backup@2027-01", 32 * 24),
+        ("backup@2026-02", None),
+        ("backup@2026-03-25", None),
+        ("backup@2026-W99", None),
+        ("backup@9999-12", None),
+    ],
+)
+def test_a_copy_stays_until_its_week_or_month_has_ended(tmp_path, monkeypatch, key, hours):
+    """If the failed task outlasted its copy, it would be listed and run again."""
+    wednesday = datetime(2026, 3, 25, tzinfo=UTC)
+    monkeypatch.setattr("time.time", wednesday.timestamp)
+    with daemon_with(tmp_path, [task(1, "", exit_code=1) | {"key": key}]) as daemon:
+        assert run("queue", "retry", "--failed", "1").exit_code == 0
+    period = daemon.requests[-1].params.period
+    assert (period and period.ends_in.ms / 3_600_000) == hours
 
 
 @pytest.mark.parametrize(("state", "said"), [("cancelled", "1 retried"), ("done", "0 retried")])

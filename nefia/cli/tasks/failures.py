@@ -7,18 +7,22 @@ result. So the state alone does not tell which tasks have failed.
 from __future__ import annotations
 
 import json
+import math
+import time
 from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from nefia.api import queue as api
-from nefia.api.values import MAX_PAGE_RECORDS, Json
+from nefia.api.values import MAX_PAGE_RECORDS, Duration, Json
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import json_line, note, show
 from nefia.cli.retries import through_failover
+from nefia.cli.tasks.periods import latest_end
 from nefia.cli.tasks.result import has_failed, may_have_succeeded
+from nefia.state.limits import MAX_PERIOD_MS
 
 MAX_SHOWN_PAYLOAD_CHARACTERS = 80
 RETRY_OF = "/retry-of-"
@@ -138,4 +142,20 @@ def _copy_of(task: api.Task) -> api.QueuePush:
         priority=task.priority,
         key=f"{period}{RETRY_OF}{task.id}".removeprefix("/"),
         max_attempts=task.max_attempts,
+        period=_period_of_copy(task),
     )
+
+
+def _period_of_copy(task: api.Task) -> api.PeriodParams | None:
+    """Keep the copy for as long as the task of a week or month, which stays until its period ends.
+
+    Once the copy had expired, the task would count as failed again. A shorter period needs no
+    such care, since the next period's task takes the copy's place.
+    """
+    end = latest_end(task.key)
+    seconds = 0 if end is None else math.ceil(end - time.time())
+    if seconds <= 0:
+        return None
+    ends_in = Duration(f"{min(seconds, MAX_PERIOD_MS // 1000)}s")
+    # Under the name of the task's schedule, `--only-newest` would cancel the copy.
+    return api.PeriodParams(f"{RETRY_OF}{task.id}", ends_in)

@@ -6,14 +6,18 @@ in `backup@2026-12-22`, and the queue takes only one task for a key. So the job 
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, timedelta, timezone, tzinfo
 from typing import Literal, TypeAlias
-from zoneinfo import ZoneInfo
 
 Unit: TypeAlias = Literal["day", "week", "month"]
 DAY_SECONDS = 24 * 3600
+LAST_ZONE = timezone(timedelta(hours=-12))
+"""The time zone in which a day ends last."""
+
+_WEEK_OR_MONTH = re.compile(r"@([0-9]{4})-(W?)([0-9]{2})(?:/|$)")
 
 
 @dataclass(frozen=True)
@@ -30,7 +34,7 @@ def fixed_period(now: float, seconds: int) -> Period:
     return Period(str(start), start + seconds)
 
 
-def calendar_period(now: float, unit: Unit, zone: ZoneInfo) -> Period:
+def calendar_period(now: float, unit: Unit, zone: tzinfo) -> Period:
     """Return the day, the ISO week or the month that the calendar shows in `zone`."""
     today = datetime.fromtimestamp(now, zone).date()
     if unit == "day":
@@ -48,6 +52,22 @@ def calendar_period(now: float, unit: Unit, zone: ZoneInfo) -> Period:
             following = date(today.year, today.month + 1, 1)
     midnight = datetime(following.year, following.month, following.day, tzinfo=zone)
     return Period(name, midnight.timestamp())
+
+
+def latest_end(key: str) -> float | None:
+    """Return when the week or month that a task's key names has ended in every time zone."""
+    if (match := _WEEK_OR_MONTH.search(key)) is None:
+        return None
+    year, is_week, number = match.groups()
+    try:
+        if is_week:
+            first_day = datetime.fromisocalendar(int(year), int(number), 1)
+        else:
+            first_day = datetime(int(year), int(number), 1)
+        start = first_day.replace(tzinfo=LAST_ZONE).timestamp()
+        return calendar_period(start, "week" if is_week else "month", LAST_ZONE).end
+    except (ValueError, OverflowError):  # Users may write any key.
+        return None
 
 
 def shifts_into_another_period(now: float, seconds: int) -> bool:
