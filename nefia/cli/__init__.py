@@ -30,6 +30,10 @@ def main() -> None:
         from nefia.daemon.startup import defer_reloads
 
         defer_reloads()
+    if not sys.stdin:
+        from nefia.cli.closed_stdin import closed_stdin
+
+        sys.stdin = closed_stdin()
     from nefia.cli.root import root
 
     try:

@@ -169,7 +169,7 @@ def list_keys(setup: Setup, /, limit: int | None, **params: Any) -> None:
     from nefia.cli.paging import show_list
 
     _choose_socket(setup)
-    show_list(setup, KvList(**given(params)), "entries", limit, _show_page)
+    show_list(setup, KvList(**given(params)), "entries", limit, _show_page, waits_for_leader=True)
 
 
 def _show_page(page: KeyValuePage) -> None:

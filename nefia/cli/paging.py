@@ -5,16 +5,19 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec.structs import replace
 
 from nefia.admin.client import Answer
 from nefia.api.action import Read
-from nefia.api.hub.tunnels import PeerPage, TunnelList
 from nefia.api.values import MAX_PAGE_RECORDS
-from nefia.cli.framework import Setup
+from nefia.cli.framework import BETWEEN_LEADERS, Setup, with_retries
 from nefia.cli.output import form, json_line, note, show_data, write_data
+
+if TYPE_CHECKING:
+    from nefia.api.hub.tunnels import PeerPage
 
 PAGE_RECORDS = 500
 """The page size when all records are wanted."""
@@ -31,15 +34,28 @@ P = TypeVar("P", bound=Page)
 
 
 def show_list(
-    setup: Setup, request: Read[P], name: str, limit: int | None, show_page: Callable[[P], None]
+    setup: Setup,
+    request: Read[P],
+    name: str,
+    limit: int | None,
+    show_page: Callable[[P], None],
+    *,
+    waits_for_leader: bool = False,
 ) -> None:
     """Print one page, or as JSON all records from the request's cursor on, up to `limit`.
 
     `name` is the key of the records. They are written one a line as they arrive, so a long list
     needs no memory and a pipe can read along.
     """
+
+    def ask(request: Read[P]) -> Answer[P]:
+        if not waits_for_leader:
+            return setup.answer(request)
+        attempt = partial(setup.answer, request)
+        return with_retries(attempt, setup.timeout, transient=BETWEEN_LEADERS)
+
     if form() != "json":
-        page = setup.answer(request if limit is None else replace(request, limit=limit))
+        page = ask(request if limit is None else replace(request, limit=limit))
         if not show_data(page):
             show_page(page.result)
             if page.result.cursor:
@@ -49,7 +65,7 @@ def show_list(
     separator = ""
     left = sys.maxsize if limit is None else limit
     while True:
-        page = setup.answer(replace(request, limit=min(PAGE_RECORDS, left)))
+        page = ask(replace(request, limit=min(PAGE_RECORDS, left)))
         write_data(opening, end="")  # An error before the first page leaves stdout empty.
         for record in page.json[name]:
             write_data(separator + json_line(record), end="")
@@ -83,6 +99,8 @@ def all_pages(setup: Setup, request: Read[P], **options: Any) -> Answer[P]:
 def all_peers(
     setup: Setup, service: str, *, removed: bool = False, **options: Any
 ) -> Answer[PeerPage]:
+    from nefia.api.hub.tunnels import TunnelList
+
     return all_pages(
         setup, TunnelList(service=service, removed=removed, limit=MAX_PAGE_RECORDS), **options
     )

@@ -114,6 +114,31 @@ def test_only_a_missing_key_gives_the_default(tmp_path):
         assert run("kv", "get", "k", "--default", "0").stdout == "1042"
 
 
+@pytest.mark.usefixtures("short_pauses")
+@pytest.mark.parametrize("form", ["table", "json"])
+def test_a_list_waits_out_an_election(tmp_path, form):
+    page = {"entries": [{"key": "k", "value": "1042", "version": 8}]}
+    with FakeDaemon(tmp_path, kv_list=in_turn(NoLeader("none"), page)):
+        assert "1042" in run("kv", "list", "-o", form).stdout
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "kv put k -",
+        pytest.param("restore -", marks=pytest.mark.release),
+        pytest.param("mcp serve", marks=pytest.mark.release),
+    ],
+)
+def test_a_closed_stdin_is_no_empty_input(tmp_path, command):
+    script = f'exec "$0" -m nefia {command} --state-dir "$1" <&-'
+    with FakeDaemon(tmp_path, kv_put=WRITTEN) as daemon:
+        argv = ["sh", "-c", script, sys.executable, tmp_path]
+        done = subprocess.run(argv, capture_output=True, text=True)
+    assert done.stderr.startswith("error: invalid_argument: stdin is closed")
+    assert daemon.requests == []
+
+
 def test_deleting_a_missing_key_fails_unless_that_is_allowed(tmp_path):
     with FakeDaemon(tmp_path, kv_delete=NotFound("no key")):
         assert run("kv", "delete", "k").exit_code == 1
