@@ -429,6 +429,23 @@ def _require_off(summary: Summary) -> None:
             hint="stop it and keep it off. If its data are intact, nefia cluster recover there "
             "loses less than this backup",
         )
+    # A refusal would be wrong: the name server may have been lost together with the nodes.
+    for member in members:
+        if not trio.run(_resolves, member.address):
+            note(
+                f"warning: {member.id} may still run: its address {member.address} does not "
+                "resolve here. Make sure that it is off."
+            )
+
+
+async def _resolves(address: str) -> bool:
+    import trio
+
+    from nefia.storage.recovery.execute import DIAL_SECONDS
+
+    with trio.move_on_after(DIAL_SECONDS), suppress(OSError, ValueError):
+        return bool(await trio.socket.getaddrinfo(*parse_address(address)))
+    return False
 
 
 # Writing.

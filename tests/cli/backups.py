@@ -57,6 +57,7 @@ class Machine:
     root: Path
     other_port: int
     identity: pyrage.x25519.Identity
+    other_host: str = "127.0.0.1"
 
     @property
     def etc(self) -> Path:
@@ -72,7 +73,7 @@ class Machine:
 
     def store(self, state) -> None:
         """Make `state` that of the only snapshot."""
-        addresses = Setup().load().cluster.advertise_addr, f"127.0.0.1:{self.other_port}"
+        addresses = Setup().load().cluster.advertise_addr, f"{self.other_host}:{self.other_port}"
         members = [Member(f"node-{n}", at, True) for n, at in enumerate(addresses, 1)]
         place = SnapshotMeta(4, 2, Configuration(members, revoked_keys=(REVOKED,)), 1)
         shutil.rmtree(self.root / "state/cluster/snapshots/2-4", ignore_errors=True)

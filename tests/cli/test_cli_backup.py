@@ -33,7 +33,7 @@ from nefia.storage.backup import archive
 from nefia.storage.file_store import open_store
 from nefia.tls.certificates import make_ca
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, OPERATOR_KEY, OPERATOR_PIN
-from tests.cli.backups import REVOKED, Machine
+from tests.cli.backups import REVOKED, Machine, state_of_three_days_ago
 from tests.cli.backups import machine as machine
 from tests.cli.backups import open_directory as open_directory
 from tests.cli.fake_daemon import FakeDaemon, follower, run
@@ -171,6 +171,24 @@ def test_an_old_node_that_answers_prevents_it(machine: Machine) -> None:
     machine.lose()
     with socket.create_server(("127.0.0.1", machine.other_port)):
         machine.refuses(lambda: machine.restore("--yes"), "node-2 is not off")
+
+
+def test_an_old_node_whose_name_does_not_resolve_may_still_run(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = socket.getaddrinfo
+
+    def without_name_server(host, port, *_, **__):
+        return real(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr("socket.getaddrinfo", without_name_server)
+    machine.other_host = "node-2.invalid"
+    machine.store(state_of_three_days_ago().machine)
+    machine.lose()
+    restored = machine.restore("--yes")
+    assert restored.exit_code == 0, restored.stderr
+    assert "warning: node-2 may still run" in restored.stderr
+    assert "node-1 may still run" not in restored.stderr
 
 
 def test_nothing_is_overwritten(machine: Machine) -> None:
