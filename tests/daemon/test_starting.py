@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 
 from nefia.admin.actions.table import COMMANDS
 from nefia.base.errors import Permission
@@ -50,6 +51,21 @@ async def test_a_first_start_without_a_cluster_is_never_not_initialized(
         await starting.start(nursery)
         nursery.cancel_scope.cancel()
     assert [each["error"]["code"] for each in answers] == ["no_leader"]
+
+
+async def test_a_first_start_replaces_no_log_and_keeps_its_first_change(tmp_path: Path) -> None:
+    for task_id in ("1", "2"):
+        starting = daemon.Daemon(config_in(tmp_path))
+        async with starting.opened() as nursery:
+            await starting.start(nursery)
+            replica = starting.node.replica
+            with trio.fail_after(30):
+                while replica.raft.leader is None:
+                    await replica.changed.wait()
+            answer = await starting.answer(b'{"action": "queue_push", "payload": 1}')
+            nursery.cancel_scope.cancel()
+        assert json.loads(answer)["result"]["task"]["id"] == task_id
+        assert not (config_in(tmp_path).data_dir / "replaced-log-1").exists()
 
 
 def loaded_by(program: str) -> set[str]:

@@ -355,7 +355,7 @@ class LogFiles:
                 if changes:
                     self._change(**changes)
                 if write.entries:
-                    self._keep_replaced(write.entries[0].index, write.loss)
+                    self._keep_replaced(write.entries, write.loss)
                     self._append(write.entries)
             if write.compact is not None:
                 self._compact(write.compact)
@@ -367,13 +367,16 @@ class LogFiles:
         self._state_files = None
         self._runs.cut(self._runs.log.first_index)
 
-    def _keep_replaced(self, first: int, loss: Loss | None) -> None:
-        """Set aside any entries from `first` on, with the one before that says where they fit."""
+    def _keep_replaced(self, new: Sequence[Entry], loss: Loss | None) -> None:
+        """Set aside the entries that `new` cuts off, and the one before for their place."""
         log = self._runs.log
+        first = new[0].index
         if first > log.last_index:
             return
         entries = tuple(self._reader.entries(log.spans(max(first - 1, log.first_index))))
         self._reader.forget()
+        if loss is None and entries == tuple(new):
+            return  # A bootstrap writes its entry twice: before the cluster id, and through Raft.
         body = codec.encode_entries(entries)
         head = wal_format.header_of(entries, 1, (0, 0), len(body))
         frame = wal_format.seal(
