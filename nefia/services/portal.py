@@ -48,6 +48,7 @@ from nefia.config.service_files import files_in_keys
 from nefia.guard.commands import find_account
 from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import to_section
+from nefia.services.certificate_expiry import ends_soon
 from nefia.services.guarded.external_service import ExternalService, GuardLink
 
 if TYPE_CHECKING:
@@ -60,9 +61,6 @@ SILENT_SECONDS = 2.0
 HUNG_SECONDS = 10.0
 """The portal is restarted only after this long, since a busy machine delays its pulses too."""
 MAX_UNREAD_PULSES = 4096
-EXPIRY_WARNING = timedelta(days=14)
-EXPIRY_WARNING_SHARE = 0.25
-"""A short-lived certificate is renewed later, so the warning begins with this much of it left."""
 
 
 class PortalService(ExternalService[PortalConfig]):
@@ -175,7 +173,7 @@ class PortalService(ExternalService[PortalConfig]):
         begin = certificate.not_before.timestamp()
         end = certificate.not_after.timestamp()
         detail = replace(detail, certificate_expires_at=format_second(end))
-        if not _ends_soon(begin, end):
+        if not ends_soon(begin, end):
             return detail
         left = certificate.not_after - datetime.now(UTC)
         file = str(self.config.tls_cert_file)
@@ -191,15 +189,10 @@ class PortalService(ExternalService[PortalConfig]):
             )
         end = format_second(acme.not_after)
         detail = replace(detail, certificate_expires_at=end)
-        if not (acme.error or _ends_soon(acme.not_before, acme.not_after)):
+        if not (acme.error or ends_soon(acme.not_before, acme.not_after)):
             return detail
         why = printable(acme.error, MAX_ERROR_CHARACTERS) or "no attempt has ended"
         return detail.with_remarks(PortalCertificateNotRenewed(name, end, why))
-
-
-def _ends_soon(begin: float, end: float) -> bool:
-    notice = min(EXPIRY_WARNING.total_seconds(), (end - begin) * EXPIRY_WARNING_SHARE)
-    return end - datetime.now(UTC).timestamp() <= notice
 
 
 async def _first(*waits: Callable[[], Awaitable[object]]) -> int:

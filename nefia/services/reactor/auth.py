@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
 from hashlib import sha256
 from ssl import SSLContext
 
@@ -19,7 +18,7 @@ from nefia.base.text import format_second
 from nefia.config.parsing.portal_files import Certificate, read_certificate
 from nefia.config.parsing.reactor_files import ALL_HOSTS, Hosts, read_tokens, server_context
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.services.portal import EXPIRY_WARNING, EXPIRY_WARNING_SHARE
+from nefia.services.certificate_expiry import ends_soon
 
 AUTHORIZATION = b"authorization"
 BEARER = b"bearer"
@@ -63,16 +62,12 @@ class Authenticator:
         return self.tokens.get(sha256(token).digest(), ())
 
     def expiry_warning(self, config: ReactorConfig) -> ReactorCertificateExpires | None:
-        """Warn as early as the portal does, whose certificate comes from the same kind of CA."""
         if self.certificate is None:
             return None
-        end = self.certificate.not_after
-        lifetime = end - self.certificate.not_before
-        left = end - datetime.now(UTC)
-        if left > min(EXPIRY_WARNING, lifetime * EXPIRY_WARNING_SHARE):
+        end = self.certificate.not_after.timestamp()
+        if not ends_soon(self.certificate.not_before.timestamp(), end):
             return None
-        file = str(config.tls_cert_file)
-        return ReactorCertificateExpires(config.name, file, format_second(end.timestamp()))
+        return ReactorCertificateExpires(config.name, str(config.tls_cert_file), format_second(end))
 
 
 async def load_authenticator(config: ReactorConfig) -> Authenticator:
