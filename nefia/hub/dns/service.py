@@ -79,8 +79,8 @@ class DnsService:
         """The settings from which dnsmasq's files were written."""
         self._admission: object = None
         """The tunnel's `Admission`, its admitted peers, from which the files were written."""
-        self._left_out: dict[upstreams.Upstream, str] = {}
-        """The upstreams that had failed when the files were written."""
+        self._left_out: frozenset[upstreams.Upstream] = frozenset()
+        """The upstreams that were harmful when the files were written."""
         self._files: dict[str, str] = {}
         self._pid = 0
         self._findings: upstreams.Findings = {}
@@ -128,9 +128,7 @@ class DnsService:
         while True:
             await tick(self._clock, FOLLOW_SECONDS)
             _, admission = self._tunnel.in_force
-            is_outdated = (
-                admission is not self._admission or self._left_out != self._failed_upstreams
-            )
+            is_outdated = admission is not self._admission or self._left_out != self._harmful
             before = self.dns
             try:
                 if is_outdated and await self._write_files():
@@ -160,8 +158,8 @@ class DnsService:
         file = FilePeers(hub, tunnel.overrides)
         directory = PeerDirectory(tunnel.config.name, file, tunnel.store.registry())
         dns = directory.dns or self.dns  # After `off`, the service is about to be removed.
-        failed = self._failed_upstreams
-        working = upstreams.without_failed(dns, failed)
+        left_out = self._harmful
+        working = upstreams.without(dns, left_out)
 
         def generate() -> dict[str, str]:
             names = Names(published_names.resolved(dns, directory.policy), directory.held_names())
@@ -176,9 +174,13 @@ class DnsService:
             dnsmasq.write(self._directory, files)  # /run is in memory.
         self.dns = dns
         self._admission = admission
-        self._left_out = failed
+        self._left_out = left_out
         self._files = files
         return has_changed
+
+    @property
+    def _harmful(self) -> frozenset[upstreams.Upstream]:
+        return upstreams.harmful(self._findings, self._failed_upstreams)
 
     async def _check(self) -> ServiceFailed:
         """Return once dnsmasq is silent although the tunnel is up, as when it hangs.

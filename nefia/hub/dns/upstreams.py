@@ -10,7 +10,7 @@ intended. So each upstream has a `Grade`, and fails only if that is below the be
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import IntEnum
 from typing import NamedTuple
@@ -193,18 +193,27 @@ def improved(best: BestGrades, found: Findings) -> BestGrades:
     }
 
 
-def without_failed(dns: TunnelDns, failed: Mapping[Upstream, str]) -> TunnelDns:
-    """Leave each failed upstream out of its list, unless the whole list has failed.
+def harmful(found: Findings, failed: Mapping[Upstream, str]) -> frozenset[Upstream]:
+    """Return the failed upstreams that would spoil the answers of a working one in their list.
 
-    dnsmasq passes on the first answer, and a broken upstream says SERVFAIL soonest.
+    dnsmasq asks all and passes on the first answer, and a broken upstream says SERVFAIL soonest. A
+    silent one does no harm, and helps from the moment at which it is back.
     """
+    served = {each.domain for each in found if each not in failed}
+    return frozenset(
+        each for each in failed if each.domain in served and found[each].grade is not Grade.SILENT
+    )
 
-    def working(domain: str) -> tuple[str, ...]:
+
+def without(dns: TunnelDns, left_out: Container[Upstream]) -> TunnelDns:
+    """The lists may have changed since their upstreams were examined, and none may become empty."""
+
+    def rest(domain: str) -> tuple[str, ...]:
         listed = dns.upstreams_by_domain[domain]
-        return tuple(ip for ip in listed if Upstream(domain, ip) not in failed) or listed
+        return tuple(ip for ip in listed if Upstream(domain, ip) not in left_out) or listed
 
-    forwards = tuple(NamedAddresses(each.name, working(each.name)) for each in dns.forwards)
-    return replace(dns, upstreams=working(""), forwards=forwards)
+    forwards = tuple(NamedAddresses(each.name, rest(each.name)) for each in dns.forwards)
+    return replace(dns, upstreams=rest(""), forwards=forwards)
 
 
 def names_in(domain: str) -> str:
