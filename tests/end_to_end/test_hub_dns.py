@@ -140,6 +140,7 @@ class TestOneLeader:
     def test_own_names_are_never_forwarded_and_no_query_is_logged(self, hub: DnsHub):
         leader = hub.switch_on()
         leader.call("tunnel_dns_on", domain="devices.example.com")
+        logged_before = len(leader.log_text)  # Other tests have named the intranet in settings.
 
         assert hub.dig("laptop.devices.example.com") == ["10.77.0.2"]
         assert hub.dig("laptop.devices.example.com", "AAAA") == ["fd77::2"]
@@ -152,7 +153,7 @@ class TestOneLeader:
 
         assert INTRANET in hub.old.queries
         assert not re.search(r"\.devices\.example|\.arpa", hub.old.queries)
-        assert INTRANET not in leader.log_text
+        assert INTRANET not in leader.log_text[logged_before:]
 
     def test_a_servers_name_hides_the_upstreams_records_but_no_subdomain(self, hub: DnsHub):
         leader = hub.switch_on()
