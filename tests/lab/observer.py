@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.api.faults import silent_voters, unreachable
+from nefia.api.remarks.faults import WorkerAwaitsJobs
 from tests.lab.clients import Client, Span
 from tests.lab.lookups import Lookups
 from tests.lab.node import Node
@@ -195,6 +196,8 @@ def _is_green(node: Node) -> bool:
         return False
     if _has_jobs(node):
         status["services"] = [each for each in status["services"] if each["state"] != "stopping"]
+        faults = status.get("faults", [])
+        status["faults"] = [each for each in faults if each["code"] != WorkerAwaitsJobs.code()]
     shown = GetStatus.result_of(status)
     dead_standbys = {str(unreachable(each)) for each in silent_voters(shown)}
     return dead_standbys.issuperset(degradations(shown))
