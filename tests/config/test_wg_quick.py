@@ -62,7 +62,7 @@ def test_names_come_from_comments(text, names):
     assert [peer.name for peer in parse_tunnel_file(OWN + text).peers] == names
 
 
-@settings(derandomize=True, max_examples=200)
+@settings(max_examples=200)
 @given(st.text())
 def test_any_text_gives_a_valid_name_or_none(text):
     assert re.fullmatch(f"(?:{PEER_NAME})?", as_name(text))
