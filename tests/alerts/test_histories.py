@@ -131,6 +131,7 @@ async def test_a_machine_in_maintenance_is_told_only_if_it_stays_off(monkeypatch
 
 
 @pytest.mark.simulated
+@pytest.mark.release
 async def test_a_fault_that_was_over_for_now_is_told_when_it_returns(monkeypatch) -> None:
     monkeypatch.setattr(recorder.ConditionRecorder, "_may_end", lambda *_: False)
     async with open_world() as world:

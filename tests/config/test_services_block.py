@@ -130,6 +130,7 @@ STYLES = (
 )
 
 
+@pytest.mark.release
 def test_after_a_push_or_a_join_all_servers_load_equal_services() -> None:
     def loaded(text: str) -> object:
         return parse_text(text, Report(Path("nefia.yaml")))["services"]

@@ -139,6 +139,7 @@ def test_a_folded_value_has_no_invisible_character(tmp_path):
     assert dict(loaded(tmp_path, CLEAN).services[0].env)["A"] == "key:value it's = [ \"odd"
 
 
+@pytest.mark.release
 def test_any_slip_gets_a_message(tmp_path):
     random = Random(0)
     for _ in range(200):

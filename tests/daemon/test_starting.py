@@ -115,6 +115,7 @@ cli.main()
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_an_idle_daemon_keeps_nothing_large_that_it_does_not_use(tmp_path: Path) -> None:
     (tmp_path / "nefia.yaml").touch()
     options = ["--config", tmp_path / "nefia.yaml", "--state-dir", tmp_path]

@@ -2,10 +2,14 @@
 
 import sys
 
+import pytest
+
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.services import command
 from tests.waiting import until
+
+pytestmark = pytest.mark.end_to_end
 
 JOB = 'touch "$0/begun"; until [ -e "$0/go" ]; do sleep 0.1; done'
 

@@ -21,7 +21,7 @@ from tests.lab.disks import needs_mount, small_disk
 from tests.processes import free_ports
 from tests.waiting import until
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.end_to_end, pytest.mark.timeout(240)]
 
 
 def codes(daemon: Daemon, command: str) -> set[str]:
@@ -38,6 +38,7 @@ def agents_status(daemon: Daemon) -> dict:
     return trio.run(ask)
 
 
+@pytest.mark.quick
 def test_status_names_a_dead_member_and_a_lost_majority(workdir: Path) -> None:
     with new_cluster(workdir, raft=PATIENT) as cluster:
         leader = cluster.form().wait_healthy()

@@ -32,6 +32,7 @@ def test_a_mutant_can_be_planted(mutant: Mutant) -> None:
         assert f"def {name.partition('[')[0]}" in (ROOT / path).read_text()
 
 
+@pytest.mark.release
 def test_the_landing_check_kills_the_mutants_of_the_core() -> None:
     """The runner shows that these tests kill. This shows that none of them waits for a release."""
     mutants = [mutant for mutant in MUTANTS if mutant.file.startswith(CORE)]
@@ -55,6 +56,7 @@ def test_a_mutant_whose_place_has_changed_is_an_error(tmp_path: Path, text: str)
         planted(mutant, tmp_path)
 
 
+@pytest.mark.release
 def test_the_simulator_notices_a_mistake() -> None:
     """This shows that the simulations in CI are able to fail."""
     lease = next(mutant for mutant in MUTANTS if mutant.name == "the lease survives handing over")

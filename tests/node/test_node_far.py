@@ -42,6 +42,7 @@ async def runs_steadily(services, within, seconds=5):
 
 
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)
+@pytest.mark.release
 async def test_the_services_run_again_after_the_leaders_restart(nodes, nursery, round_trip_ms):
     services = await form(nodes, nursery)
     move_away(nodes, FAR, round_trip_ms)

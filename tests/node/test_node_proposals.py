@@ -89,6 +89,7 @@ def test_a_batch_is_bounded_in_the_tasks_that_it_may_change() -> None:
     assert [next_size(proposals) for _ in range(2)] == [3, 0]
 
 
+@pytest.mark.release
 def test_too_many_are_refused_until_some_are_in_the_log() -> None:
     ends = []
     proposals = filled(MAX_WAITING - 1, ends)

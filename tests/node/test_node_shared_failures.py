@@ -9,6 +9,7 @@ from nefia.state.cluster.placement import STRIKES, Strikes, text_of
 from nefia.state.commands import Remember
 from tests.node.moving import NODES, fail, leaders, run_on
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +44,7 @@ async def outage(services, seconds):
         services.failing[name].clear()
 
 
-@pytest.mark.parametrize("intervals", [INTERVALS, INTERVALS[::-1]])
+@pytest.mark.parametrize("intervals", mostly_for_release([INTERVALS, INTERVALS[::-1]], landing=1))
 @pytest.mark.parametrize(
     "values",
     [{}, {"can_run_failures": 1, "can_run_successes": 2}, {"can_run_weight": -20}],

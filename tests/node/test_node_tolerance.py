@@ -9,6 +9,7 @@ from nefia.admin.why import degradations, explain
 from nefia.node.monitors import standbys
 from nefia.node.monitors.takeover import Takeover
 from tests.node.standbys import form, said
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
@@ -52,9 +53,7 @@ async def is_claim_kept(services, random):
     return False
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(it, marks=pytest.mark.release) for it in range(2, 60))]
-)
+@pytest.mark.parametrize("seed", mostly_for_release(range(60), landing=1))
 async def test_the_services_survive_what_is_claimed(nodes, nursery, seed):
     random = Random(seed)
     count = random.choice((3, 3, 4, 5))
@@ -75,6 +74,7 @@ async def test_counting_voters_claims_too_much(nodes, nursery, monkeypatch):
     assert not await is_claim_kept(services, Random(0))
 
 
+@pytest.mark.release
 async def test_all_nodes_count_the_standbys(nodes, nursery):
     await form(nodes, nursery, count=5)
     for name, tolerance in (("n2", 2), ("n3", 2), ("n4", 1), ("n5", 0)):

@@ -4,10 +4,13 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.portal.provider import CLIENT, SECRET, FakeProvider
 
 PORTAL = """
 import json, sys, pathlib, trio, nefia.portal.server as server
+import pytest
 from nefia.portal.openid import Provider
 
 openid = server.OpenIdSettings(issuer=sys.argv[1], client_id=sys.argv[2], client_secret=sys.argv[3])
@@ -25,6 +28,7 @@ print(trio.run(sign_in).name, *sorted(set(sys.modules) - before))
 """
 
 
+@pytest.mark.release
 def test_a_sign_in_by_openid_connect_imports_nothing():
     with FakeProvider() as fake:
         argv = [sys.executable, "-c", PORTAL, fake.issuer, CLIENT, SECRET]

@@ -18,6 +18,7 @@ from nefia.state.records import KeyValue, KvOutcome, Refusal
 from nefia.state.restore import decode_step, encode_step, steps
 from tests.state.filling import fill, limited, new_id, push, reloaded, used
 from tests.state.state_driver import Driver
+from tests.tiers import mostly_for_release
 
 KEY = "importer/cursor"
 
@@ -274,7 +275,7 @@ def listed(machine, prefix, limit):
     return found
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", mostly_for_release(range(3), landing=1))
 def test_a_node_that_restarts_all_the_time_agrees_with_a_dict_and_with_another_node(seed):
     """The limit is low, so the two also have to agree on what fits."""
     random = Random(seed)

@@ -148,6 +148,7 @@ def loop(path: Path) -> None:
 
 @pytest.mark.parametrize("make", [pipe, directory, loop])
 @pytest.mark.parametrize("name", ["{last}", "state.1", "state.2", "../identity"])
+@pytest.mark.release
 async def test_a_special_file_counts_as_a_missing_one(
     tmp_path: Path, name: str, make: Callable[[Path], None]
 ) -> None:

@@ -81,5 +81,6 @@ def test_the_page_reads_only_declared_fields() -> None:
         ("(member) => {", "({lag}) => {"),
     ],
 )
+@pytest.mark.release
 def test_this_test_notices(old: str, new: str) -> None:
     assert len(undeclared(SCRIPT.replace(old, new, 1))) == 1

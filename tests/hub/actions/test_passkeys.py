@@ -214,6 +214,7 @@ async def test_no_visitor_loads_the_library_while_nobody_has_a_passkey(office, m
         await office.ask("portal_use_passkey", answer="{}")
 
 
+@pytest.mark.release
 def test_neither_the_daemon_nor_the_portal_imports_the_library():
     code = "import sys, nefia.daemon.main, nefia.hub.feature, nefia.portal.app; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
