@@ -53,7 +53,8 @@ class Verdict(Struct, kw_only=True):
     next_step: str
     """What to do first. Empty if there is nothing to do."""
     conditions: list[Condition]
-    """The faults, warnings and notices of all members, the most urgent first."""
+    """The faults and warnings of all members, and the notices that alert or that this node sees.
+    The most urgent are first."""
     explanation: list[Sentence]
     """All of that in sentences, with who leads and why."""
 

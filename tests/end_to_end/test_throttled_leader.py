@@ -61,3 +61,5 @@ def test_an_idle_leader_with_long_timeouts_names_the_processor(workdir):
         leader = cluster.form().wait_healthy()
         with throttled(leader.pid, percent=3):
             until(partial(is_named, leader, by=leader, codes=codes), "it names its processor", 120)
+            follower = next(each for each in cluster.daemons if each is not leader)
+            until(partial(is_named, leader, by=follower, codes=codes), "the others know it", 120)

@@ -143,7 +143,8 @@ class CpuStarved(StatusWarning, tag="cpu_starved"):
     headline = "{node} gets too little CPU time"
     remedy = (
         "Look for a CPU limit on that machine, its container or `nefia.service`, for used-up CPU "
-        "credits, for other busy programs, and for swapping. `top` shows stolen time as `st`."
+        "credits, for other busy programs, and for swapping. `top` shows stolen time as `st`. "
+        "Meanwhile, `nefia cluster drain` keeps the services off that node."
     )
     says = (
         "{node} gets too little CPU time: its daemon has waited {late_ms} ms for the processor, "
@@ -158,7 +159,10 @@ class CpuStarved(StatusWarning, tag="cpu_starved"):
 class CpuScarce(Notice, tag="cpu_scarce"):
     """This node's daemon often waits long for the processor, but its timeouts still bear that."""
 
+    headline = "{node} is short of CPU time"
     remedy = CpuStarved.remedy
+    alerts = True
+    lasts_seconds = 60.0
     says = (
         "{node} is short of CPU time: its daemon often waits long for the processor, so changes "
         "and switchovers are slow; look for a CPU limit or an overloaded machine"

@@ -66,7 +66,7 @@ Row = dict[str, object]
 def status(setup: Setup, check: bool) -> int:
     """Show this node's role and the current leader.
 
-    The faults, warnings and notices of all members go to stderr, and `nefia why` explains them.
+    All members' faults and warnings go to stderr, with any notices. `nefia why` explains them.
     -o wide adds the term, the lease, the services, the disk and more.
     """
     try:
