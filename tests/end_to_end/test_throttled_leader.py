@@ -62,4 +62,9 @@ def test_an_idle_leader_with_long_timeouts_names_the_processor(workdir):
         with throttled(leader.pid, percent=3):
             until(partial(is_named, leader, by=leader, codes=codes), "it names its processor", 120)
             follower = next(each for each in cluster.daemons if each is not leader)
-            until(partial(is_named, leader, by=follower, codes=codes), "the others know it", 120)
+
+            def is_recorded():
+                recorded = follower.call("conditions", consistency="local")["conditions"]
+                return leader.node_id in [it["node_id"] for it in recorded if it["code"] in codes]
+
+            until(is_recorded, "the others know it", 120, pause=1)
