@@ -73,6 +73,7 @@ def test_a_condition_about_another_member_is_the_same_whoever_reports_it() -> No
     naming = {code for code, kind in ALERTING.items() if "node" in kind.__struct_fields__}
     about_itself = {
         "disk_hangs",
+        "cpu_scarce",
         "not_a_voter",
         "certificate_needs_operator",
         "hook_link_missing",
