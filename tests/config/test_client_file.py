@@ -49,6 +49,7 @@ def hub_at(host: str, **more) -> Hub:
 @example(ENDPOINTS[0], Client(routes=(BRANCH,)), Client(), None, True)
 @example(ENDPOINTS[0], Client(routes=("::/0",)), Client(mtu=1000), None, False)
 @example(ENDPOINTS[0], Client(("10.99.0.0/24",), SERVERS[:1]), Client(routes=()), None, False)
+@pytest.mark.release
 def test_no_file_cuts_its_own_device_off(endpoint, defaults, own, hub_mtu, is_router) -> None:
     host, source, dialled = endpoint
     hub = hub_at(host, sources=(source,), defaults=Defaults(client=defaults), mtu=hub_mtu)

@@ -128,6 +128,7 @@ def test_a_daemon_in_its_unit_names_the_missing_socket(pushes: Pushes, tmp_path,
     assert pushes.live == "old"
 
 
+@pytest.mark.release
 def test_the_command_serves_its_own_daemon_over_a_socket(pushes: Pushes, workdir, monkeypatch):
     """It works although the node's services are invalid, which the push may fix."""
     program = (

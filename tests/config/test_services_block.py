@@ -19,6 +19,7 @@ from nefia.config.parsing.writer import shared_part
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.report import Report
+from tests.tiers import mostly_for_release
 
 OWN = """\
 # The second hub.
@@ -106,7 +107,7 @@ FORMS = {
 }
 
 
-@pytest.mark.parametrize("own", FORMS)
+@pytest.mark.parametrize("own", mostly_for_release(FORMS, landing=5))
 def test_every_form_of_file_takes_the_services(own):
     def shared(text):
         return [{k: v for k, v in each.items() if k != "interface"} for each in services_in(text)]

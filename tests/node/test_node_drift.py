@@ -59,6 +59,7 @@ async def test_the_leader_and_members_name_the_forgotten_node(services):
 
 
 @pytest.mark.parametrize("cause", ["operator", "sigterm", "link", "failure", "crash"])
+@pytest.mark.release
 async def test_the_services_pass_it_over(services, cause):
     cluster = services.cluster
     services.prefer("n2", 90)

@@ -170,6 +170,7 @@ LAN, A, B, V6 = "192.0.2.0/24", "10.1.0.0/24", "10.2.0.0/24", "2001:db8::/64"
         ("203.0.113.1/32", ["", "", ""], None),
     ],
 )
+@pytest.mark.release
 async def test_the_networks_of_a_virtual_ip(cluster, monkeypatch, address, networks, kind):
     monkeypatch.setattr("nefia.node.monitors.standbys.LASTING_SECONDS", 0.0)
     attach(cluster, *networks, address=address)

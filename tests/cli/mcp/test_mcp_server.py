@@ -237,6 +237,7 @@ async def test_an_agent_is_told_to_correct_its_own_mistake(tool, arguments, erro
 
 
 @pytest.mark.parametrize(("tool", "action"), [("show", "queue_get"), ("retry", "queue_retry")])
+@pytest.mark.release
 async def test_a_tasks_id_may_be_a_number_as_in_a_condition(tool, action) -> None:
     admin = FakeAdmin({action: {"task": TASK}})
     for given in (1, "1", True, 1.5):
