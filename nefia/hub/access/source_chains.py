@@ -1,17 +1,17 @@
 """Leads a packet from its source address to the chain of its peer's group.
 
     chain from_peer {
-        ip saddr @from/v4/32 goto from/v4/32                    all peers with this prefix length
-        ip saddr & 255.255.255.0 @from/v4/24 goto from/v4/24
+        ip saddr @from/v4/32 goto from/v4/32            all peers with this prefix length
+        meta nfproto ipv4 goto from/v4/24               the last length needs no such set
     }
     chain from/v4/32 {
+        ip saddr @from/v4/32/1 goto from/v4/32/1        half of the groups, in a chain like this one
         ip saddr @from/v4/32/group/guests goto group/guests
         ip saddr @from/v4/32/group/staff goto group/staff
     }
 
-The longest prefix comes first, as in WireGuard. With more than `FAN_OUT` groups, the second chain
-leads to further chains like itself, each for a share of the groups. So the cost of a packet does
-not depend on the number of peers, and hardly on the number of groups.
+The longest prefix comes first, as in WireGuard. The groups are then found by a binary search. So
+the cost of a packet does not depend on the number of peers, and hardly on the number of groups.
 
 One verdict map would be simpler. But a kernel without Linux commit 8e1a1bc4f5a4, such as Debian
 12's, validates a group's chains once for each element that leads there, at every change.
@@ -23,7 +23,6 @@ the group. A packet that no such set has returns to the base chain, which drops 
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
@@ -32,8 +31,8 @@ from nefia.linux import nftables as nft
 from nefia.linux.netlink import packed
 
 FROM_PEER = "from_peer"
-FAN_OUT = 6
-"""The most lookups in one chain. 200 groups then need three chains in a row."""
+FEW_GROUPS = 4
+"""So many are tried one by one. The most groups then use 14 of the kernel's 15 levels of chains."""
 
 
 class SourceChains:
@@ -48,11 +47,19 @@ class SourceChains:
             address, _, prefix = network.partition("/")
             version = IPV6 if ":" in address else IPV4
             by_length[int(prefix), version][packed(address)] = chain
-        for (length, version), chain_by_address in sorted(by_length.items(), reverse=True):
-            self._add_prefix_length(length, version, chain_by_address)
+        in_order = sorted(by_length, reverse=True)
+        shortest = {version: length for length, version in in_order}
+        for length, version in in_order:
+            is_last = length == shortest[version]
+            self._add_prefix_length(length, version, by_length[length, version], is_last=is_last)
 
     def _add_prefix_length(
-        self, length: int, version: Version, chain_by_address: Mapping[bytes, str | None]
+        self,
+        length: int,
+        version: Version,
+        chain_by_address: Mapping[bytes, str | None],
+        *,
+        is_last: bool,
     ) -> None:
         top = f"from/{version.name}/{length}"
         source = nft.is_family(version.family) + version.source() + version.mask(length)
@@ -66,17 +73,18 @@ class SourceChains:
             return source + nft.in_set(set_name) + decide(GOTO, chain)
 
         def add_chain(name: str, groups: list[str]) -> None:
-            if len(groups) <= FAN_OUT:
-                self.chains[name] = [rule(f"{top}/{it}", members[it], it) for it in groups]
-                return
-            self.chains[name] = []
-            size = math.ceil(len(groups) / FAN_OUT)
-            for number, first in enumerate(range(0, len(groups), size), start=1):
-                share = groups[first : first + size]
-                inner = f"{name}/{number}"
-                addresses = (address for group in share for address in members[group])
-                self.chains[name].append(rule(inner, addresses, inner))
-                add_chain(inner, share)
+            rules = self.chains[name] = []
+            while len(groups) > FEW_GROUPS:
+                middle = len(groups) // 2
+                half, groups = groups[:middle], groups[middle:]
+                inner = f"{name}/{len(rules) + 1}"
+                addresses = (address for group in half for address in members[group])
+                rules.append(rule(inner, addresses, inner))
+                add_chain(inner, half)
+            rules += [rule(f"{top}/{group}", members[group], group) for group in groups]
 
-        self.chains[FROM_PEER].append(rule(top, chain_by_address, top))
+        if is_last:
+            self.chains[FROM_PEER].append(nft.is_family(version.family) + decide(GOTO, top))
+        else:
+            self.chains[FROM_PEER].append(rule(top, chain_by_address, top))
         add_chain(top, sorted(members))

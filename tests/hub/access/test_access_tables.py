@@ -72,7 +72,7 @@ def test_each_peer_reaches_what_its_group_may(network: AccessNetwork) -> None:
 
 
 def test_each_of_many_groups_reaches_only_its_own_port(network: AccessNetwork) -> None:
-    """Forty groups need three chains in a row. Their addresses lie inside a router's network."""
+    """Forty groups need five chains in a row. Their addresses lie inside a router's network."""
     numbers = range(1, 41)
     groups = {f"10.50.0.{n}/32": f"g{n}" for n in numbers} | {"10.50.0.0/16": "router"}
     groups["10.50.0.41/32"] = None
@@ -86,6 +86,13 @@ def test_each_of_many_groups_reaches_only_its_own_port(network: AccessNetwork) -
     network.tables.close()
     network.hub.run("nft", f"flush ruleset\n{saved}")
     assert network.passing(packets) == own | of_router
+
+
+def test_a_blocked_or_unknown_address_reaches_nothing_if_no_network_is_around_it(network) -> None:
+    groups = {f"10.50.0.{n}/32": f"g{n}" for n in range(1, 10)} | {"10.50.0.10/32": None}
+    network.put(restriction(groups, *(f"g{n} any" for n in range(1, 10)), default="any"))
+    packets = [(f"10.50.0.{n}", SERVER, "9/udp") for n in range(1, 12)]
+    assert network.passing(packets) == set(packets[:9])
 
 
 def test_the_most_groups_do_not_exceed_the_kernels_depth_of_jumps(network: AccessNetwork) -> None:

@@ -1,7 +1,9 @@
 """What the kernel has to validate grows with the groups, and not with the peers."""
 
+import pytest
+
 from nefia.hub.access.layout import layout_of
-from nefia.hub.access.source_chains import FAN_OUT, SourceChains
+from nefia.hub.access.source_chains import SourceChains
 from tests.hub.access.access_network import restriction
 
 
@@ -17,7 +19,12 @@ def test_more_peers_change_no_rule():
     assert many.interval_sets == few.interval_sets
 
 
-def test_no_chain_is_long_however_many_groups_there_are():
-    chains = SourceChains(peers(200, groups=200)).chains
-    assert max(map(len, chains.values())) <= FAN_OUT
-    assert max(name.removeprefix("from/v4/32").count("/") for name in chains) == 2
+@pytest.mark.parametrize(("groups", "lookups"), [(1, 1), (5, 4), (200, 10), (1200, 12)])
+def test_the_lookups_for_a_packet_grow_with_the_logarithm_of_the_groups(groups, lookups):
+    chains = SourceChains(peers(groups, groups)).chains
+
+    def most_lookups(name):
+        rules = range(1, len(chains.get(name, ())) + 1)
+        return max((number + most_lookups(f"{name}/{number}") for number in rules), default=0)
+
+    assert most_lookups("from/v4/32") == lookups
