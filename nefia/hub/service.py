@@ -728,7 +728,10 @@ class Tunnel:
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
             sightings = last_sightings(self.store)
-            await self._device.set_peers(wanted, present, sightings, self.roll_call.uncalled, first)
+            calls = self.roll_call
+            await self._device.set_peers(
+                wanted, present, sightings, calls.uncalled, first, calls.of_working.note_called
+            )
 
     def _admission_inputs(self, hub: TunnelFile) -> Inputs:
         return Inputs(hub, self.store.registry(), self._resolver.addresses, self.overrides)

@@ -303,6 +303,19 @@ async def test_a_working_device_is_added_and_called_before_all_others(inner, lin
 
 
 @simulated
+async def test_a_working_device_is_called_again_once_a_slow_start_has_added_the_others(inner, link):
+    run = link.run
+
+    async def add_others_slowly(argv, text):
+        await trio.sleep(1 if A in text else 0)
+        return await run(argv, text)
+
+    link.run = add_others_slowly
+    await watch(await started_after(inner, link, working=[C]), 0.01)
+    assert removals(link) == [f"wg set wg0 peer {C} remove"]
+
+
+@simulated
 @pytest.mark.parametrize(("working", "added"), [([B], [[C, B], [A]]), ([], [[A, C, B]])])
 async def test_no_router_is_added_before_a_peer_inside_its_network(inner, link, working, added):
     file = inner.config.config

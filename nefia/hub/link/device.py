@@ -245,12 +245,13 @@ class Device:
         sightings: Mapping[str, PeerSighting],
         uncalled: frozenset[str] = frozenset(),
         first: Sequence[str] = (),
+        after_first: Callable[[], None] = lambda: None,
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
         The hub starts a handshake with each new peer that is in `sightings`, as soon as it is not
-        in `uncalled`. The peers in `first` are written before the others are even looked at. All
-        three mappings are by public key.
+        in `uncalled`. The peers in `first` are written before the others are even looked at, and
+        then `after_first` is called. All three mappings are by public key.
         """
         # Their turn has come, but `send_keepalives` has not got to them.
         self._staged |= self._awaiting_call - uncalled
@@ -260,6 +261,7 @@ class Device:
             with_inner = await _in_thread(lambda: inner_first(urgent, wanted))
             early = {key: wanted[key] for key in with_inner}
             await self._write(early, present, sightings, uncalled)
+            after_first()
             rest = {key: peer for key, peer in wanted.items() if key not in early}
         await self._write(rest, present, sightings, uncalled)
         self._configured = wanted

@@ -14,11 +14,13 @@ A repeated call cancels the previous call, whose answer may only be slow. So the
 rounds grow, no round begins while answers arrive, and the last call is left standing.
 
 The rounds of a thousand idle devices take seconds. So the working devices have a roll call of their
-own, which runs beside that of the others.
+own, which runs beside that of the others. Its first pause begins with its calls, so the time that
+the hub then takes to add the other peers is part of it.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Protocol
@@ -81,7 +83,8 @@ class RollCalls:
         self.working = [key for key in working if key in were_connected]
         were_working = set(self.working)
         idle = [key for key in connected if key not in were_working]
-        self._both = RollCall(link, clock, self.working, ()), RollCall(link, clock, idle, others)
+        self.of_working = RollCall(link, clock, self.working, ())
+        self._both = self.of_working, RollCall(link, clock, idle, others)
 
     @property
     def uncalled(self) -> frozenset[str]:
@@ -131,6 +134,10 @@ class RollCall:
         """The newest calls. The hub works in order, so a device that has not answered an older call
         is away, and must not hold up the others."""
         self._answered: frozenset[str] = frozenset()
+        self._hears_anybody = False
+        """Some peer has a handshake, perhaps one of the other roll call."""
+        self._called_at = math.inf
+        """When the start has made the calls, if it has said so."""
         self._active_at = clock.now()
         """When the hub has last made a call or seen a new answer."""
         self._last_answer_at: float | None = None
@@ -142,6 +149,10 @@ class RollCall:
         """Set once the failover's record need not wait any longer."""
         self._is_abandoned = False
         self._is_over = False
+
+    def note_called(self) -> None:
+        """The start has just called all these peers, and goes on with others."""
+        self._called_at = self._clock.now()
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
         """Call the devices. If this is cancelled, it can be run again."""
@@ -189,7 +200,7 @@ class RollCall:
     async def _bring_back(self) -> None:
         await self._save_calls_for_address()
         await self._call(self.connected)
-        await self._rounds()
+        await self._rounds(called_at=self._called_at)
         while self.uncalled and not self._are_services_ready.is_set():
             await self._listen(QUIET_SECONDS)
         await self._are_services_ready.wait()
@@ -205,20 +216,28 @@ class RollCall:
         if self.uncalled.isdisjoint(self.connected):
             return
         with self._clock.deadline_scope(self._clock.now() + ADDRESS_SECONDS):
-            while not (self._answered or self._are_services_ready.is_set()):
+            while not (self._hears_anybody or self._are_services_ready.is_set()):
                 await self._look()
 
-    async def _rounds(self) -> None:
+    async def _rounds(self, called_at: float = math.inf) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
-        for number, pause in enumerate(PAUSES_SECONDS, 1):
-            await self._listen(pause)
-            await self._await_quiet()
+        stood = max(0.0, self._clock.now() - called_at)
+        pauses = (PAUSES_SECONDS[0] - stood, *PAUSES_SECONDS[1:])
+        for number, pause in enumerate(pauses, 1):
+            if pause > 0:
+                await self._listen(pause)
+                await self._await_quiet()
+            else:
+                await self._read()
             if self._starts_over.is_set():
                 return
-            await self._link.send_keepalives(self._answered)
-            await self._repeat_calls(deadline)
+            # Both ask for the link at once, so that no batch of the other roll call comes between.
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._link.send_keepalives, self._answered)
+                nursery.start_soon(self._repeat_calls, deadline)
             # If nobody answers, the network may still be learning the hub's new place.
-            if number == COUNTED_ROUNDS and self._answered and self._are_services_ready.is_set():
+            is_reachable = self._hears_anybody and self._are_services_ready.is_set()
+            if number == COUNTED_ROUNDS and is_reachable:
                 await self._await_quiet()
                 self._is_counted.set()
         await self._listen(LAST_PAUSE_SECONDS)
@@ -277,7 +296,9 @@ class RollCall:
 
     async def _read(self) -> None:
         asked_at = self._clock.now()
-        new = (await self._link.peers_with_handshake() & self._own) - self._answered
+        heard = await self._link.peers_with_handshake()
+        self._hears_anybody |= bool(heard)
+        new = (heard & self._own) - self._answered
         if new:
             self._answered |= new
             self._active_at = self._clock.now()

@@ -49,6 +49,7 @@ class Hub:
         for key in dict.fromkeys([*self.roll_call.working, *keys]):
             if key not in self.roll_call.uncalled:
                 self.call(self.devices[key])
+        self.roll_call.of_working.note_called()
 
     def now(self):
         return trio.current_time() - self.began
@@ -203,6 +204,25 @@ async def test_a_working_device_waits_for_no_idle_one(place, lost):
     assert among_idle.back_at <= alone.back_at + queue + 0.01
     assert last_of(devices) < 1.1 * 1001 * 0.002
     assert attendance.answered == attendance.connected == 1001
+
+
+@pytest.mark.parametrize("lost", ["call", "confirmation"])
+@pytest.mark.parametrize(("adding_seconds", "repeated_at"), [(0, 0.4), (0.1, 0.4), (0.7, 0.7)])
+@simulated
+async def test_adding_the_idle_peers_is_part_of_the_first_pause(adding_seconds, repeated_at, lost):
+    unlucky = Device(lost=Counter([lost]))
+    hub = Hub([unlucky, *(Device() for _ in range(1000))], working=[0, 1])
+    await trio.sleep(adding_seconds)
+    await hub.run()
+    assert unlucky.back_at == pytest.approx(repeated_at, abs=0.04)
+    assert len(hub.devices[1].calls) == 1
+
+
+@pytest.mark.parametrize("working", [[], [0], [1]])
+@simulated
+async def test_the_record_comes_no_later_if_the_device_that_is_away_was_working(working):
+    _, at = await Hub([Device(), away()], working=working).counted()
+    assert at == pytest.approx(3, abs=0.2)
 
 
 @simulated
