@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from nefia.admin.client import new_request_id
 from nefia.api.cluster import GetMembers
 from nefia.api.values import Json
 from nefia.base.errors import (
@@ -21,7 +22,7 @@ from nefia.base.errors import (
     TooLarge,
 )
 from nefia.base.text import format_address, parse_address
-from nefia.cli.framework import Group, Setup, new_request_id, pass_setup
+from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import note, show
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 import click
 
-from nefia.admin.client import AdminClient, Answer, CallOptions
-from nefia.admin.client import new_request_id as new_request_id
+from nefia.admin.attempts import RETRY_SECONDS
+from nefia.admin.client import AdminClient, Answer, CallOptions, new_request_id
 from nefia.admin.state_dir import socket_for_client
 from nefia.api.action import Access, Request
 from nefia.base.errors import (
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
 LEADER_WAIT_SECONDS = 30.0
-RETRY_SECONDS = 0.2
 BETWEEN_LEADERS = (NoLeader, NotLeader, NoQuorum, ShuttingDown)
 
 T = TypeVar("T")

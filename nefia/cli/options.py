@@ -13,11 +13,12 @@ from typing import Any, NoReturn, TypeVar, cast
 import click
 
 from nefia.admin import MAX_LINE_BYTES
+from nefia.admin.client import new_request_id
 from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidArgument, NoLeader, TooLarge
 from nefia.base.text import format_duration, parse_duration
-from nefia.cli.framework import Setup, new_request_id, remember, remember_form
+from nefia.cli.framework import Setup, remember, remember_form
 from nefia.cli.output import next_step
 
 F = TypeVar("F", bound=Callable[..., Any])

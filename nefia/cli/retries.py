@@ -6,10 +6,10 @@ import sys
 from typing import TypeVar
 
 from nefia.admin.attempts import TRANSIENT
-from nefia.admin.client import Answer
+from nefia.admin.client import Answer, new_request_id
 from nefia.api.action import Change
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from nefia.cli.framework import Setup, new_request_id, with_retries
+from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 
 T = TypeVar("T")

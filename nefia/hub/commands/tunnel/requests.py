@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from msgspec import UNSET
 
-from nefia.admin.client import Answer
+from nefia.admin.client import Answer, new_request_id
 from nefia.api.action import Change
 from nefia.api.cluster import ServiceList
 from nefia.api.hub import tunnels as api
@@ -15,7 +15,7 @@ from nefia.api.hub.access import described
 from nefia.api.remarks.access import AccessNotApplied
 from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.base.errors import Conflict, NefiaError, ServiceFailed
-from nefia.cli.framework import Setup, new_request_id, with_retries
+from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 
 R = TypeVar("R")
