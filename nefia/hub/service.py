@@ -730,7 +730,7 @@ class Tunnel:
             sightings = last_sightings(self.store)
             calls = self.roll_call
             await self._device.set_peers(
-                wanted, present, sightings, calls.uncalled, first, calls.of_working.note_called
+                wanted, present, sightings, calls.uncalled, first, calls.note_working_called
             )
 
     def _admission_inputs(self, hub: TunnelFile) -> Inputs:

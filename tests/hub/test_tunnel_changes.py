@@ -311,7 +311,7 @@ async def test_a_working_device_is_called_again_once_a_slow_start_has_added_the_
         return await run(argv, text)
 
     link.run = add_others_slowly
-    await watch(await started_after(inner, link, working=[C]), 0.01)
+    await watch(await started_after(inner, link, working=[C]), 0.1)
     assert removals(link) == [f"wg set wg0 peer {C} remove"]
 
 

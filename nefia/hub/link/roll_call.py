@@ -20,7 +20,6 @@ the hub then takes to add the other peers is part of it.
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Protocol
@@ -79,17 +78,22 @@ class RollCalls:
         working: Sequence[str] = (),
     ) -> None:
         """See `RollCall`. Of the `working` peers, only those count that were connected."""
+        self._clock = clock
         were_connected = set(connected)
         self.working = [key for key in working if key in were_connected]
         were_working = set(self.working)
         idle = [key for key in connected if key not in were_working]
-        self.of_working = RollCall(link, clock, self.working, ())
-        self._both = self.of_working, RollCall(link, clock, idle, others)
+        self._of_working = RollCall(link, clock, self.working, ())
+        self._of_idle = RollCall(link, clock, idle, others)
+        self._both = self._of_working, self._of_idle
 
     @property
     def uncalled(self) -> frozenset[str]:
-        of_working, of_idle = self._both
-        return of_working.uncalled | of_idle.uncalled
+        return self._of_working.uncalled | self._of_idle.uncalled
+
+    def note_working_called(self) -> None:
+        """The start has just called the working devices, and goes on with the other peers."""
+        self._of_working.called_at = self._clock.now()
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
@@ -136,8 +140,8 @@ class RollCall:
         self._answered: frozenset[str] = frozenset()
         self._hears_anybody = False
         """Some peer has a handshake, perhaps one of the other roll call."""
-        self._called_at = math.inf
-        """When the start has made the calls, if it has said so."""
+        self.called_at: float | None = None
+        """When the start has made the calls, if that was well before `run`."""
         self._active_at = clock.now()
         """When the hub has last made a call or seen a new answer."""
         self._last_answer_at: float | None = None
@@ -149,10 +153,6 @@ class RollCall:
         """Set once the failover's record need not wait any longer."""
         self._is_abandoned = False
         self._is_over = False
-
-    def note_called(self) -> None:
-        """The start has just called all these peers, and goes on with others."""
-        self._called_at = self._clock.now()
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
         """Call the devices. If this is cancelled, it can be run again."""
@@ -200,7 +200,7 @@ class RollCall:
     async def _bring_back(self) -> None:
         await self._save_calls_for_address()
         await self._call(self.connected)
-        await self._rounds(called_at=self._called_at)
+        await self._rounds(stood=await self._catch_up())
         while self.uncalled and not self._are_services_ready.is_set():
             await self._listen(QUIET_SECONDS)
         await self._are_services_ready.wait()
@@ -219,16 +219,21 @@ class RollCall:
             while not (self._hears_anybody or self._are_services_ready.is_set()):
                 await self._look()
 
-    async def _rounds(self, called_at: float = math.inf) -> None:
+    async def _catch_up(self) -> float:
+        """Read the answers that came during the start. Return how long the calls have stood."""
+        called_at, self.called_at = self.called_at, None
+        if called_at is None:
+            return 0.0
+        await self._read()
+        self._active_at = called_at  # Only a further reading can show that answers still arrive.
+        return self._clock.now() - called_at
+
+    async def _rounds(self, stood: float = 0.0) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
-        stood = max(0.0, self._clock.now() - called_at)
         pauses = (PAUSES_SECONDS[0] - stood, *PAUSES_SECONDS[1:])
         for number, pause in enumerate(pauses, 1):
-            if pause > 0:
-                await self._listen(pause)
-                await self._await_quiet()
-            else:
-                await self._read()
+            await self._listen(pause)
+            await self._await_quiet()
             if self._starts_over.is_set():
                 return
             # Both ask for the link at once, so that no batch of the other roll call comes between.

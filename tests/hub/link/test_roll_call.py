@@ -49,7 +49,7 @@ class Hub:
         for key in dict.fromkeys([*self.roll_call.working, *keys]):
             if key not in self.roll_call.uncalled:
                 self.call(self.devices[key])
-        self.roll_call.of_working.note_called()
+        self.roll_call.note_working_called()
 
     def now(self):
         return trio.current_time() - self.began
@@ -214,8 +214,17 @@ async def test_adding_the_idle_peers_is_part_of_the_first_pause(adding_seconds, 
     hub = Hub([unlucky, *(Device() for _ in range(1000))], working=[0, 1])
     await trio.sleep(adding_seconds)
     await hub.run()
-    assert unlucky.back_at == pytest.approx(repeated_at, abs=0.04)
+    assert unlucky.back_at == pytest.approx(repeated_at, abs=0.09)
     assert len(hub.devices[1].calls) == 1
+
+
+@simulated
+async def test_a_late_first_round_cancels_no_call_while_answers_arrive():
+    devices = [Device() for _ in range(100)]
+    hub = Hub(devices, working=range(100), answer_seconds=0.01)
+    await trio.sleep(0.5)
+    await hub.run()
+    assert {len(each.calls) for each in devices} == {1}
 
 
 @pytest.mark.parametrize("working", [[], [0], [1]])
