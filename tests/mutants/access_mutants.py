@@ -44,7 +44,7 @@ _IN_PORTAL = "hub/actions/portal_rules.py"
 _RANDOM = "tests/hub/access/test_random_policies.py::test_"
 _ACTIONS = "tests/hub/actions/test_access_policy.py"
 _PAGES = "tests/portal/test_access_pages.py"
-_LIFETIMES = "tests/hub/actions/test_leases.py::test_"
+_LIFETIMES = "tests/hub/actions/test_deadlines.py::test_"
 _ORDER = "rules_come_before_the_link_and_a_group_before_its_key"
 
 ACCESS_MUTANTS = (

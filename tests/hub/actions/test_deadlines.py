@@ -19,8 +19,8 @@ from tests.hub.actions.staff import STAFF, kept_out
 
 pytestmark = pytest.mark.slow
 
-LEASE = 12.0
-ON = {"recheck": 600.0, "recheck_grace": 4.0, "recheck_sign_in": LEASE}
+DEADLINE = 12.0
+ON = {"recheck": 600.0, "recheck_grace": 4.0, "recheck_sign_in": DEADLINE}
 CHANGES = ["client", "issuer", "key"]
 
 
@@ -63,7 +63,7 @@ async def test_a_mistake_that_is_rolled_back_costs_no_token(office, change):
     assert "Carl" in (await directory.warnings()).get("sign_in_due", "")
     push(office)
     del directory.claims["bob"]
-    await trio.sleep(LEASE)
+    await trio.sleep(DEADLINE)
     await directory.round()
     assert await kept_out(office) == {"bob"}
     assert not await directory.warnings()
@@ -74,7 +74,7 @@ async def test_whoever_cannot_be_checked_has_a_bounded_time(office, change):
     directory = await staffed(office)
     push(office, change)
     await directory.round()
-    await trio.sleep(LEASE - 1)
+    await trio.sleep(DEADLINE - 1)
     await directory.round()
     assert not await kept_out(office)
     assert len(office.tunnels.of(SealedSecret).records) == len(STAFF)
@@ -110,19 +110,19 @@ async def test_a_sign_in_without_a_token_is_good_for_that_time_and_says_so(offic
     assert not (await admin("me"))["are_people_at_risk"]
     push(office, "client")
     await directory.round()
-    await trio.sleep(LEASE / 2)
+    await trio.sleep(DEADLINE / 2)
     anna = await office.sign_in("anna")
     bob = await directory.sign_in("bob")
     assert (await anna("me"))["sign_in_by"]
     assert not (await anna("me"))["are_people_at_risk"]
     assert not (await bob("me"))["sign_in_by"]
     assert (await admin("me"))["are_people_at_risk"]
-    await trio.sleep(LEASE / 2)
+    await trio.sleep(DEADLINE / 2)
     for _ in range(2):
         await directory.round()
     assert await kept_out(office) == {"carl"}
     assert len(office.tunnels.of(SealedSecret).records) == 1, "Anna waits for no old token"
-    await trio.sleep(LEASE / 2)
+    await trio.sleep(DEADLINE / 2)
     await directory.round()
     assert await kept_out(office) == {"anna", "carl"}
 
@@ -135,7 +135,7 @@ async def test_no_time_runs_out_while_nobody_can_sign_in(office, has_token, faul
         await directory.sign_in(name)
     await directory.round()
     directory.fault = fault
-    await trio.sleep(LEASE)
+    await trio.sleep(DEADLINE)
     await directory.round()
     assert not await kept_out(office)
     directory.fault = ""
@@ -155,7 +155,7 @@ async def test_a_failure_about_one_person_is_no_outage(office, failing, in_the_e
     directory.refresh = as_dex
     await directory.round()
     assert not await kept_out(office)
-    await trio.sleep(LEASE)
+    await trio.sleep(DEADLINE)
     await directory.round()
     assert await kept_out(office) == in_the_end
     directory.refresh = refresh
@@ -169,7 +169,7 @@ async def test_without_recheck_nobody_has_to_sign_in(office):
     push(office, "client")
     await directory.round()
     office.configure()
-    await trio.sleep(LEASE)
+    await trio.sleep(DEADLINE)
     await directory.round()
     assert not await kept_out(office)
     assert not office.tunnels.of(UncheckedPerson).records
@@ -182,12 +182,12 @@ async def test_the_time_starts_no_earlier_than_the_upgrade(unformed):
     push(office, "client")
     await office.sign_in("anna")
     await directory.round()
-    await trio.sleep(LEASE)
+    await trio.sleep(DEADLINE)
     await upgrade(office, current)
     await directory.round()
     assert not await kept_out(office)
     assert len(office.tunnels.of(SealedSecret).records) == len(STAFF)
-    await trio.sleep(LEASE)
+    await trio.sleep(DEADLINE)
     await directory.round()
     assert await kept_out(office) == {*STAFF}
 
@@ -213,7 +213,7 @@ async def test_nobody_is_cut_off_unwarned_and_no_leaver_stays(office, seed):
                 await random.choice((office, directory)).sign_in(name)
                 approved[name] = trio.current_time()
             case "wait":
-                await trio.sleep(LEASE / 2)
+                await trio.sleep(DEADLINE / 2)
         before = await kept_out(office)
         warned = (await directory.warnings()).get("sign_in_due", "")
         began = trio.current_time()
@@ -224,12 +224,12 @@ async def test_nobody_is_cut_off_unwarned_and_no_leaver_stays(office, seed):
             assert not directory.fault, "an outage has removed somebody"
             if answers.get(who) != "refused":
                 assert who.title() in warned
-                assert trio.current_time() - approved[who] >= LEASE - 0.1
+                assert trio.current_time() - approved[who] >= DEADLINE - 0.1
     directory.fault = ""
     directory.claims = {}
     for _ in range(3):
         await directory.round()
-        await trio.sleep(LEASE)
+        await trio.sleep(DEADLINE)
     assert await kept_out(office) == {*STAFF}
 
 
