@@ -2,10 +2,15 @@
 
 Each part imports only those after it:
 
-commands/   `nefia tunnel` and `nefia portal`
+commands/   `nefia setup`, `nefia tunnel`, `nefia person` and `nefia portal`
+wg_easy/    reads the data of wg-easy
 feature     what the hub adds to a daemon
 need        decides whether a daemon loads it
 actions/    the admin actions, and those of the portal's socket
+answers/    watches whether the clients get answers
+dns/        the name server
+people/     who has devices, and what the provider says about them
+standby     does what it can of a start in advance
 hubs        finds a node's tunnels and their peers, for the actions
 service     the `Service` that starts a tunnel and keeps its peers in sync
 peers/      who is a peer, by the tunnel's file and the replicated state

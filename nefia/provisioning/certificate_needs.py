@@ -2,13 +2,14 @@
 
 Take a certificate of nefia's own CA that lasts a year:
 
-| when                                       | it needs       |
-|--------------------------------------------|----------------|
-| in its first half year                     | `NOTHING`      |
-| in its second                              | `RENEWAL`      |
-| after that, since the machine was off      | `LATE_RENEWAL` |
-| in either case, just after a start         | `PATIENCE`     |
-| whenever the operator has signed a new CA  | `ROTATION`     |
+| when                                           | it needs         |
+|------------------------------------------------|------------------|
+| in its first half year                         | `NOTHING`        |
+| in its second                                  | `RENEWAL`        |
+| after that, since the machine was off          | `LATE_RENEWAL`   |
+| the same, if an older version has the CA key   | `EITHER_RENEWAL` |
+| if it is due or expired just after a start     | `PATIENCE`       |
+| whenever the operator has signed a new CA      | `ROTATION`       |
 
 Any other certificate always needs the `OPERATOR`. The need is never stored: it follows from the
 files and the date, so it is right after any crash. `certificates` does what is needed.

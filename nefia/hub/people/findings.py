@@ -1,12 +1,12 @@
 """The states in which a recheck leaves a person, and the risk that follows. It is pure.
 
-The leader keeps at most one *finding* about a person. A good answer or a sign-in with a token ends
-it, and a new leader has none until its first round.
+The leader keeps at most one *finding* about a person. A good answer ends it, and so does a sign-in
+with a token, unless it repeats the held loss. A new leader has none until its first round.
 
 | the last check                     | finding    | access ends at the first round after |
 |------------------------------------|------------|--------------------------------------|
 | took nothing away, or was applied  | none       |                                      |
-| had no token to ask with           | `NoToken`  | the deadline to sign in              |
+| had no token to ask with           | `NoToken`  | the deadline, if anybody can sign in |
 | got no usable answer               | `Failed`   | that deadline, except in an outage   |
 | showed a loss that may be a fault  | `HeldLoss` | the end of the grace                 |
 
