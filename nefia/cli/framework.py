@@ -36,6 +36,8 @@ from nefia.base.places import require_config
 from nefia.cli import output
 
 if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
     from nefia.api.cluster import Via
     from nefia.config import Config
 
@@ -307,6 +309,16 @@ class Root(Group):
             assert isinstance(group, click.Group), cmd_name
             return group.get_command(ctx, cmd_name)
         return super().get_command(ctx, cmd_name)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        from click.shell_completion import CompletionItem
+
+        shortcuts = [
+            CompletionItem(name, help=command.get_short_help_str())
+            for name in self._shortcuts
+            if name.startswith(incomplete) and (command := self.get_command(ctx, name))
+        ]
+        return shortcuts + super().shell_complete(ctx, incomplete)
 
     def main(self, *args: Any, **kwargs: Any) -> NoReturn:
         """Run a command and exit. No error that an operator can cause prints a traceback."""

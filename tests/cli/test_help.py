@@ -25,6 +25,11 @@ def test_each_command_stands_under_one_heading():
     assert sorted(listed) == sorted([*visible(root), *SHORTCUTS])
 
 
+def test_the_completion_offers_what_the_help_lists():
+    offered = [each.value for each in root.shell_complete(click.Context(root), "")]
+    assert sorted(offered) == sorted(name for names in HEADINGS.values() for name in names)
+
+
 def test_no_summary_is_cut_off():
     for path, group in groups():
         shown = "".join(run(*path, "--help").stdout.split())
