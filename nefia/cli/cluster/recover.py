@@ -49,7 +49,7 @@ Empty its data directory before you start it and add it again."""
     multiple=True,
     metavar="FILE",
     type=click.Path(path_type=Path),
-    help="A summary that --export wrote on another survivor.",
+    help="A summary that --export wrote on a survivor.",
 )
 @click.option(
     "--from-log",

@@ -231,6 +231,7 @@ def make_plan(
 
     Raises InvalidArgument, OtherCluster, NotMember, DataDamaged and RecoveryRefused.
     """
+    others = [each for each in others if each != me]  # So that all can be given the same files.
     survivors = tuple(sorted((me, *others), key=lambda each: each.position, reverse=True))
     _check_survivors(me, survivors)
     _check_repairs(survivors)
@@ -270,7 +271,7 @@ def make_plan(
 def _check_survivors(me: Summary, survivors: Sequence[Summary]) -> None:
     if len({each.node_id for each in survivors}) < len(survivors):
         raise InvalidArgument(
-            "the same node is given twice; do not list this node as another survivor"
+            "the same node is given twice; give each survivor's newest summary, and only once"
         )
     for each in survivors:
         if (each.cluster_id, each.lineage) != (me.cluster_id, me.lineage):

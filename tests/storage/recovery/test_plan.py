@@ -100,7 +100,7 @@ def test_the_address_of_this_node_is_the_present_one() -> None:
         ([summary("b")], "bcde", InvalidArgument, "b is given as a survivor and as lost"),
         ([summary("b"), summary("c")], "de", RecoveryRefused, "a, b, c are a majority"),
         ([summary("b"), summary("b")], "cde", InvalidArgument, "the same node is given twice"),
-        ([summary("a")], "bcde", InvalidArgument, "the same node is given twice"),
+        ([evolve(summary("a"), term=99)], "bcde", InvalidArgument, "the same node is given twice"),
         ([summary("x")], "bcde", NotMember, "x is not a member"),
         ([evolve(summary("b"), cluster_id="beef")], "cde", OtherCluster, "cluster beef"),
         ([evolve(summary("b"), lineage="l1")], "cde", OtherCluster, "lineage l1"),
@@ -113,6 +113,11 @@ def test_refused_plans(
         plan_of(summary("a"), *others, lost=lost)
     assert sentence in refused.value.message
     assert refused.value.changed is False
+
+
+def test_this_nodes_own_summary_may_be_among_the_others() -> None:
+    a, b = summary("a"), summary("b")
+    assert plan_of(a, a, b, lost="cde") == plan_of(a, b, lost="cde")
 
 
 def test_the_configuration_of_the_newest_log_decides_which_nodes_must_be_named() -> None:
