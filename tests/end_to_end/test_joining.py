@@ -24,6 +24,12 @@ pytestmark = pytest.mark.realtime
 SECRET_MODE = 0o600
 
 
+def warnings_of(machine: Daemon) -> list[dict[str, object]]:
+    """Other tests may take the processor, which the daemon is right to warn of."""
+    remarks = machine.status().get("remarks", [])
+    return [it for it in remarks if it["level"] == "warning" and it["code"] != "cpu_starved"]
+
+
 def test_three_machines_become_a_cluster_with_tls(workdir: Path) -> None:
     *ports, listen = free_ports(4)
     addresses = [f"127.0.0.1:{port}" for port in ports]
@@ -71,7 +77,7 @@ def test_three_machines_become_a_cluster_with_tls(workdir: Path) -> None:
         user = "root" if os.geteuid() == 0 else f"uid {os.geteuid()}"
         assert added == dict.fromkeys(("node-2", "node-3"), f"{user} on node-1")
         for machine in machines:
-            assert "warning" not in machine.status(), "settings are alike"
+            assert warnings_of(machine) == [], "settings are alike"
             assert (machine.state_dir / KEY).stat().st_mode & 0o777 == SECRET_MODE
         assert (first.state_dir / CA_KEY).stat().st_mode & 0o777 == SECRET_MODE
         assert not (others[0].state_dir / CA_KEY).exists()

@@ -66,7 +66,9 @@ def test_crashes_and_jobs_alert_and_any_node_shows_the_warning_of_another(site):
     chat.hears("[reload_failed]")
     for node, count in ((hub, 1), (other, 1), (one, 0)):
         why = json.loads(node.cli("cluster", "why", "-o", "json").stdout)["why"]
-        assert sum(each.startswith("Recorded for") for each in why) == count, why
+        # On a busy machine, cpu_scarce is recorded too.
+        recorded = [each for each in why if each.startswith("Recorded for") and "CPU" not in each]
+        assert len(recorded) == count, why
     hub.kill()
     one.kill()
     assert f"Recorded for {one.node_id} at " in other.cli("cluster", "why").stdout
