@@ -174,7 +174,8 @@ def test_brief_pauses_on_a_slow_link_that_both_servers_share_move_nothing() -> N
     """The pause and the delay are each harmless, but together they end any leader's lease."""
     delay = Fault(Kind.DELAY, pairs=(("n1", "n2"),), seconds=0.34)
     pauses = Fault(Kind.TURNS, ("n1", "n2"), seconds=0.27, pause=1.2)
-    assert leaders_under([Fault(Kind.CRASH, ("n3",)), delay, pauses]) == ["n1"]
+    # On such a link, replacing a silent connection can take so long that n1 needs a new term.
+    assert {*leaders_under([Fault(Kind.CRASH, ("n3",)), delay, pauses])} == {"n1"}
 
 
 @pytest.mark.release
