@@ -569,7 +569,7 @@ class Tunnel:
     async def _remove_unanswered(
         self, keys: Collection[str], found: Mapping[str, PeerStatus]
     ) -> dict[str, PeerStatus]:
-        """Return the peers that stay. `_apply_peers` calls the others, unless they are revoked."""
+        """Return the peers that stay. Each of the others is called when it is added again."""
         if removed := await trio.to_thread.run_sync(removable, keys, found):
             await self._device.remove(removed)
             _log.info("peers_called_again", service=self.config.name, peers=len(removed))
@@ -728,10 +728,22 @@ class Tunnel:
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
             sightings = last_sightings(self.store)
-            calls = self.roll_call
+            after_batch = self._hold_due_round if first else trio.lowlevel.checkpoint
             await self._device.set_peers(
-                wanted, present, sightings, calls.uncalled, first, calls.note_working_called
+                wanted, present, sightings, self.roll_call.uncalled, first, after_batch
             )
+
+    async def _hold_due_round(self) -> None:
+        """Repeat the working devices' lost packets, while the start adds the other peers."""
+        due = await self.roll_call.take_due_round()
+        if due is None:
+            return
+        await self._device.send_keepalives(due.to_confirm)
+        if due.to_call_again:
+            found = await self._device.read_peers()
+            present = await self._remove_unanswered(due.to_call_again, found)
+            removed = {key: self._admission.peers[key] for key in found.keys() - present.keys()}
+            await self._device.add_peers(removed, present, last_sightings(self.store))
 
     def _admission_inputs(self, hub: TunnelFile) -> Inputs:
         return Inputs(hub, self.store.registry(), self._resolver.addresses, self.overrides)

@@ -6,6 +6,7 @@ import math
 import re
 import socket
 import time
+from itertools import takewhile
 
 import pytest
 import trio
@@ -13,7 +14,8 @@ from structlog.testing import capture_logs
 from trio.testing import wait_all_tasks_blocked
 
 from nefia.base.clock import TrioNodeClock
-from nefia.hub.link import roll_call
+from nefia.base.errors import ServiceFailed
+from nefia.hub.link import device, roll_call
 from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
 from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS, Tunnel
 from nefia.node.outages.attendance import Attendance
@@ -23,6 +25,7 @@ from nefia.state.records import PeerSighting
 from tests.hub.fake_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
 from tests.hub.fake_tunnel import inner as inner
 from tests.hub.hooked_link import link as link
+from tests.hub.hooked_link import with_post_up
 from tests.state.peers import add, key, remove
 
 NEW = key("new")
@@ -302,17 +305,63 @@ async def test_a_working_device_is_added_and_called_before_all_others(inner, lin
     assert link.has(C, "PersistentKeepalive") != "off"
 
 
-@simulated
-async def test_a_working_device_is_called_again_once_a_slow_start_has_added_the_others(inner, link):
+@pytest.fixture
+def slow_link(link, monkeypatch):
+    """A and B are added one by one, in a second each. A answers."""
+    monkeypatch.setattr(device, "BATCH_PEERS", 1)
     run = link.run
 
-    async def add_others_slowly(argv, text):
-        await trio.sleep(1 if A in text else 0)
+    async def add_slowly(argv, text):
+        await trio.sleep(1 if A in text or B in text else 0)
+        if A in text:
+            link.set(A, handshake="1")
         return await run(argv, text)
 
-    link.run = add_others_slowly
-    await watch(await started_after(inner, link, working=[C]), 0.1)
-    assert removals(link) == [f"wg set wg0 peer {C} remove"]
+    link.run = add_slowly
+    return link
+
+
+@simulated
+@pytest.mark.parametrize("has_hook", [False, True])
+async def test_a_working_device_is_called_again_before_all_are_added(inner, slow_link, has_hook):
+    if has_hook:
+        with_post_up(inner, lambda: None)
+    tunnel = await started_after(inner, slow_link, working=[C])
+    assert added_in_order(slow_link)[has_hook:] == [[C], [A], [C], [B], [C]]
+    assert removals(slow_link) == [f"wg set wg0 peer {C} remove"] * 2
+    calls = [each for each in slow_link.told if C in each and "[Peer]" in each]
+    assert len(set(calls[has_hook:])) == 1
+
+    slow_link.told.clear()
+    await tunnel.sync_peers()
+    assert added_in_order(slow_link) == []
+    assert not tunnel.status().note
+
+
+@simulated
+async def test_a_working_device_is_confirmed_again_before_all_are_added(inner, slow_link):
+    slow_link.set(C, handshake="1")
+    await started_after(inner, slow_link, working=[C])
+    before_last = takewhile(lambda told: B not in told, slow_link.told)
+    assert f"wg set wg0 peer {C} persistent-keepalive 3" in before_last
+    assert removals(slow_link) == []
+
+
+@simulated
+async def test_no_router_is_added_after_a_repeated_call_has_lost_a_peer(inner, slow_link):
+    file = inner.config.config
+    file.write_text(file.read_text().replace(B, f"{B}\nAllowedIPs = 10.77.0.12/30"))
+    run = slow_link.run
+
+    async def fail_to_add_again(argv, text):
+        if C in text and removals(slow_link):
+            raise OSError("wg has failed")
+        return await run(argv, text)
+
+    slow_link.run = fail_to_add_again
+    with pytest.raises(ServiceFailed, match="wg has failed"):
+        await started_after(inner, slow_link, working=[C])
+    assert slow_link.peers.keys() == {A}
 
 
 @simulated

@@ -13,7 +13,16 @@ import json
 import os
 import socket
 from base64 import b64encode
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from typing import TypeVar
 
@@ -32,6 +41,8 @@ OVERHEAD_BYTES = 80
 """IPv6, UDP and WireGuard add this much to a packet."""
 ETHERNET_MTU = 1500
 USUAL_MTU = ETHERNET_MTU - OVERHEAD_BYTES
+BATCH_PEERS = 200
+"""The most peers that one run of wg changes. wireguard-go takes no other command meanwhile."""
 
 T = TypeVar("T")
 
@@ -230,7 +241,7 @@ class Device:
                 endpoint = _last_endpoint(sightings, key) or peer.endpoint
                 keepalive = peer.keepalive if with_keepalives else ""
                 staged[key] = evolve(peer, endpoint=endpoint, keepalive=keepalive)
-            return staged, _peer_sections(staged, sightings, clears_key=False)
+            return staged, "".join(_peer_sections(staged, sightings, clears_key=False))
 
         staged, sections = await _in_thread(compose)
         await self._add(sections)
@@ -245,13 +256,14 @@ class Device:
         sightings: Mapping[str, PeerSighting],
         uncalled: frozenset[str] = frozenset(),
         first: Sequence[str] = (),
-        after_first: Callable[[], None] = lambda: None,
+        after_batch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
         The hub starts a handshake with each new peer that is in `sightings`, as soon as it is not
-        in `uncalled`. The peers in `first` are written before the others are even looked at, and
-        then `after_first` is called. All three mappings are by public key.
+        in `uncalled`. The peers in `first` are written before the others are even looked at.
+        `after_batch` is awaited after each run of wg. From its first call on, it may use this
+        device for the peers in `first`. All three mappings are by public key.
         """
         # Their turn has come, but `send_keepalives` has not got to them.
         self._staged |= self._awaiting_call - uncalled
@@ -260,27 +272,37 @@ class Device:
         if urgent := [key for key in first if key in wanted]:
             with_inner = await _in_thread(lambda: inner_first(urgent, wanted))
             early = {key: wanted[key] for key in with_inner}
-            await self._write(early, present, sightings, uncalled)
-            after_first()
+            await self.add_peers(early, present, sightings)
+            await after_batch()
             rest = {key: peer for key, peer in wanted.items() if key not in early}
-        await self._write(rest, present, sightings, uncalled)
+        await self._write(rest, present, sightings, after_batch)
         self._configured = wanted
         self._staged = set()
+
+    async def add_peers(
+        self,
+        peers: Mapping[str, WireguardPeer],
+        present: Mapping[str, PeerStatus],
+        sightings: Mapping[str, PeerSighting],
+    ) -> None:
+        """Like `set_peers`, for only some of the wanted peers."""
+        await self._write(peers, present, sightings)
+        self._configured = {**self._configured, **peers}
 
     async def _write(
         self,
         wanted: Mapping[str, WireguardPeer],
         present: Mapping[str, PeerStatus],
         sightings: Mapping[str, PeerSighting],
-        uncalled: frozenset[str],
+        after_batch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        def compose() -> tuple[set[str], set[str], str]:
+        def compose() -> tuple[set[str], set[str], list[str]]:
             due = dict(self._updates(wanted, present, sightings))
             held = set()
             for key, peer in due.items():
                 # A keepalive without an endpoint would start a handshake that goes nowhere.
                 has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
-                if key in uncalled:
+                if key in self._awaiting_call:
                     due[key] = evolve(peer, keepalive="")
                 elif peer.keepalive and not has_endpoint:
                     due[key] = evolve(peer, keepalive="")
@@ -291,7 +313,9 @@ class Device:
         if due:
             # If wg fails halfway, the state of these peers is unknown.
             self._forget(due)
-            await self._add(sections)
+        for start in range(0, len(sections), BATCH_PEERS):
+            await self._add("".join(sections[start : start + BATCH_PEERS]))
+            await after_batch()
         self._awaiting_endpoint = (self._awaiting_endpoint - due) | held
 
     def _updates(
@@ -428,7 +452,7 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 def _peer_sections(
     peers: Mapping[str, WireguardPeer], sightings: Mapping[str, PeerSighting], *, clears_key: bool
-) -> str:
+) -> list[str]:
     """Begin with the peers that were heard last, and end with those that cannot be called.
 
     wireguard-go adds and calls the peers one by one, so each waits for all before it.
@@ -439,7 +463,7 @@ def _peer_sections(
         return bool(peers[key].endpoint), sighting.handshake if sighting else 0
 
     in_order = inner_first(sorted(peers, key=urgency, reverse=True), peers)
-    return "".join([_peer_section(peers[key], clears_key) for key in in_order])
+    return [_peer_section(peers[key], clears_key) for key in in_order]
 
 
 def _peer_section(peer: WireguardPeer, clears_key: bool) -> str:

@@ -14,17 +14,19 @@ A repeated call cancels the previous call, whose answer may only be slow. So the
 rounds grow, no round begins while answers arrive, and the last call is left standing.
 
 The rounds of a thousand idle devices take seconds. So the working devices have a roll call of their
-own, which runs beside that of the others. Its first pause begins with its calls, so the time that
-the hub then takes to add the other peers is part of it.
+own, which runs beside that of the others. It even begins while the tunnel's start is still adding
+the other peers: between two batches of them, the start holds the round that is due.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Protocol
 
 import trio
+from attrs import frozen
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.node.outages.attendance import Attendance
@@ -66,6 +68,12 @@ class Link(Protocol):
         """Call these peers again, unless they have answered meanwhile."""
 
 
+@frozen
+class Round:
+    to_confirm: Collection[str]
+    to_call_again: Collection[str]
+
+
 class RollCalls:
     """The calls of one start of a tunnel: those of the working devices, and those of all others."""
 
@@ -91,9 +99,8 @@ class RollCalls:
     def uncalled(self) -> frozenset[str]:
         return self._of_working.uncalled | self._of_idle.uncalled
 
-    def note_working_called(self) -> None:
-        """The start has just called the working devices, and goes on with the other peers."""
-        self._of_working.called_at = self._clock.now()
+    async def take_due_round(self) -> Round | None:
+        return await self._of_working.take_due_round()
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
@@ -140,8 +147,9 @@ class RollCall:
         self._answered: frozenset[str] = frozenset()
         self._hears_anybody = False
         """Some peer has a handshake, perhaps one of the other roll call."""
-        self.called_at: float | None = None
-        """When the start has made the calls, if that was well before `run`."""
+        self._rounds_held = 0
+        self._pause_began_at: float | None = None
+        """None until the start has made the first calls."""
         self._active_at = clock.now()
         """When the hub has last made a call or seen a new answer."""
         self._last_answer_at: float | None = None
@@ -154,11 +162,34 @@ class RollCall:
         self._is_abandoned = False
         self._is_over = False
 
+    async def take_due_round(self) -> Round | None:
+        """Return the round that the start must hold now, since it has the link to itself.
+
+        The start asks after its first calls, and after each batch of peers that it then adds.
+        """
+        if self._pause_began_at is None:
+            self._note_calls(())
+            return None
+        is_due = self._rest_of_pause() <= 0
+        if self._under_way() or (is_due and self._missing()):
+            await self._read()
+        if self._under_way() or not is_due:
+            return None
+        if not self._hears_anybody:
+            # The hub's address may come with a later service, which waits for this start.
+            self._pause_began_at = self._clock.now()
+            return None
+        due = Round(self._answered, self._missing()[:REPEAT_BATCH])
+        self._note_calls(due.to_call_again)
+        self._note_round()
+        return due
+
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
         """Call the devices. If this is cancelled, it can be run again."""
         if self._is_over:
             return
-        self._active_at = self._clock.now()
+        if self._pause_began_at is None:
+            self._note_calls(())
         if self.connected:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._follow_later_services, await_later_services)
@@ -200,12 +231,13 @@ class RollCall:
     async def _bring_back(self) -> None:
         await self._save_calls_for_address()
         await self._call(self.connected)
-        await self._rounds(stood=await self._catch_up())
+        await self._rounds()
         while self.uncalled and not self._are_services_ready.is_set():
             await self._listen(QUIET_SECONDS)
         await self._are_services_ready.wait()
         if self._starts_over.is_set():
             self._starts_over = trio.Event()
+            self._rounds_held = 0
             await self._await_quiet()
             await self._repeat_calls(self._clock.now() + ROUNDS_SECONDS)
             await self._rounds()
@@ -219,20 +251,10 @@ class RollCall:
             while not (self._hears_anybody or self._are_services_ready.is_set()):
                 await self._look()
 
-    async def _catch_up(self) -> float:
-        """Read the answers that came during the start. Return how long the calls have stood."""
-        called_at, self.called_at = self.called_at, None
-        if called_at is None:
-            return 0.0
-        await self._read()
-        self._active_at = called_at  # Only a further reading can show that answers still arrive.
-        return self._clock.now() - called_at
-
-    async def _rounds(self, stood: float = 0.0) -> None:
+    async def _rounds(self) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
-        pauses = (PAUSES_SECONDS[0] - stood, *PAUSES_SECONDS[1:])
-        for number, pause in enumerate(pauses, 1):
-            await self._listen(pause)
+        while self._rounds_held < len(PAUSES_SECONDS):
+            await self._listen(self._rest_of_pause())
             await self._await_quiet()
             if self._starts_over.is_set():
                 return
@@ -240,9 +262,10 @@ class RollCall:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._link.send_keepalives, self._answered)
                 nursery.start_soon(self._repeat_calls, deadline)
+            self._note_round()
             # If nobody answers, the network may still be learning the hub's new place.
             is_reachable = self._hears_anybody and self._are_services_ready.is_set()
-            if number == COUNTED_ROUNDS and is_reachable:
+            if self._rounds_held == COUNTED_ROUNDS and is_reachable:
                 await self._await_quiet()
                 self._is_counted.set()
         await self._listen(LAST_PAUSE_SECONDS)
@@ -269,9 +292,19 @@ class RollCall:
             await self._link.repeat_calls(batch)
             self._note_calls(batch)
 
-    def _note_calls(self, keys: Sequence[str]) -> None:
+    def _note_calls(self, keys: Collection[str]) -> None:
         self._window.extend(keys)
-        self._active_at = self._clock.now()
+        self._active_at = self._pause_began_at = self._clock.now()
+
+    def _note_round(self) -> None:
+        self._rounds_held += 1
+        self._pause_began_at = self._clock.now()
+
+    def _rest_of_pause(self) -> float:
+        """Return the seconds until the next round is due."""
+        if self._pause_began_at is None or self._rounds_held == len(PAUSES_SECONDS):
+            return math.inf
+        return self._pause_began_at + PAUSES_SECONDS[self._rounds_held] - self._clock.now()
 
     async def _await_room(self) -> int:
         """Wait until there is room for a batch of calls, and return for how many."""

@@ -49,7 +49,6 @@ class Hub:
         for key in dict.fromkeys([*self.roll_call.working, *keys]):
             if key not in self.roll_call.uncalled:
                 self.call(self.devices[key])
-        self.roll_call.note_working_called()
 
     def now(self):
         return trio.current_time() - self.began
@@ -86,6 +85,14 @@ class Hub:
         for device in map(self.devices.get, keys):
             if device.handshake_at > self.now():
                 self.call(device)
+
+    async def add_others(self, batches, seconds=0.1):
+        """Go on with the tunnel's start, which has called the working devices."""
+        for pause in [0] + batches * [seconds]:
+            await trio.sleep(pause)
+            if due := await self.roll_call.take_due_round():
+                await self.send_keepalives(due.to_confirm)
+                await self.repeat_calls(due.to_call_again)
 
     async def run(self, ready_at=0.0):
         await self.roll_call.run(lambda: trio.sleep_until(self.began + ready_at))
@@ -124,7 +131,9 @@ async def test_every_device_returns_whichever_two_packets_it_loses(seed):
     random.shuffle(connected)
     ready_at = random.choice([0, 0, 0.3, 2])
     working = random.choices(range(len(connected)), k=random.choice([0, 1, 10]))
-    attendance, _ = await Hub(connected, working=set(working)).counted(ready_at)
+    hub = Hub(connected, working=set(working))
+    await hub.add_others(batches=random.choice([0, 0, 3, 9]))
+    attendance, _ = await hub.counted(ready_at)
 
     assert last_of(present) < 6
     assert attendance.connected == len(connected)
@@ -207,22 +216,44 @@ async def test_a_working_device_waits_for_no_idle_one(place, lost):
 
 
 @pytest.mark.parametrize("lost", ["call", "confirmation"])
-@pytest.mark.parametrize(("adding_seconds", "repeated_at"), [(0, 0.4), (0.1, 0.4), (0.7, 0.7)])
+@pytest.mark.parametrize(("times", "repeated_at"), [(1, 0.4), (2, 1.2)])
+@pytest.mark.parametrize("batches", [0, 1, 7, 20, 200])
 @simulated
-async def test_adding_the_idle_peers_is_part_of_the_first_pause(adding_seconds, repeated_at, lost):
-    unlucky = Device(lost=Counter([lost]))
+async def test_no_round_waits_until_the_idle_peers_are_added(batches, times, repeated_at, lost):
+    unlucky = Device(lost=Counter({lost: times}))
     hub = Hub([unlucky, *(Device() for _ in range(1000))], working=[0, 1])
-    await trio.sleep(adding_seconds)
+    await hub.add_others(batches, seconds=0.041)
     await hub.run()
     assert unlucky.back_at == pytest.approx(repeated_at, abs=0.09)
     assert len(hub.devices[1].calls) == 1
 
 
+@pytest.mark.parametrize("batches", [0, 5, 15, 100])
 @simulated
-async def test_a_late_first_round_cancels_no_call_while_answers_arrive():
+async def test_the_rounds_of_the_start_are_not_held_again(batches):
+    hub = Hub([away(), Device()], working=[0, 1])
+    await hub.add_others(batches)
+    attendance, _ = await hub.counted()
+    assert len(hub.devices[0].calls) == 5
+    assert (attendance.connected, attendance.answered) == (2, 1)
+
+
+@simulated
+async def test_a_start_that_hears_nobody_spends_no_time_on_calls():
+    devices = [Device() for _ in range(10)]
+    hub = Hub(devices, working=range(10), address_at=3)
+    await hub.add_others(batches=20)
+    assert {len(each.calls) for each in devices} == {1}
+    await hub.run(ready_at=3)
+    assert last_of(devices) < 3.3
+
+
+@pytest.mark.parametrize(("batches", "seconds"), [(1, 0.5), (9, 0.1)])
+@simulated
+async def test_a_late_first_round_cancels_no_call_while_answers_arrive(batches, seconds):
     devices = [Device() for _ in range(100)]
     hub = Hub(devices, working=range(100), answer_seconds=0.01)
-    await trio.sleep(0.5)
+    await hub.add_others(batches, seconds)
     await hub.run()
     assert {len(each.calls) for each in devices} == {1}
 
