@@ -412,9 +412,12 @@ class Tunnel:
 
     async def _send_keepalives(self, keys: Collection[str]) -> None:
         async with self._device_lock:
-            # Somebody may have revoked a peer with `wg`, and a keepalive would add its key again.
-            present = await self._device.handshakes()
-            await self._device.send_keepalives(present.keys() & keys)
+            await self._send_to_present(keys)
+
+    async def _send_to_present(self, keys: Collection[str]) -> None:
+        """Somebody may have revoked a peer with `wg`, and a keepalive would add its key again."""
+        present = await self._device.handshakes()
+        await self._device.send_keepalives(present.keys() & keys)
 
     async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
         """Correct the peers and record their endpoints, until the link hangs or lacks its rules.
@@ -562,21 +565,23 @@ class Tunnel:
             if self._clock.now() > self._last_endpoints_deadline:
                 self._last_endpoints_deadline = math.inf
                 self._device.abandon_last_endpoints(found)
-            present = await self._remove_unanswered(call_again, found) if call_again else found
+            present = found
+            if call_again and (removed := await self._remove_unanswered(call_again, found)):
+                present = {key: status for key, status in found.items() if key not in removed}
             await self._apply_peers(self._hub, present)
             self._corrections.report(changed, found, self._admission.peers)
 
     async def _remove_unanswered(
         self, keys: Collection[str], found: Mapping[str, PeerStatus]
-    ) -> dict[str, PeerStatus]:
-        """Return the peers that stay. Each of the others is called when it is added again."""
+    ) -> set[str]:
+        """Return the keys of the removed peers. Each is called when it is added again."""
         if removed := await trio.to_thread.run_sync(removable, keys, found):
             await self._device.remove(removed)
             _log.info("peers_called_again", service=self.config.name, peers=len(removed))
             # They return with their last endpoint, which may have been given up already.
             deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
             self._last_endpoints_deadline = min(self._last_endpoints_deadline, deadline)
-        return {key: status for key, status in found.items() if key not in removed}
+        return removed
 
     async def _follow_file(self, found: Container[str]) -> None:
         """Take the peers that the file has now, unless it cannot be used.
@@ -728,22 +733,22 @@ class Tunnel:
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
             sightings = last_sightings(self.store)
-            after_batch = self._hold_due_round if first else trio.lowlevel.checkpoint
+            after_batch = self._run_due_round if first else None
             await self._device.set_peers(
                 wanted, present, sightings, self.roll_call.uncalled, first, after_batch
             )
 
-    async def _hold_due_round(self) -> None:
+    async def _run_due_round(self) -> None:
         """Repeat the working devices' lost packets, while the start adds the other peers."""
         due = await self.roll_call.take_due_round()
         if due is None:
             return
-        await self._device.send_keepalives(due.to_confirm)
+        await self._send_to_present(due.to_confirm)
         if due.to_call_again:
             found = await self._device.read_peers()
-            present = await self._remove_unanswered(due.to_call_again, found)
-            removed = {key: self._admission.peers[key] for key in found.keys() - present.keys()}
-            await self._device.add_peers(removed, present, last_sightings(self.store))
+            removed = await self._remove_unanswered(due.to_call_again, found)
+            peers = {key: self._admission.peers[key] for key in removed}
+            await self._device.add_peers(peers, {}, last_sightings(self.store))
 
     def _admission_inputs(self, hub: TunnelFile) -> Inputs:
         return Inputs(hub, self.store.registry(), self._resolver.addresses, self.overrides)

@@ -348,6 +348,29 @@ async def test_a_working_device_is_confirmed_again_before_all_are_added(inner, s
 
 
 @simulated
+async def test_a_round_of_the_start_does_not_undo_wg_syncconf(inner, slow_link):
+    slow_link.set(C, handshake="1")
+    run = slow_link.run
+
+    async def revoke_during_last_batch(argv, text):
+        if B in text:
+            del slow_link.peers[C]
+        return await run(argv, text)
+
+    slow_link.run = revoke_during_last_batch
+    await started_after(inner, slow_link, working=[C])
+    assert C not in slow_link.peers
+
+
+@simulated
+async def test_no_working_device_waits_for_the_peers_inside_a_working_router(inner, slow_link):
+    file = inner.config.config
+    file.write_text(file.read_text().replace(B, f"{B}\nAllowedIPs = 10.77.0.8/30"))
+    await started_after(inner, slow_link, working=[B, C])
+    assert added_in_order(slow_link)[:4] == [[C], [A], [C], [B]]
+
+
+@simulated
 async def test_no_router_is_added_after_a_repeated_call_has_lost_a_peer(inner, slow_link):
     file = inner.config.config
     file.write_text(file.read_text().replace(B, f"{B}\nAllowedIPs = 10.77.0.12/30"))

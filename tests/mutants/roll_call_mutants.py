@@ -23,8 +23,8 @@ ROLL_CALL_MUTANTS = (
     _mutant(
         "a working router is added before the peers inside its network",
         "nefia/hub/link/device.py",
-        "inner_first(urgent, wanted)",
-        "urgent",
+        "partial(inner_first, keys, wanted)",
+        "keys.copy",
         "no_router_is_added_before_a_peer_inside_its_network",
     ),
     _mutant(

@@ -24,6 +24,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 import trio
@@ -33,7 +34,7 @@ from nefia.api.services import Traffic
 from nefia.base.execute import Execute, execute
 from nefia.base.text import format_second, parse_address
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
-from nefia.hub.link.nesting import inner_first
+from nefia.hub.link.nesting import inner_first, is_router
 from nefia.state.records import PeerSighting
 from nefia.state.tunnels.validation import is_endpoint
 
@@ -42,9 +43,10 @@ OVERHEAD_BYTES = 80
 ETHERNET_MTU = 1500
 USUAL_MTU = ETHERNET_MTU - OVERHEAD_BYTES
 BATCH_PEERS = 200
-"""The most peers that one run of wg changes. wireguard-go takes no other command meanwhile."""
+"""wireguard-go takes no other command while it adds peers, and needs 60 ms for this many."""
 
 T = TypeVar("T")
+AfterBatch = Callable[[], Awaitable[None]]
 
 _PEER_FIELDS = 8
 _KEY_BYTES = 32
@@ -256,25 +258,28 @@ class Device:
         sightings: Mapping[str, PeerSighting],
         uncalled: frozenset[str] = frozenset(),
         first: Sequence[str] = (),
-        after_batch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        after_batch: AfterBatch | None = None,
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
         The hub starts a handshake with each new peer that is in `sightings`, as soon as it is not
         in `uncalled`. The peers in `first` are written before the others are even looked at.
-        `after_batch` is awaited after each run of wg. From its first call on, it may use this
-        device for the peers in `first`. All three mappings are by public key.
+        With `after_batch`, the peers are written in batches, and it is awaited after each. It may
+        use this device for the peers in `first`. All three mappings are by public key.
         """
         # Their turn has come, but `send_keepalives` has not got to them.
         self._staged |= self._awaiting_call - uncalled
         self._awaiting_call = uncalled
+        urgent = [key for key in first if key in wanted]
+        # A router waits for the peers inside its networks, and nobody else should wait with it.
+        routers = [key for key in urgent if is_router(wanted[key])]
+        hosts = [key for key in urgent if key not in routers]
         rest = wanted
-        if urgent := [key for key in first if key in wanted]:
-            with_inner = await _in_thread(lambda: inner_first(urgent, wanted))
-            early = {key: wanted[key] for key in with_inner}
-            await self.add_peers(early, present, sightings)
-            await after_batch()
-            rest = {key: peer for key, peer in wanted.items() if key not in early}
+        for keys in filter(None, (hosts, routers)):
+            with_inner = await _in_thread(partial(inner_first, keys, wanted))
+            early = {key: rest[key] for key in with_inner if key in rest}
+            await self.add_peers(early, present, sightings, after_batch)
+            rest = {key: peer for key, peer in rest.items() if key not in early}
         await self._write(rest, present, sightings, after_batch)
         self._configured = wanted
         self._staged = set()
@@ -284,9 +289,10 @@ class Device:
         peers: Mapping[str, WireguardPeer],
         present: Mapping[str, PeerStatus],
         sightings: Mapping[str, PeerSighting],
+        after_batch: AfterBatch | None = None,
     ) -> None:
-        """Like `set_peers`, for only some of the wanted peers."""
-        await self._write(peers, present, sightings)
+        """Write some of the wanted peers, while `set_peers` is under way."""
+        await self._write(peers, present, sightings, after_batch)
         self._configured = {**self._configured, **peers}
 
     async def _write(
@@ -294,7 +300,7 @@ class Device:
         wanted: Mapping[str, WireguardPeer],
         present: Mapping[str, PeerStatus],
         sightings: Mapping[str, PeerSighting],
-        after_batch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        after_batch: AfterBatch | None,
     ) -> None:
         def compose() -> tuple[set[str], set[str], list[str]]:
             due = dict(self._updates(wanted, present, sightings))
@@ -313,9 +319,12 @@ class Device:
         if due:
             # If wg fails halfway, the state of these peers is unknown.
             self._forget(due)
-        for start in range(0, len(sections), BATCH_PEERS):
-            await self._add("".join(sections[start : start + BATCH_PEERS]))
-            await after_batch()
+        if after_batch is None:
+            await self._add("".join(sections))
+        else:
+            for start in range(0, len(sections), BATCH_PEERS):
+                await self._add("".join(sections[start : start + BATCH_PEERS]))
+                await after_batch()
         self._awaiting_endpoint = (self._awaiting_endpoint - due) | held
 
     def _updates(

@@ -51,9 +51,13 @@ def inner_peers(peers: Mapping[str, HasNetworks]) -> dict[str, set[str]]:
     return found
 
 
+def is_router(peer: HasNetworks) -> bool:
+    return not all(map(is_host, peer.networks))
+
+
 def inner_first(keys: Sequence[str], peers: Mapping[str, HasNetworks]) -> list[str]:
     """Return `keys` in their order, but put before each router the `peers` that lie inside it."""
-    if all(is_host(network) for key in keys for network in peers[key].networks):
+    if not any(is_router(peers[key]) for key in keys):
         return list(keys)
     inner = inner_peers(peers)
     place = {key: number for number, key in enumerate(keys)}

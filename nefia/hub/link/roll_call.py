@@ -15,7 +15,7 @@ rounds grow, no round begins while answers arrive, and the last call is left sta
 
 The rounds of a thousand idle devices take seconds. So the working devices have a roll call of their
 own, which runs beside that of the others. It even begins while the tunnel's start is still adding
-the other peers: between two batches of them, the start holds the round that is due.
+the other peers: between two batches of them, the start runs the round that is due.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ LAST_PAUSE_SECONDS = 1.0
 """The answers to the last calls get this long to be counted and confirmed."""
 COUNTED_ROUNDS = 3
 """A device that misses this many rounds is taken for away, and the failover is recorded."""
+ROUNDS_IN_START = 2
+"""The others are kept for after a slow start, when the hub's address may only just have arrived."""
 ROUNDS_SECONDS = 10.0
 """Thousands of devices that are away make the rounds long. No call is repeated after this time."""
 QUIET_SECONDS = 0.2
@@ -147,7 +149,8 @@ class RollCall:
         self._answered: frozenset[str] = frozenset()
         self._hears_anybody = False
         """Some peer has a handshake, perhaps one of the other roll call."""
-        self._rounds_held = 0
+        self._rounds_done = 0
+        self._rounds_for_start = ROUNDS_IN_START
         self._pause_began_at: float | None = None
         """None until the start has made the first calls."""
         self._active_at = clock.now()
@@ -163,25 +166,30 @@ class RollCall:
         self._is_over = False
 
     async def take_due_round(self) -> Round | None:
-        """Return the round that the start must hold now, since it has the link to itself.
+        """Return the round that the start must run now, since it has the link to itself.
 
-        The start asks after its first calls, and after each batch of peers that it then adds.
+        The start asks after each batch of peers. The first batch makes this roll call's calls.
         """
         if self._pause_began_at is None:
-            self._note_calls(())
+            self._begin_pause()
+            return None
+        if self._rounds_done >= self._rounds_for_start:
             return None
         is_due = self._rest_of_pause() <= 0
         if self._under_way() or (is_due and self._missing()):
+            is_first_reading = not self._answered
             await self._read()
+            if is_first_reading:  # Only a further reading can show that answers still arrive.
+                self._active_at = self._pause_began_at
         if self._under_way() or not is_due:
             return None
         if not self._hears_anybody:
             # The hub's address may come with a later service, which waits for this start.
-            self._pause_began_at = self._clock.now()
+            self._rounds_for_start = 0
             return None
-        due = Round(self._answered, self._missing()[:REPEAT_BATCH])
+        due = Round(self._answered, self._missing())
         self._note_calls(due.to_call_again)
-        self._note_round()
+        self._rounds_done += 1
         return due
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
@@ -189,7 +197,7 @@ class RollCall:
         if self._is_over:
             return
         if self._pause_began_at is None:
-            self._note_calls(())
+            self._begin_pause()
         if self.connected:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._follow_later_services, await_later_services)
@@ -237,7 +245,7 @@ class RollCall:
         await self._are_services_ready.wait()
         if self._starts_over.is_set():
             self._starts_over = trio.Event()
-            self._rounds_held = 0
+            self._rounds_done = 0
             await self._await_quiet()
             await self._repeat_calls(self._clock.now() + ROUNDS_SECONDS)
             await self._rounds()
@@ -253,7 +261,7 @@ class RollCall:
 
     async def _rounds(self) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
-        while self._rounds_held < len(PAUSES_SECONDS):
+        while self._rounds_done < len(PAUSES_SECONDS):
             await self._listen(self._rest_of_pause())
             await self._await_quiet()
             if self._starts_over.is_set():
@@ -262,10 +270,11 @@ class RollCall:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._link.send_keepalives, self._answered)
                 nursery.start_soon(self._repeat_calls, deadline)
-            self._note_round()
+            self._rounds_done += 1
+            self._pause_began_at = self._clock.now()
             # If nobody answers, the network may still be learning the hub's new place.
             is_reachable = self._hears_anybody and self._are_services_ready.is_set()
-            if self._rounds_held == COUNTED_ROUNDS and is_reachable:
+            if self._rounds_done == COUNTED_ROUNDS and is_reachable:
                 await self._await_quiet()
                 self._is_counted.set()
         await self._listen(LAST_PAUSE_SECONDS)
@@ -294,17 +303,16 @@ class RollCall:
 
     def _note_calls(self, keys: Collection[str]) -> None:
         self._window.extend(keys)
-        self._active_at = self._pause_began_at = self._clock.now()
+        self._begin_pause()
 
-    def _note_round(self) -> None:
-        self._rounds_held += 1
-        self._pause_began_at = self._clock.now()
+    def _begin_pause(self) -> None:
+        self._active_at = self._pause_began_at = self._clock.now()
 
     def _rest_of_pause(self) -> float:
         """Return the seconds until the next round is due."""
-        if self._pause_began_at is None or self._rounds_held == len(PAUSES_SECONDS):
+        if self._pause_began_at is None:
             return math.inf
-        return self._pause_began_at + PAUSES_SECONDS[self._rounds_held] - self._clock.now()
+        return self._pause_began_at + PAUSES_SECONDS[self._rounds_done] - self._clock.now()
 
     async def _await_room(self) -> int:
         """Wait until there is room for a batch of calls, and return for how many."""

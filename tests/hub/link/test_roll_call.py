@@ -230,12 +230,39 @@ async def test_no_round_waits_until_the_idle_peers_are_added(batches, times, rep
 
 @pytest.mark.parametrize("batches", [0, 5, 15, 100])
 @simulated
-async def test_the_rounds_of_the_start_are_not_held_again(batches):
+async def test_the_rounds_of_the_start_count_among_the_four(batches):
     hub = Hub([away(), Device()], working=[0, 1])
     await hub.add_others(batches)
-    attendance, _ = await hub.counted()
+    attendance, counted_at = await hub.counted()
     assert len(hub.devices[0].calls) == 5
     assert (attendance.connected, attendance.answered) == (2, 1)
+    assert counted_at < hub.devices[0].calls[-1]
+
+
+@simulated
+async def test_a_round_of_the_start_calls_every_missing_device():
+    devices = [Device(), *(Device(lost=Counter(["call"])) for _ in range(MAX_WORKING - 1))]
+    await Hub(devices, working=range(MAX_WORKING)).add_others(batches=6)
+    assert last_of(devices) < 0.6
+
+
+@pytest.mark.parametrize(("others", "batches", "seconds"), [(0, 4, 0.1), (0, 20, 0.1), (1, 1, 0.5)])
+@simulated
+async def test_a_round_that_the_start_has_left_out_follows_at_once(others, batches, seconds):
+    unlucky = Device(lost=Counter(["call"]))
+    hub = Hub([unlucky, *(Device() for _ in range(others))], working=[0, 1])
+    await hub.add_others(batches, seconds)
+    await hub.run()
+    assert unlucky.back_at < batches * seconds + 0.1
+
+
+@simulated
+async def test_a_slow_start_leaves_rounds_for_an_address_that_comes_after_it():
+    hub = Hub([Device(), Device()], working=[0, 1], address_at=8)
+    hub.devices[0].handshake_at = 0  # It knows the node's own address.
+    await hub.add_others(batches=70)
+    await hub.run()
+    assert hub.devices[1].back_at < 11
 
 
 @simulated
