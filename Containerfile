@@ -20,7 +20,8 @@ RUN apt-get update \
     && python3 -m venv /usr/local/lib/nefia
 ENV PATH=/usr/local/lib/nefia/bin:$PATH PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 COPY packaging/requirements.txt /
-RUN pip install --quiet --require-hashes --requirement /requirements.txt
+# The lock is complete. An older pip would take the newest version for an extra, and then refuse it.
+RUN pip install --quiet --no-deps --require-hashes --requirement /requirements.txt
 COPY . /checkout
 RUN pip install --quiet --no-deps /checkout && pip uninstall --quiet --yes pip
 

@@ -158,3 +158,10 @@ def test_developers_get_locked_tools_and_the_versions_that_users_get() -> None:
 def test_no_lock_names_an_index() -> None:
     for lock in (LOCK, DEVELOPMENT_LOCK):
         assert not re.search("://|--index|--find-links", lock.read_text())
+
+
+@pytest.mark.parametrize("name", ["Containerfile", "packaging/debian/rules", "scripts/install"])
+def test_pip_resolves_nothing_beyond_the_lock(name):
+    """Debian 12's pip takes the newest PyJWT for `pyjwt[crypto]`, and then misses its hash."""
+    [line] = [each for each in (ROOT / name).read_text().splitlines() if "--require-hashes" in each]
+    assert "--no-deps" in line.split()

@@ -45,7 +45,7 @@ CHECKOUT = "root/my nefia"
 SCRIPT = f"cd '/{CHECKOUT}' && umask 077 && PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels {_SCRIPT}"
 DOWNLOAD = """
 python3 -m venv /root/tools
-for wanted in '-r /root/requirements.txt' hatchling; do
+for wanted in '--no-deps -r /root/requirements.txt' hatchling; do
     env -u TMPDIR -u PIP_FIND_LINKS /root/tools/bin/pip download -q -d /root/wheels $wanted
 done
 """
@@ -135,7 +135,7 @@ def with_newest_python(debian: str, disks: Path) -> Iterator[Site]:
     shutil.copytree(Path(python).resolve().parents[1], files / "opt/python", symlinks=True)
     subprocess.run(["chmod", "-R", "go-w", files / "opt/python"], check=True)
     download = (python, "-m", "pip", "download", "--quiet", "--dest", files / "root/wheels")
-    subprocess.run([*download, "--requirement", LOCK], check=True)
+    subprocess.run([*download, "--no-deps", "--requirement", LOCK], check=True)
     subprocess.run([*download, "hatchling"], check=True)
     copy_checkout(files)
     with Site(

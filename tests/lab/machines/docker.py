@@ -181,7 +181,8 @@ def _import_base(builder: DockerMachine) -> None:
         (root / "tmp/locked.txt").write_bytes(locked)
         shutil.copy(CA_BUNDLE, root / "tmp/ca.pem")
         pip = "/tmp/venv/bin/pip download --no-cache-dir --cert /tmp/ca.pem --dest /wheels"
-        run_in(root, f"python3 -m venv /tmp/venv && {pip} -r /tmp/locked.txt && {pip} hatchling")
+        downloads = f"{pip} --no-deps -r /tmp/locked.txt && {pip} hatchling"
+        run_in(root, f"python3 -m venv /tmp/venv && {downloads}")
 
     debian = debian_for_images()
     installed = cached_layer(debian, "image", " ".join(packages).encode(), install)
