@@ -71,6 +71,8 @@ class Observer(Opened):
         self._green_without_dns: set[str] = set()
         self._downtimes: dict[float, Span] = {}
         """Those of the history, by their end."""
+        self._untimed: dict[float, Span] = {}
+        """The switchovers whose records say that the downtime is unknown, by their end."""
         self._history_read_at = 0.0
 
     def waive(self, check: Check, *, because: str) -> None:
@@ -166,12 +168,13 @@ class Observer(Opened):
         if self.clients:
             self._read_history()
         downtimes = [*self._downtimes.values()]
+        neighbours = [*downtimes, *self._untimed.values()]
         for client in self.clients:
             for recorded in downtimes:
                 core = Span(min(recorded.began + EDGE_SECONDS, recorded.ended), recorded.ended)
                 if any(each.overlaps(core) for each in client.absences):
                     continue
-                seen = seconds_seen_of(recorded, downtimes, client.outages)
+                seen = seconds_seen_of(recorded, neighbours, client.outages)
                 if _are_far_apart(recorded.seconds, seen):
                     yield (
                         f"the history has {recorded.seconds:.1f} s until {_clock(recorded.ended)}, "
@@ -184,6 +187,7 @@ class Observer(Opened):
         histories = [each["events"] for each in answers if each and each["events"]]
         newest = max(histories, key=lambda events: events[-1]["number"], default=[])
         self._downtimes |= {each.ended: each for each in _recorded_downtimes(newest)}
+        self._untimed |= {each.ended: each for each in untimed_switchovers(newest)}
 
 
 def _is_green(node: Node) -> bool:
@@ -221,6 +225,23 @@ def _recorded_downtimes(events: list[dict[str, Any]]) -> Iterator[Span]:
             # If some services were still down, the record does not tell when the outage ended.
             if data.get("downtime_ms") is not None and not data.get("down"):
                 yield Span(ended - data["downtime_ms"] / 1000, ended)
+
+
+def untimed_switchovers(events: list[dict[str, Any]]) -> Iterator[Span]:
+    """If all nodes stop during a switchover, none can time it. Its events still show its span."""
+    asked_at = None
+    by_term: dict[int, Span] = {}
+    for event in events:
+        at = datetime.fromisoformat(event["at"]).timestamp()
+        if event["kind"] == "transfer":
+            asked_at = at
+        elif event.get("code") == "services_running" and asked_at is not None:
+            by_term[event["term"]] = Span(asked_at, at)
+            asked_at = None
+        elif event["kind"] == "failover" and (span := by_term.get(event["term"])):
+            is_timed = (event.get("data") or {}).get("downtime_ms") is not None
+            if not is_timed:
+                yield span
 
 
 def seconds_seen_of(recorded: Span, downtimes: Sequence[Span], outages: Sequence[Span]) -> float:

@@ -12,7 +12,13 @@ from tests.lab.clients import Span
 from tests.lab.hosts import needs_hosts
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP, VIRTUAL_IPV6
-from tests.lab.observer import FAR_SECONDS, LASTING_SECONDS, Check, seconds_seen_of
+from tests.lab.observer import (
+    FAR_SECONDS,
+    LASTING_SECONDS,
+    Check,
+    seconds_seen_of,
+    untimed_switchovers,
+)
 from tests.lab.services import command, virtual_ip, web_server
 from tests.lab.site import Site
 from tests.releases.installed import install
@@ -131,3 +137,23 @@ def test_an_outage_counts_for_its_neighbour_only_if_it_has_no_record(outages):
     assert seconds_seen_of(failover, [failover, switchover], outages) >= 4
     assert seconds_seen_of(switchover, [failover, switchover], outages) <= 0.5
     assert seconds_seen_of(switchover, [switchover], outages) > 4
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize(("downtime_ms", "untimed"), [(None, [Span(2, 9)]), (300, [])])
+def test_only_a_switchover_of_unknown_length_counts_from_its_request(downtime_ms, untimed):
+    def event(second, kind, term, **data):
+        at = f"1970-01-01T00:00:{second:02}Z"
+        return {"at": at, "kind": kind, "code": kind, "term": term, "data": data}
+
+    events = [
+        event(0, "transfer", 2),
+        event(1, "services_running", 3),
+        event(2, "transfer", 3),
+        event(3, "failover", 3, downtime_ms=1000),
+        event(9, "services_running", 5),
+        event(10, "failover", 5, downtime_ms=downtime_ms),
+        event(20, "services_running", 6),
+        event(21, "failover", 6, downtime_ms=None),
+    ]
+    assert [*untimed_switchovers(events)] == untimed
