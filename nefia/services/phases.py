@@ -204,6 +204,18 @@ guard still finds parts of the service."""
 WAITING = (Phase.QUEUED, Phase.HELD_FOR_JOBS, Phase.BLOCKED, Phase.STOPPED, Phase.PAUSED)
 """The next step of the service is chosen again whenever a reason for its wait may have changed."""
 
+STARTED = (
+    Phase.STARTING,
+    Phase.RUNNING,
+    Phase.KEPT,
+    Phase.FAILED,
+    Phase.FINISHING_JOBS,
+    Phase.STOPPING,
+    Phase.LEAVING,
+)
+"""The service may be at work, and have its ports. It learns of a stop only some time after that
+phase has begun, and a tunnel then still has to hand its connections over."""
+
 LET_LATER_ONES_START = (
     Phase.RUNNING,
     Phase.HELD_FOR_JOBS,

@@ -158,6 +158,29 @@ async def test_a_tunnel_is_up_exactly_while_it_is_kept_or_started_again(services
     await services.cluster.until(lambda: store.leads_in(term))
 
 
+@pytest.mark.parametrize("cause", ["switchover", "failure"])
+async def test_a_tunnel_is_still_up_when_it_is_told_to_stop(services, cause) -> None:
+    """Otherwise it may end the copying of its connections, just before it hands the newest over."""
+    node, term = services.cluster.up["n1"].node, services.cluster.up["n1"].raft.term
+    supervisor = node.services.supervisor
+    store = ReplicaTunnelStore(node.replica, TUNNEL, list, partial(supervisor.is_started, TUNNEL))
+    tunnel = supervisor.find(TUNNEL).service
+    stop, were_up = tunnel.stop, []
+
+    async def note_and_stop(reason: str) -> None:
+        were_up.append(store.leads_in(term))
+        await stop(reason)
+
+    tunnel.stop = note_and_stop
+    if cause == "switchover":
+        await services.cluster.ask("n1", "transfer_leader")
+    else:
+        tunnel.fail()
+        await trio.sleep(0.05)
+    assert were_up == [True]
+    assert not store.leads_in(term)
+
+
 async def test_a_kept_tunnel_is_gone_before_the_successor_starts(services) -> None:
     ended = await lapse(services)
     await services.cluster.until(lambda: len(lives_of(services, TUNNEL)) == 2)
