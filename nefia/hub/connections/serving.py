@@ -16,6 +16,7 @@ from contextlib import closing
 from functools import partial
 from typing import Protocol
 
+import structlog
 import trio
 
 from nefia.api.remarks import Remark, gateways
@@ -40,6 +41,8 @@ REFUSAL_SECONDS = 5.0
 """A refusal is lifted at most this often, since each change is a commit to nftables."""
 MAX_REFUSED_NETWORKS = 256
 _EVERYTHING = ("0.0.0.0/0", "::/0")
+
+_log = structlog.get_logger("nefia.services")
 
 
 class Surroundings(Protocol):
@@ -79,6 +82,8 @@ class Serving:
         self._clock = node.clock
         self._feeds: dict[str, Feed] = {}
         self._feed_scopes: dict[str, trio.CancelScope] = {}
+        self._has_feeds = trio.Event()
+        """`run` has begun, which is up to half a second after the tunnel's start."""
         self._refusal = Refusal()
         self._refused_at = -math.inf
         self._moving: frozenset[bytes] | None = None
@@ -91,6 +96,7 @@ class Serving:
                 nursery.start_soon(self.tracker.run)
                 while self.is_stopping or goes_on():
                     self._follow_members(nursery)
+                    self._has_feeds.set()
                     if self.ledger.tracked or self._refusal != Refusal():
                         self.ledger.caps = self._node.caps()
                         await self.tracker.read_events()
@@ -101,10 +107,19 @@ class Serving:
 
     async def flush(self, *, probe: bool) -> None:
         """Wait until each standby that works has all that the kernel has reported."""
+        await self._has_feeds.wait()
         await self.tracker.read_events()
         async with trio.open_nursery() as nursery:
             for feed in self._feeds.values():
                 nursery.start_soon(partial(feed.flush, probe=probe))
+
+    def warn_of_gaps(self) -> None:
+        """Log each connected standby whose copy is not current. Call it after the last `flush`."""
+        for node_id, feed in sorted(self._feeds.items()):
+            if math.isfinite(feed.behind_since) and self._node.can_receive(node_id):
+                cause = self.tracker.error or feed.error or "it has not confirmed them in time"
+                reason = f"the tunnel has stopped, and {node_id} lacks the last changes: {cause}"
+                _log.warning("connections_at_risk", service=self._service, reason=reason)
 
     def refused_networks(self, peers: Mapping[str, WireguardPeer]) -> list[str]:
         if self._refusal.of_all:

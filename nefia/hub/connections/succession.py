@@ -254,9 +254,10 @@ class Succession(Connections):
                 await is_silent.wait()
 
     async def finish_stop(self) -> None:
-        if self._serving and self._serving.is_stopping:
+        if (serving := self._serving) and serving.is_stopping:
             with self._clock.deadline_scope(self._clock.now() + FINISH_SECONDS):
-                await self._serving.flush(probe=False)
+                await serving.flush(probe=False)
+            serving.warn_of_gaps()
 
     def end(self) -> None:
         if serving := self._serving:

@@ -9,14 +9,16 @@ from unittest.mock import AsyncMock, Mock, call
 import pytest
 import trio
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import Conflict
 from nefia.config.schema.services import WireguardConfig
 from nefia.hub.connections import conntrack
-from nefia.hub.connections.copy import COPY_CONNECTIONS, Batch
+from nefia.hub.connections.copy import COPY_CONNECTIONS, Batch, Copy
 from nefia.hub.connections.replication import Replication
 from nefia.hub.connections.succession import Succession
+from nefia.hub.connections.tracker import Tracker
 from tests.hub.connections.samples import DEVICES, VIRTUAL_IP, peers, tcp
 from tests.hub.connections.stub_node import Node
 
@@ -122,6 +124,52 @@ async def test_the_last_changes_are_sent_only_within_a_planned_stop():
     succession.end()
     await succession.finish_stop()
     assert flush.await_args_list == [call(probe=True), call(probe=False)]
+
+
+class NodeWithStandby(Node):
+    """Its standby takes `seconds` to answer each batch."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__()
+        self.seconds = seconds
+        self.copy = Copy()
+
+    def standbys(self):
+        return {"b"}
+
+    def update_table(self):
+        is_updated = trio.Event()
+        is_updated.set()
+        return is_updated
+
+    def can_receive(self, node_id):
+        return True
+
+    async def send(self, node_id, batch):
+        await trio.sleep(self.seconds)
+        return self.copy.take(batch, 100, lambda _: b"")
+
+
+@pytest.mark.parametrize(("answer_seconds", "is_handed_over"), [(0.01, True), (1.5, False)])
+async def test_a_stop_right_after_the_start_hands_the_connections_over_or_warns(
+    autojump_clock, monkeypatch, answer_seconds, is_handed_over
+):
+    async def has_read_the_kernel(tracker):
+        tracker.is_whole = True
+
+    monkeypatch.setattr(Tracker, "run", has_read_the_kernel)
+    monkeypatch.setattr(Succession, "_devices_of", AsyncMock(return_value=DEVICES))
+    monkeypatch.setattr(conntrack, "entry_count", lambda: 20_000)
+    node = NodeWithStandby(answer_seconds)
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            succession = leader(node, nursery)
+            await succession.prepare_stop(10)
+            await succession.finish_stop()
+            succession.end()
+    assert (CONNECTION.original in node.copy.connections) is is_handed_over
+    warnings = [each["reason"] for each in logs if each["event"] == "connections_at_risk"]
+    assert ["b lacks" in each for each in warnings] == ([] if is_handed_over else [True])
 
 
 @pytest.mark.parametrize(("leads", "term"), [(True, SERVED_TERM), (False, SERVED_TERM + 1)])
