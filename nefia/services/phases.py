@@ -213,8 +213,8 @@ STARTED = (
     Phase.STOPPING,
     Phase.LEAVING,
 )
-"""The service may be at work, and have its ports. It learns of a stop only some time after that
-phase has begun, and a tunnel then still has to hand its connections over."""
+"""The service may be at work, and have its ports. The phases of a stop are among these, since they
+begin a moment before the service is told, and a tunnel then still hands its connections over."""
 
 LET_LATER_ONES_START = (
     Phase.RUNNING,

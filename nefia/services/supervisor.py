@@ -731,9 +731,8 @@ class Supervisor:
         return all(it.serves or (self._all_have_run and not it.failures) for it in self.vital)
 
     def is_started(self, name: str) -> bool:
-        """True from the beginning of the service's start until its stop is over."""
-        namesakes = (each for each in self.all if each.name == name)
-        return any(self._in_force(each).phase in phases.STARTED for each in namesakes)
+        """True from the service's start until its stop is over, also if a reload has removed it."""
+        return any(each.name == name and each.phase in phases.STARTED for each in self._active)
 
     async def until_passed(self, each: Supervised) -> None:
         """Wait until the later services need not wait for this one any more."""

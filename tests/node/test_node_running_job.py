@@ -93,6 +93,18 @@ async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nurser
     assert site.running_on() == {"ip": "n1"}
 
 
+async def test_a_removed_tunnel_counts_as_started_while_it_serves_a_job(nodes, nursery):
+    """Otherwise it would follow no change of its peers during that time."""
+    site = await Site(nodes, nursery, WORKER, TUNNEL).form()
+    supervisor = nodes.up["n1"].node.services.supervisor
+    tunnel = site.on_n1["wg0"]
+    await site.services.reload("n1", IP)
+    await trio.sleep(1)
+    assert (tunnel.runs, supervisor.is_started("wg0")) == (True, True)
+    await trio.sleep(JOB_SECONDS)
+    assert (tunnel.runs, supervisor.is_started("wg0")) == (False, False)
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("event", ["failure", "restart"])
 async def test_a_changed_service_is_replaced_at_once_if_it_has_to_restart(nodes, nursery, event):

@@ -36,7 +36,7 @@ class TunnelStore(EndpointStore, Protocol):
         """Wait until this node applies more log entries."""
 
     def leads_in(self, term: int) -> bool:
-        """Tell whether this node still leads in `term`, and no lapse has ended the service."""
+        """Tell whether this node still leads in `term`, and the service is still started."""
 
     def usage(self) -> list[tuple[int, int, str]]:
         """See `Tunnels.usage`."""
@@ -51,7 +51,7 @@ class ReplicaTunnelStore:
     configured: Callable[[], Iterable[ServiceConfig]]
     """Returns this node's services as they are configured now."""
     is_started: Callable[[], bool] = lambda: True
-    """Returns False once a lapse has ended the service, since its term may go on."""
+    """See `Supervisor.is_started`. A lapse can end the service although its term goes on."""
 
     def remembered(self) -> Mapping[str, str]:
         return self.replica.applier.machine.service_lease.remembered(self.service)
