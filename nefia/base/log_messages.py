@@ -241,6 +241,7 @@ MESSAGES = {
     "access_not_applied": "Could not put the access rules of a tunnel into nftables.",
     "gateway_set": "Set up a gateway's rules: at its start, after a firewall reload or a change.",
     "connections_inherited": "Took over the open connections of the previous leader's gateway.",
+    "connections_not_handed_over": "A standby may lack the last connections of a stopped gateway.",
     "connections_at_risk": "A gateway's open connections may be lost in a failover.",
     "peers_called_again": "Repeated the call to peers that have not answered the new hub.",
     "gateway_not_admitted": "Could not admit a tunnel's packets through a firewall; retrying.",

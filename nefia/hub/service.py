@@ -506,6 +506,7 @@ class Tunnel:
 
     @property
     def is_up(self) -> bool:
+        """True from the middle of `start` until `stop`, `fence` or the end of the tenure."""
         return self.store.leads_in(self._term)
 
     async def sync_peers(self) -> bool:
@@ -644,6 +645,7 @@ class Tunnel:
         self.roll_call.abandon()
         try:
             if was_up:
+                # Await nothing before `prepare_stop`, or the copying would find the tunnel down.
                 seconds = HAND_OVER_SHARE * self.config.stop_timeout
                 await self._connections.prepare_stop(seconds)
                 await self._record_endpoints(min(seconds, RECORD_SECONDS))

@@ -82,8 +82,8 @@ class Serving:
         self._clock = node.clock
         self._feeds: dict[str, Feed] = {}
         self._feed_scopes: dict[str, trio.CancelScope] = {}
-        self._has_feeds = trio.Event()
-        """`run` has begun, which is up to half a second after the tunnel's start."""
+        self._has_begun = trio.Event()
+        """Set by `run`, which begins up to half a second after the tunnel's start."""
         self._refusal = Refusal()
         self._refused_at = -math.inf
         self._moving: frozenset[bytes] | None = None
@@ -96,7 +96,7 @@ class Serving:
                 nursery.start_soon(self.tracker.run)
                 while self.is_stopping or goes_on():
                     self._follow_members(nursery)
-                    self._has_feeds.set()
+                    self._has_begun.set()
                     if self.ledger.tracked or self._refusal != Refusal():
                         self.ledger.caps = self._node.caps()
                         await self.tracker.read_events()
@@ -107,7 +107,7 @@ class Serving:
 
     async def flush(self, *, probe: bool) -> None:
         """Wait until each standby that works has all that the kernel has reported."""
-        await self._has_feeds.wait()
+        await self._has_begun.wait()
         await self.tracker.read_events()
         async with trio.open_nursery() as nursery:
             for feed in self._feeds.values():
@@ -115,11 +115,16 @@ class Serving:
 
     def warn_of_gaps(self) -> None:
         """Log each connected standby whose copy is not current. Call it after the last `flush`."""
-        for node_id, feed in sorted(self._feeds.items()):
-            if math.isfinite(feed.behind_since) and self._node.can_receive(node_id):
-                cause = self.tracker.error or feed.error or "it has not confirmed them in time"
-                reason = f"the tunnel has stopped, and {node_id} lacks the last changes: {cause}"
-                _log.warning("connections_at_risk", service=self._service, reason=reason)
+        for node_id in filter(self._node.can_receive, sorted(self._node.standbys())):
+            feed = self._feeds.get(node_id)
+            if feed is None or math.isfinite(feed.behind_since):
+                error = self.tracker.error or (feed and feed.error)
+                _log.warning(
+                    "connections_not_handed_over",
+                    service=self._service,
+                    peer=node_id,
+                    reason=error or "the time has run out",
+                )
 
     def refused_networks(self, peers: Mapping[str, WireguardPeer]) -> list[str]:
         if self._refusal.of_all:

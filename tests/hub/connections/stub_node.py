@@ -26,6 +26,9 @@ class Node:
     def standbys(self):
         return set()
 
+    def can_receive(self, node_id):
+        return True
+
     def update_table(self):
         return trio.Event()
 

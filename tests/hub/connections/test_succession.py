@@ -142,34 +142,36 @@ class NodeWithStandby(Node):
         is_updated.set()
         return is_updated
 
-    def can_receive(self, node_id):
-        return True
-
     async def send(self, node_id, batch):
         await trio.sleep(self.seconds)
         return self.copy.take(batch, 100, lambda _: b"")
 
 
-@pytest.mark.parametrize(("answer_seconds", "is_handed_over"), [(0.01, True), (1.5, False)])
+@pytest.mark.parametrize(
+    ("answer_seconds", "stop_seconds", "lacking"),
+    [(0.01, 10, []), (1.5, 10, ["b"]), (0.01, 0.1, ["b"])],
+    ids=["in time", "slow standby", "no feed yet"],
+)
 async def test_a_stop_right_after_the_start_hands_the_connections_over_or_warns(
-    autojump_clock, monkeypatch, answer_seconds, is_handed_over
+    autojump_clock, monkeypatch, answer_seconds, stop_seconds, lacking
 ):
-    async def has_read_the_kernel(tracker):
+    async def read_the_kernel(tracker):
+        await trio.sleep(0.05)
         tracker.is_whole = True
+        await tracker.read_events()
 
-    monkeypatch.setattr(Tracker, "run", has_read_the_kernel)
+    monkeypatch.setattr(Tracker, "run", read_the_kernel)
     monkeypatch.setattr(Succession, "_devices_of", AsyncMock(return_value=DEVICES))
-    monkeypatch.setattr(conntrack, "entry_count", lambda: 20_000)
+    monkeypatch.setattr(conntrack, "entry_count", lambda: 50_000)  # This delays the feeds.
     node = NodeWithStandby(answer_seconds)
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             succession = leader(node, nursery)
-            await succession.prepare_stop(10)
+            await succession.prepare_stop(stop_seconds)
             await succession.finish_stop()
             succession.end()
-    assert (CONNECTION.original in node.copy.connections) is is_handed_over
-    warnings = [each["reason"] for each in logs if each["event"] == "connections_at_risk"]
-    assert ["b lacks" in each for each in warnings] == ([] if is_handed_over else [True])
+    assert [*node.copy.connections] == ([] if lacking else [CONNECTION.original])
+    assert [it["peer"] for it in logs if it["event"] == "connections_not_handed_over"] == lacking
 
 
 @pytest.mark.parametrize(("leads", "term"), [(True, SERVED_TERM), (False, SERVED_TERM + 1)])
