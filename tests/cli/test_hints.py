@@ -3,7 +3,6 @@
 import ast
 import inspect
 import re
-from functools import cache
 from pathlib import Path
 
 import click
@@ -11,6 +10,7 @@ import pytest
 
 from nefia.cli.root import root
 from tests import ROOT
+from tests.source_modules import tree_of
 
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{-])")
 COMMAND = re.compile(r"(?<![\w/.-])nefia((?: [^\s;]+)+)")
@@ -49,11 +49,6 @@ def texts_in(node):
     else:
         for child in ast.iter_child_nodes(node):
             yield from texts_in(child)
-
-
-@cache
-def tree_of(path):
-    return ast.parse(path.read_text())
 
 
 def hints_in(path):
