@@ -114,6 +114,18 @@ async def test_an_entry_that_arrives_during_the_survey_counts_for_the_election(n
     assert node.findings.own.offers == FIT
 
 
+async def test_no_answer_is_lost_between_two_surveys(nursery):
+    """Each answer comes just as a survey ends, and new symptoms begin the next one at once."""
+    node = Surveyor(nursery)
+    node.answer_seconds = node.raft.options.repeat_interval
+    for turn in range(200):
+        node.symptoms("bc"[turn % 2], is_stuck=True)
+        await trio.sleep(node.answer_seconds / 2)
+    results = [note for _, note in node.mesh.notes if isinstance(note, Reach)]
+    assert len(results) > 100
+    assert all(each.can_commit for each in results)
+
+
 async def test_a_witness_offers_the_best_server_that_it_reaches_besides_the_leader(nursery):
     node = Surveyor(nursery, "abcd", d=STALLED)
     node.report("a", may_lead=False)

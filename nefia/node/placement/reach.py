@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from contextlib import suppress
 from itertools import count
 
 import structlog
@@ -221,14 +220,16 @@ class ReachSurvey:
         longest = seconds + PROBE_ROUND_TRIPS * self._raft.options.heartbeat_timeout
         began_at = self._clock.now()
         is_overdue = False
+        state: VoterState | None = None
 
         async def ask() -> None:
-            with suppress(NefiaError):
+            nonlocal state
+            try:
+                state = await self._mesh.calls.ask(peer, PROBE, request, 2 * longest)
+            except UnknownCall:
                 state = VoterState()
-                with suppress(UnknownCall):
-                    state = await self._mesh.calls.ask(peer, PROBE, request, 2 * longest)
-                self._states[peer] = state
-                del self._lost[peer]
+            except NefiaError:
+                pass
             nursery.cancel_scope.cancel()
 
         self._round_trips.ping(peer)
@@ -238,7 +239,12 @@ class ReachSurvey:
             await sleep(self._clock, self._allowance_for(peer, began_at))
             is_overdue = True
             nursery.cancel_scope.cancel()
-        if not self.hears(peer):
+        # The answer is stored together with the probe's end. A survey that began in between would
+        # forget the answer, send no new probe, and so take the member for unreachable.
+        if state is not None:
+            self._states[peer] = state
+            del self._lost[peer]
+        elif not self.hears(peer):
             del self._lost[peer]  # Small messages are lost too, so this is no black hole.
         elif is_overdue:  # A quick refusal says nothing about large messages.
             self._lost[peer] += 1
