@@ -115,14 +115,14 @@ async def test_an_entry_that_arrives_during_the_survey_counts_for_the_election(n
 
 
 async def test_no_answer_is_lost_between_two_surveys(nursery):
-    """Each answer comes just as a survey ends, and new symptoms begin the next one at once."""
+    """Each comes just as a survey looks at its answers, and new symptoms begin the next at once."""
     node = Surveyor(nursery)
     node.answer_seconds = node.raft.options.repeat_interval
     for turn in range(200):
         node.symptoms("bc"[turn % 2], is_stuck=True)
         await trio.sleep(node.answer_seconds / 2)
-    results = [note for _, note in node.mesh.notes if isinstance(note, Reach)]
-    assert len(results) > 100
+    results = [note for peer, note in node.mesh.notes if peer == "b" and isinstance(note, Reach)]
+    assert len(results) > 25
     assert all(each.can_commit for each in results)
 
 

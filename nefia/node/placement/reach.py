@@ -239,8 +239,8 @@ class ReachSurvey:
             await sleep(self._clock, self._allowance_for(peer, began_at))
             is_overdue = True
             nursery.cancel_scope.cancel()
-        # The answer is stored together with the probe's end. A survey that began in between would
-        # forget the answer, send no new probe, and so take the member for unreachable.
+        # Await nothing from here on. A survey that began after the answer is stored, but before the
+        # probe is over, would forget that answer and send no new probe.
         if state is not None:
             self._states[peer] = state
             del self._lost[peer]
