@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 from pathlib import Path
+from unittest.mock import patch
 
 from tests.lab.machines.base import Machine
 from tests.lab.machines.images import INSTALL
@@ -22,7 +23,9 @@ def package_of(commit: str, debian: str, directory: Path) -> Path:
     source = directory / "earlier"
     subprocess.run(["git", "clone", "--quiet", "--shared", "-n", ROOT, source], check=True)
     subprocess.run(["git", "checkout", "--quiet", "--detach", commit], cwd=source, check=True)
-    return build(source, debian, directory)
+    # Up to 0.7.0, the build lets Debian 12's pip choose a newer PyJWT than the locked one.
+    with patch.dict(os.environ, PIP_NO_DEPS="1"):
+        return build(source, debian, directory)
 
 
 def install(machine: Machine, package: Path) -> None:
