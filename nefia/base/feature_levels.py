@@ -88,4 +88,6 @@ wait for jobs."""
 STARVATION_LEVEL = 9
 """A member reports that it gets too little CPU time, and knows the cause `LacksCpu`."""
 
-NEWEST_LEVEL = 9
+# Level 10, in 0.9.0: the slots of the store's writers, and more keys and the logs of commands.
+
+NEWEST_LEVEL = 10
