@@ -110,7 +110,7 @@ def compare(directory: Path, daemon: Daemon, before: Path, measure: Measure, rou
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--before", default="03be83a6", metavar="COMMIT")
+    parser.add_argument("--before", default="1c2f50da", metavar="COMMIT")
     parser.add_argument("--rounds", type=int, default=21)
     parser.add_argument("--instructions", action="store_true", help="needs valgrind")
     options = parser.parse_args()

@@ -33,6 +33,7 @@ DIGESTS = {
     "7d08af8": "e8d70feccd9c602bf11879255a4c55679d61fac43f33dcdfbc7e6820e39d444c",
     "fbd323d": "cd45b7fe63baa4224629275b3f4b25b769571c6bef1962326c1362ada57126a9",
     "03be83a": "5d4a554c79e24fa5368a0cc6e6051cc1e69a43603a4ffc1e962de7fee4bebdc9",
+    "1c2f50d": "c712f68f7a1bc62c1ffe5d87089343a9eef3133826241cd608c007cfc437b34e",
 }
 """The releases, the oldest first, each with the SHA-256 of its files."""
 

@@ -2,7 +2,17 @@
 
 from tests import ROOT
 
-RELEASES = ("e82f0cb", "c22b662", "6a9db37", "83fbd0e", "bda0c91", "7d08af8", "fbd323d", "03be83a")
+RELEASES = (
+    "e82f0cb",
+    "c22b662",
+    "6a9db37",
+    "83fbd0e",
+    "bda0c91",
+    "7d08af8",
+    "fbd323d",
+    "03be83a",
+    "1c2f50d",
+)
 """The released commits, oldest first."""
 
 FIXTURES = ROOT / "fixtures" / "releases"

@@ -95,11 +95,13 @@ def without_instants(value):
 
 
 def check_listings(daemon, expected):
-    """The daemon lists the release's sessions and tasks, besides those of an uncommitted tail."""
+    """The daemon lists the release's sessions, tasks and keys, besides an uncommitted tail's."""
     tasks = [task for task in all_tasks(daemon) if task["queue"] not in TAIL_QUEUES]
     sessions = daemon.call("session_list", consistency="local")["sessions"]
     assert without_instants(tasks) == without_instants(expected["tasks"])
     assert without_instants(sessions) == without_instants(expected["sessions"])
+    if "keys" in expected:
+        assert answer_to(daemon, "kv_list", {}) == expected["keys"]
 
 
 def answer_to(daemon, action, params):

@@ -23,6 +23,7 @@ LISTINGS = (
     "person list",
     "alerts list",
     "tunnel dns show",
+    "kv list",
 )
 CHANGES = (
     "tunnel defaults --route 192.168.1.0/24 --dns 192.168.1.53",
@@ -48,6 +49,9 @@ CHANGES = (
     "tunnel access apply /etc/nefia/access.yaml",
     "tunnel dns on --upstream 192.0.2.53 --allow staff,contractors --force",
     "tunnel dns name files 10.1.5.9",
+    "tunnel dns name payroll",
+    "kv put importer/cursor 17",
+    "kv put importer/owner Zoë",
     "cluster backups --max-age 26h",
     "cluster invite node-2",
 )
@@ -60,11 +64,12 @@ includes:
   finance: staff
 rules:
   - {group: staff, to: office, except: payroll}
-  - {group: finance, to: payroll, ports: 443/tcp}
+  - {group: finance, to: payroll, ports: 443/tcp, comment: The payroll application}
   - {group: contractors, to: [10.1.0.20, 10.1.5.0/24], ports: [22/tcp, 8000-8100/tcp]}
 expectations:
   - {group: staff, does_not_reach: payroll}
   - {group: finance, reaches: payroll, ports: 443/tcp}
+  - {only: finance, reaches: payroll}
 """
 RECEIVER = """
 from wsgiref.simple_server import make_server

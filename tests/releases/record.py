@@ -92,6 +92,12 @@ def work(ask, name):
     ask("queue_retry", id=later["id"])
     ask("queue_cancel", id=claim()["id"])
     ask("queue_cancel", id="9999")
+    ask("kv_put", key="cursor", value=name)
+    ask("kv_put", key=f"rounds/{name}", value="Zoë", if_version=0)
+    ask("kv_put", key="cursor", value="conflicts", if_version=0)
+    ask("kv_put", key="cursor", value="too late", term=9999)
+    ask("kv_put", key="gone", value="")
+    ask("kv_delete", key="gone")
 
 
 def record(release, directory, target):
@@ -114,6 +120,7 @@ def record(release, directory, target):
         expected = {
             "sessions": leader.call("session_list")["sessions"],
             "tasks": leader.call("queue_list", limit=1000)["tasks"],
+            "keys": leader.call("kv_list"),
             "requests": ask.requests,
         }
         compacted.kill()

@@ -90,6 +90,7 @@ SETUPS["bda0c91"] = SETUPS["6a9db37"]
 SETUPS["7d08af8"] = SETUPS["6a9db37"]
 SETUPS["fbd323d"] = SETUPS["6a9db37"]
 SETUPS["03be83a"] = SETUPS["6a9db37"]
+SETUPS["1c2f50d"] = SETUPS["6a9db37"]
 
 
 class SetUpHub:

@@ -24,6 +24,7 @@ HAS_LEVEL_5 = hasattr(commands, "ChangePerson")
 HAS_LEVEL_6 = hasattr(commands, "SetLogRetention")
 HAS_LEVEL_7 = hasattr(commands, "PushPeriod")
 HAS_LEVEL_8 = hasattr(commands, "SetAccess")
+HAS_LEVEL_9 = hasattr(commands, "PutValue")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
@@ -156,6 +157,9 @@ def random_command(story, random):
     if HAS_LEVEL_8:
         choices += policy_commands(story, random)
         choices += dns_and_lifetime_commands(story, random)
+    if HAS_LEVEL_9:
+        choices += kv_commands(story, random)
+        choices += comment_and_following_commands(story, random)
     return pick(choices)
 
 
@@ -375,6 +379,39 @@ def dns_and_lifetime_commands(story, random):
         commands.RecordFiles((issued,)),
         commands.ShortenLifetimes("hub", devices, lifetime_ms),
         commands.RecordLifetime(records.DeviceLifetime("hub", lifetime_ms)),
+    ]
+
+
+def kv_commands(story, random):
+    """Return the commands of level 9 for the key-value store. A story's entries have term 0."""
+    pick = random.choice
+    key = pick(("cursor", "import/a", "import/ü"))
+    versions = [each.version for each in held(story, "key_value")]
+    conditions = (pick((None, None, 0, *versions)), pick((None, 0, 0, 1)))
+    return [
+        *[commands.PutValue(key, pick(("", "17", "Zoë\n")), *conditions)] * 6,
+        *[commands.DeleteValue(key, *conditions)] * 2,
+    ]
+
+
+def comment_and_following_commands(story, random):
+    """Return the commands that set the fields of level 9 in a policy and in the hub's DNS."""
+    pick = random.choice
+    stored = [*held(story, "tunnel_access"), *held(story, "unused_names")]
+    present = stored[0].policy if stored else records.AccessPolicy()
+    policy = records.AccessPolicy(
+        default="none",
+        rules=(records.AccessRule("finance", "payroll", "443/tcp", comment="Gehälter"),),
+        names=(records.NamedNetworks("payroll", (pick(("10.1.0.20/32", "10.1.0.21/32")),)),),
+        expectations=(records.Expectation("", "payroll", False, only=("finance",)),),
+    )
+    servers = (records.NamedAddresses("pay", (), follows="payroll"),)
+    dns = records.TunnelDns(
+        "hub", "10.8.0.1", "vpn.internal", ("10.1.0.53",), (), servers, without=("guests",)
+    )
+    return [
+        *[commands.SetAccess("hub", policy, present.digest)] * 3,
+        *[commands.SetTunnelDns("hub", dns)] * 3,
     ]
 
 

@@ -26,6 +26,7 @@ CHECKSUMS = {
     "7d08af8": "2672b84a83e30e3597ec84f60a92acad580a24bdc726be7fe8183e5f0dfafe04",
     "fbd323d": "3d08bae865379c6f20bf9d06090d0e293813250418afeaf2a72f436149b47918",
     "03be83a": "b8d5c9a0805bd3d15136a76761aa6b41f457c5a59519a93da77113f3035ea444",
+    "1c2f50d": "73a1d1d40b252c25e527481a84bb355e415fec4fca4f89862d726f2f7b1dcaeb",
 }
 
 each_release = pytest.mark.parametrize("release", RELEASES)

@@ -27,6 +27,7 @@ RELEASED_FORMATS = {
     "level_6_values": 5,
     "period": 6,
     **dict.fromkeys(("unused_names", "tunnel_dns", "device_lifetime"), 7),
+    "key_value": 8,
 }
 
 
@@ -40,7 +41,7 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
         assert json.loads(metadata.splitlines()[0])["format"] == 1
         assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
     else:
-        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 8)}"):
+        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 9)}"):
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 

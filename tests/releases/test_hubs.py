@@ -22,7 +22,7 @@ pytestmark = [
     pytest.mark.smoke,
 ]
 
-IN_A_BACKUP = ("tunnel list", "tunnel defaults", "tunnel access show", "tunnel dns show")
+IN_A_BACKUP = ("tunnel list", "tunnel defaults", "tunnel access show", "tunnel dns show", "kv list")
 
 
 @pytest.fixture

@@ -57,6 +57,7 @@ MIXABLE = {
     "7d08af8": Release("0.5.0", 6, 9),
     "fbd323d": Release("0.6.0", 7, 10),
     "03be83a": Release("0.7.0", 8, 10),
+    "1c2f50d": Release("0.8.0", 9, 10),
 }
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
