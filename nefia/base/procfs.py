@@ -33,6 +33,16 @@ class Process:
     """It is in uninterruptible sleep, where no signal reaches it."""
     exits: bool
     """It is exiting: it runs none of its own code any more, but may still hold its files."""
+    ignored_signals: int
+    """The signals that it ignores, as a mask whose lowest bit is signal 1."""
+    handled_signals: int
+    """The same mask for the signals that it catches, or blocks in order to wait for them."""
+
+    def ignores(self, number: int) -> bool:
+        return bool(self.ignored_signals & 1 << (number - 1))
+
+    def handles(self, number: int) -> bool:
+        return bool(self.handled_signals & 1 << (number - 1))
 
 
 def still_runs(pid: int) -> bool:
@@ -43,6 +53,11 @@ def still_runs(pid: int) -> bool:
 def started_at(pid: int) -> int | None:
     """Return `Process.started`, or None if there is no such process."""
     return next((process.started for process in _read_processes([str(pid)])), None)
+
+
+def living(pids: Iterable[int]) -> list[Process]:
+    """Return the processes with these PIDs that have not ended."""
+    return [process for process in _read_processes(map(str, pids)) if not process.has_ended]
 
 
 def exiting() -> list[int]:
@@ -146,6 +161,8 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
                     has_ended=state in b"ZX" and threads <= 1,
                     hangs=state == b"D",
                     exits=bool(int(fields[6]) & _PF_EXITING),
+                    ignored_signals=int(fields[30]),
+                    handled_signals=int(fields[29]) | int(fields[31]),
                 )
 
 

@@ -8,7 +8,7 @@ it stays small and in memory, and it never blocks. See docs/design/guarantees.md
   `fence_proof` when to prove that a tenure is over. They are pure, and return `effects`.
 * `loop` performs the effects, through the kernel interfaces in `nefia.linux`. It leaves the calls
   that may wait for a lock to `workers`.
-* `processes` starts, finds and kills commands.
+* `processes` starts, finds and kills commands. `stop_relay` signals a worker, and spares its jobs.
 * `watchdog` is a second process, which fences if the guard is stuck.
 * `kinds` turns each service of nefia.yaml into a `plan`.
 * `ipc` defines the messages to and from the daemon, and `connection` carries them.

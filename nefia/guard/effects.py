@@ -60,7 +60,7 @@ class CallAction:
 
 @frozen
 class Terminate:
-    """Send SIGTERM to all processes of a run, or only to those that the guard has started."""
+    """Send SIGTERM to all processes of a run, or to a worker and not its jobs (`stop_relay`)."""
 
     run: int
     spares_children: bool = False
@@ -68,7 +68,7 @@ class Terminate:
 
 @frozen
 class Hurry:
-    """Send SIGINT to the commands that the guard has started for a run, after their SIGTERM.
+    """Send SIGINT to the processes of a worker that have got its stop signal.
 
     A queue worker counts it as a second signal. A second SIGTERM could merge with the first.
     """

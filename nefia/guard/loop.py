@@ -361,11 +361,11 @@ class GuardLoop:
             case CallAction():
                 self._call_action(effect)
             case Terminate(run, spares_children=True):
-                self._children.send_to_commands(signal.SIGTERM, run)
+                self._children.send_to_worker(signal.SIGTERM, run)
             case Terminate(run):
                 self._children.send(signal.SIGTERM, run)
             case Hurry(run):
-                self._children.send_to_commands(signal.SIGINT, run)
+                self._children.send_to_worker(signal.SIGINT, run)
             case Kill(run):
                 self._children.kill(run)
             case KillAll(spared):

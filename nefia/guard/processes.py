@@ -16,7 +16,7 @@ import os
 import signal
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -31,6 +31,7 @@ from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
+from nefia.guard.stop_relay import StopRelay
 from nefia.linux import cgroups
 from nefia.linux.cgroups import ServiceGroups
 from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
@@ -105,6 +106,8 @@ class Children:
         """By process group. `begin` drops those whose group is empty."""
         self._targets: dict[Process, int | None] | None = None
         """The cached scan for `send` and `kill`: each process with its run."""
+        self._relays: dict[int, StopRelay] = {}
+        """The stops of workers, by run. Each lasts until its run is killed, as every run is."""
 
     def begin(self, spawn: Spawn) -> Child:
         """Fork and execute a command, unless `not_after` has passed. Raises OSError."""
@@ -158,16 +161,15 @@ class Children:
     def reap(self) -> Iterator[tuple[Child | None, int]]:
         """Yield each child that has ended, with its code from `os.waitstatus_to_exitcode`.
 
-        An adopted orphan is yielded as None.
+        An adopted orphan is yielded as None. The stop signals of workers are passed on afterwards.
         """
-        while True:
-            try:
-                pid, status = os.waitpid(-1, os.WNOHANG)
-            except ChildProcessError:
-                return
-            if pid == 0:
-                return
-            yield self.by_pid.pop(pid, None), os.waitstatus_to_exitcode(status)
+        for pid, code in _ended_children():
+            self.invalidate_scan()
+            for relay in self._relays.values():
+                relay.ended(pid, code)
+            yield self.by_pid.pop(pid, None), code
+        for relay in self._relays.values():
+            relay.pass_on()
 
     def invalidate_scan(self) -> None:
         """Drop the cached scan. Call this before each burst of signals.
@@ -183,13 +185,20 @@ class Children:
         for pid in outside.union(self._groups.members(run) if self._groups else ()):
             _signal(pid, number)
 
-    def send_to_commands(self, number: signal.Signals, run: int) -> None:
-        """Send a signal to the commands that the guard has started, but not to their children."""
-        for pid, child in self.by_pid.items():
-            if child.spawn.run == run:
-                _signal(pid, number)
+    def send_to_worker(self, number: signal.Signals, run: int) -> None:
+        """Send a signal to a worker, but not to its jobs (`stop_relay`).
+
+        The first signal of a run is its stop signal. A later one hurries that stop.
+        """
+        if run in self._relays:
+            self._relays[run].hurry(number)
+            return
+        relay = StopRelay(self._pid, partial(self._all_of_run, run), _signal)
+        relay.begin(number, [pid for pid, child in self.by_pid.items() if child.spawn.run == run])
+        self._relays[run] = relay
 
     def kill(self, run: int) -> None:
+        self._relays.pop(run, None)
         # /proc comes first here and below: a new command moves from there into its cgroup.
         for pid in _with_groups(self._of_run(run)):
             _signal(pid, signal.SIGKILL)
@@ -231,6 +240,13 @@ class Children:
         if self._targets is None:
             self._targets = self._attributed()
         return [process for process, of in self._targets.items() if of == run]
+
+    def _all_of_run(self, run: int) -> list[Process]:
+        """Return a run's living processes, both outside its cgroup and in it."""
+        found = {process.pid: process for process in self._of_run(run)}
+        if self._groups:
+            found |= {process.pid: process for process in procfs.living(self._groups.members(run))}
+        return list(found.values())
 
     def _descendants(self) -> Iterator[Process]:
         """Yield the descendants outside the services' cgroups, parents before their children."""
@@ -308,6 +324,18 @@ def kill_leftovers(mark: str, group: Path | None) -> bool:
 
 def mark_of(pid: int) -> str:
     return procfs.variable(pid, MARK)
+
+
+def _ended_children() -> Iterator[tuple[int, int]]:
+    """Reap the children that have ended, and yield the PID and the exit code of each."""
+    while True:
+        try:
+            pid, status = os.waitpid(-1, os.WNOHANG)
+        except ChildProcessError:
+            return
+        if pid == 0:
+            return
+        yield pid, os.waitstatus_to_exitcode(status)
 
 
 def _read(fd: int, count: int) -> bytes | None:

@@ -1,0 +1,109 @@
+"""The planned stop of a worker that is a tree of processes, under a real guard."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+
+import pytest
+
+from nefia.guard.ipc import Answered, Interrupt, Stop
+from tests.guard.guard_driver import guard, shell
+from tests.guard.hidden_processes import NO_CGROUPS, without
+from tests.processes import lives, pid_in
+from tests.waiting import until
+
+pytestmark = pytest.mark.realtime
+
+WORKER = """
+import os, pathlib, signal, subprocess, sys, time
+
+os.chdir(sys.argv[1])
+signals = []
+
+def note(number, frame):
+    signals.append(number)
+    with open("signals", "a") as file:
+        print(signal.Signals(number).name, file=file)
+
+signal.signal(signal.SIGTERM, note)
+signal.signal(signal.SIGINT, note)
+idle = subprocess.Popen(["sh", "-c", "trap exit TERM; echo $$ > idle; sleep 1000 & wait"])
+subprocess.run("sleep 1000 & echo $! > detached", shell=True)
+job = subprocess.Popen("echo $PPID > pid; until [ -e go ]; do sleep 0.01; done", shell=True)
+pathlib.Path("job").write_text(str(job.wait()))
+while not signals:
+    time.sleep(0.01)
+"""
+"""It runs one job, records its signals, and leaves an idle child and a detached process behind."""
+POOL = """
+import concurrent.futures, multiprocessing, os, pathlib, sys, time
+
+pool = concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("forkserver"))
+pathlib.Path(sys.argv[1]).write_text(f"{pool.submit(os.getpid).result()}\\n")
+time.sleep(1000)
+"""
+WRAPPERS = {
+    "exec": "exec WORKER",
+    "shell": "cd / && WORKER; true",
+    "two shells": "(WORKER; true); true",
+    "forwards and exits": "trap 'kill $p' TERM; WORKER & p=$!; wait",
+    "forwards and waits": "trap 'kill $p' TERM; WORKER & p=$!; wait; wait; exit 143",
+    "forwards to one of two": "trap 'kill $p' TERM; sleep 1000 & WORKER & p=$!; wait",
+}
+NEVER = 600
+"""A `stop_timeout` that is longer than any wait of a test."""
+
+
+@pytest.fixture(params=["cgroups", "proc"])
+def running(request, monkeypatch, tmp_path):
+    if request.param == "proc":
+        without(monkeypatch, NO_CGROUPS)
+    with guard(tmp_path) as process:
+        assert process.begin(lease=60) == ""
+        yield process
+
+
+def start_worker(running, directory, wrapper):
+    """Return the PIDs of the processes that the worker will leave behind."""
+    script = wrapper.replace("WORKER", shlex.join([sys.executable, "-c", WORKER, str(directory)]))
+    assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
+    pid_in(directory / "pid")
+    return pid_in(directory / "idle"), pid_in(directory / "detached")
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS.values(), ids=WRAPPERS.keys())
+def test_the_worker_gets_one_signal_and_its_helpers_get_theirs_after_the_job(
+    running, tmp_path, wrapper
+):
+    helpers = start_worker(running, tmp_path, wrapper)
+
+    running.send(Stop(running.next_seq(), "app", "planned"))
+    until((tmp_path / "signals").exists, "the worker has its signal")
+    assert not running.has_sent(Answered, within=0.1)
+    assert all(map(lives, helpers))
+    (tmp_path / "go").touch()
+
+    assert running.receive(Answered).error == ""
+    assert (tmp_path / "job").read_text() == "0"
+    assert (tmp_path / "signals").read_text() == "SIGTERM\n"
+    assert not any(map(lives, helpers))
+
+
+def test_a_worker_behind_a_shell_is_told_of_an_interruption(running, tmp_path):
+    start_worker(running, tmp_path, WRAPPERS["shell"])
+
+    running.send(Interrupt("app", "a service has failed"))
+
+    assert running.stop("app") == ""
+    assert sorted((tmp_path / "signals").read_text().split()) == ["SIGINT", "SIGTERM"]
+
+
+def test_a_process_that_ignores_the_signal_does_not_keep_it_from_the_others(running, tmp_path):
+    """The resource tracker ends after the pool's process, which is a child of the fork server."""
+    script = shlex.join(["exec", sys.executable, "-c", POOL, str(tmp_path / "pid")])
+    assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
+    in_pool = pid_in(tmp_path / "pid")
+
+    assert running.stop("app") == ""
+    assert not lives(in_pool)
