@@ -17,6 +17,9 @@ class PushChecked(Struct):
     """The members that have not checked the files."""
     unchanged: bool = False
     """True if the newest version has these files, verifies, and runs on all reachable members."""
+    unequal_files: list[str] = []
+    """The files that a service runs, that differ between the servers, and that the push does not
+    copy."""
 
 
 class Pushed(Struct):

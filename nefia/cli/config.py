@@ -285,6 +285,12 @@ class SignedPush:
             show_left_behind(self._setup, self._config, self._bundle)
         if absent := ", ".join(checked.result.unreachable):
             note(f"Not checked on these unreachable members: {absent}.")
+        for path in checked.result.unequal_files:
+            note(
+                f"warning: {printable(path)} differs between the servers, and a push does not copy "
+                "it, so a failover would run another version. Name it or its directory in the "
+                "service's files:, or copy it yourself."
+            )
         return checked
 
     def check_quietly(self) -> Answer[PushChecked]:

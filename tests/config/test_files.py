@@ -355,3 +355,34 @@ def test_a_file_that_cannot_be_copied_hides_no_edit_beside_it(pair: Pair) -> Non
     assert "a-pipe is a socket, a pipe or a device" in run(*places, "config", "check").stderr
     shutil.rmtree(pair.target)
     assert "which files: of app names, is missing" in run(*places, "config", "check").stderr
+
+
+def _compile(directory: Path) -> Path:
+    (directory / "app.py").write_text("print()")
+    (directory / "__pycache__").mkdir()
+    (directory / "__pycache__/app.pyc").write_text(f"compiled in {directory}")
+    return directory / "__pycache__/app.pyc"
+
+
+def test_bytecode_is_not_copied_not_deleted_and_no_change(pair: Pair) -> None:
+    _compile(pair.source)
+    install(pair.config, pair.sets())
+    assert set(pair.listing()) == {"app.py", "main.cfg"}
+
+    before = digests(pair.config.services[0])
+    bytecode = _compile(pair.target)
+    assert digests(pair.config.services[0]) == before
+    assert install(pair.config, pair.sets()) == []
+    assert bytecode.exists()
+
+
+def test_the_bytecode_that_an_earlier_release_has_packed_is_left_out(pair: Pair, monkeypatch):
+    _compile(pair.source)
+    bytecode = _compile(pair.target)
+    with monkeypatch.context() as released:
+        released.setattr(reading, "BYTECODE", "")
+        [packed] = pair.sets()
+    assert str(bytecode) in packed.entries
+
+    assert install(pair.config, [packed]) == [str(pair.target / "main.cfg")]
+    assert packed.without_bytecode().entries == pair.sets()[0].entries

@@ -14,7 +14,7 @@ from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
-from nefia.config.files.sets import MODES, Entry, FileSet
+from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
 
@@ -106,7 +106,7 @@ def _below(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
     """Return the entries at and below one path of a set, by their real paths."""
     found = {}
     for name, entry in files.entries.items():
-        if Path(normal(name)).is_relative_to(path):
+        if is_copied_with(path, normal(name)):
             if not _is_valid(files, name, is_top=name == path):
                 raise InvalidConfiguration(f"the services' files have an invalid entry for {name}")
             found[real / Path(name).relative_to(path)] = entry

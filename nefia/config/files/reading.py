@@ -29,7 +29,7 @@ from nefia.config.files.places import (
     resolve,
 )
 from nefia.config.files.readers import as_copied, effective
-from nefia.config.files.sets import MAX_BYTES, MAX_ENTRIES, MODES, Entry, FileSet
+from nefia.config.files.sets import BYTECODE, MAX_BYTES, MAX_ENTRIES, MODES, Entry, FileSet
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
@@ -159,6 +159,10 @@ def digests(service: ServiceBase) -> dict[str, bytes]:
 
     A digest has no salt, so it must not leave the node. If a file cannot be copied, the error's
     message takes the place of its content.
+
+    The key is the path with a final slash. Members compare each key that both have, and nefia 0.8.0
+    has the plain path, with a digest that covers `BYTECODE`. So the plain path is a key too, unless
+    it is a directory with Python modules.
     """
     reader = Reader(is_lenient=True)
     found = {}
@@ -171,7 +175,10 @@ def digests(service: ServiceBase) -> dict[str, bytes]:
                     tree["/"] = effective(tree["/"], map(reader.parent, real.parents[:-1]))
         except NefiaError as error:
             tree = error.message
-        found[path] = sha256(msgspec.msgpack.encode(tree)).digest()
+        digest = sha256(msgspec.msgpack.encode(tree)).digest()
+        found[f"{path}/"] = digest
+        if isinstance(tree, str) or not any(name.endswith(".py") for name in tree):
+            found[path] = digest
     return found
 
 
@@ -234,7 +241,7 @@ class Reader:
                     yield real, self._entry(os.fstat(directory), b"", directory)
                     for name in sorted(os.listdir(directory)):
                         # A unit's start gate is written by each node for itself.
-                        if name != DROP_IN_NAME and not is_hidden(name):
+                        if name not in (DROP_IN_NAME, BYTECODE) and not is_hidden(name):
                             yield from self._walk(directory, real / name, depth + 1)
 
     def _file(self, parent: int, real: Path) -> Entry:

@@ -25,6 +25,9 @@ MAX_ENTRIES = 2000
 """The limits for the files of all services together."""
 MODES = {"file": 0o777, "directory": 0o1777, "link": 0o777}
 """The permissions that each kind of entry may have. No entry is setuid or setgid."""
+BYTECODE = "__pycache__"
+"""Python writes such a directory beside the modules that it imports, so only on the leader. It is
+not copied, compared or deleted."""
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -110,6 +113,15 @@ class FileSet(msgspec.Struct, frozen=True):
         directories += [self.parents[name] for name in above_targets]
         return all(directory.mode & stat.S_IXOTH for directory in directories)
 
+    def without_bytecode(self) -> FileSet:
+        """Return the set without the `BYTECODE` that nefia 0.8.0 and earlier have copied."""
+        entries = {
+            name: entry
+            for name, entry in self.entries.items()
+            if any(is_copied_with(top, name) for top in self.paths)
+        }
+        return replace(self, entries=entries)
+
     def moved(self, old: str | Path, new: str | Path) -> FileSet:
         """Return the set for a node whose configuration directory is `new` instead of `old`."""
         return replace(
@@ -140,6 +152,11 @@ class FileSet(msgspec.Struct, frozen=True):
             if new_path != path:
                 parents[new_path] = Entry.link_to(self._origin(path))
         return parents
+
+
+def is_copied_with(top: str, name: str) -> bool:
+    """Return whether the entry `name` belongs to `top`, which is a path of `files:`."""
+    return Path(name).is_relative_to(top) and BYTECODE not in Path(name).relative_to(top).parts
 
 
 def _parents_of(paths: Iterable[Path]) -> set[str]:

@@ -79,7 +79,9 @@ class PushPlan:
             for path, file in bundle.files.items()
         }
         services = there.sub(lambda _: here, bundle.services)
-        sets = tuple(each.moved(bundle.directory, here) for each in bundle.file_sets)
+        sets = tuple(
+            each.without_bytecode().moved(bundle.directory, here) for each in bundle.file_sets
+        )
         # Narrow the modes as the writer will, so that the plan equals the installed files. If that
         # fails, the writer reports the error.
         with suppress(NefiaError):

@@ -29,6 +29,16 @@ class Check:
 
 
 @frozen
+class Compare:
+    """Answer with the files that the bundle's services run, and that it does not copy.
+
+    Each of the `lines` is a digest, a space and a path, as `sha256sum` prints them.
+    """
+
+    statement: Statement
+
+
+@frozen
 class Store:
     """Make the sender's bundle durable."""
 
@@ -77,18 +87,25 @@ class KeptVersions:
 
 LIST_KEPT = Call(61, ListKept, KeptVersions, level=4, max_answer_bytes=16 * 1024)
 
-Request: TypeAlias = Check | Store | Fetch | Await | Confirm
+Request: TypeAlias = Check | Compare | Store | Fetch | Await | Confirm
 CALLS: dict[type[Request], Call[Any, Answer]] = {
     kind: Call(
         number,
         kind,
         Answer,
-        level=4 if kind is Confirm else 3,
+        level=level,
         max_bytes=MAX_REQUEST_BYTES,
         max_answer_bytes=MAX_ANSWER_BYTES,
         changes=kind is Store,
     )
-    for number, kind in ((20, Check), (21, Store), (22, Fetch), (23, Await), (60, Confirm))
+    for number, kind, level in (
+        (20, Check, 3),
+        (21, Store, 3),
+        (22, Fetch, 3),
+        (23, Await, 3),
+        (60, Confirm, 4),
+        (62, Compare, 10),
+    )
 }
 
 

@@ -26,6 +26,7 @@ from nefia.base.errors import (
 )
 from nefia.config import Config
 from nefia.config.files import writer
+from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
 from nefia.config.push.installation import install, left_out_by_rollback
@@ -37,7 +38,16 @@ from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.bundles import Bundles
 from nefia.provisioning.push.collector import Collector
-from nefia.provisioning.push.messages import Answer, Await, Check, Confirm, Fetch, Request, Store
+from nefia.provisioning.push.messages import (
+    Answer,
+    Await,
+    Check,
+    Compare,
+    Confirm,
+    Fetch,
+    Request,
+    Store,
+)
 from nefia.provisioning.push.requirements import new_obstacles, why_new_units_cannot_run
 from nefia.provisioning.statements import Statements
 from nefia.state.records import Statement
@@ -227,6 +237,8 @@ class Receiver:
                     self.bundles.require_may_lead(peer)  # The answer quotes the files.
                     return await self._check(peer, statement)
                 return await self._keep(peer, version_of(statement))
+            case Compare(statement):
+                return await self._compare(peer, statement)
             case Fetch(number, digest, offset):
                 return await self.bundles.send(peer, Version(number, digest), offset)
             case Await(number):
@@ -273,6 +285,21 @@ class Receiver:
         if lines and bundle.origin and (name := bundle.origin.rollback_of):
             lines += left_out_by_rollback(config, self.bundles.history(), name, plan)
         return plan, loaded, lines
+
+    async def _compare(self, peer: str, statement: Statement) -> Answer:
+        """The paths come from the signed bundle, so no member can ask about any other file."""
+        await self.verify(statement, is_check=True)
+        if not self._node().may_lead:
+            return Answer(is_witness=True)
+        self.bundles.require_may_lead(peer)
+        data = await self.bundles.fetch(version_of(statement), [peer])
+
+        def digests() -> dict[str, str]:
+            bundle = Bundle.decode(data)
+            return uncopied.digests(PushPlan.of(self._config(), bundle), bundle.salt)
+
+        found = await self.bundles.on_disk(digests)
+        return Answer(lines=tuple(f"{digest} {path}" for path, digest in found.items()))
 
     async def _keep(self, peer: str, version: Version) -> Answer:
         accepted = version_of(self._statements.accepted(KIND))

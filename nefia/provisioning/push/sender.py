@@ -36,6 +36,7 @@ from nefia.base.errors import (
 )
 from nefia.base.feature_levels import FILE_SETS_LEVEL, FINISHES_JOBS_LEVEL
 from nefia.config import Config
+from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND
 from nefia.config.push.draft import Draft, draft
 from nefia.config.push.source import Source
@@ -43,7 +44,7 @@ from nefia.config.push.store import Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
-from nefia.provisioning.push.messages import Answer, Await, Check, Confirm, Request, Store
+from nefia.provisioning.push.messages import Answer, Await, Check, Compare, Confirm, Request, Store
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
 from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, encode_statement
@@ -100,6 +101,7 @@ class Sender:
             self._bundles.offered[statement.body] = drafted.data
             try:
                 answers = await self._ask_all(Check(statement), drafted.has_file_sets)
+                unequal = await self._unequal_files(statement)
             finally:
                 del self._bundles.offered[statement.body]
         refusals = {
@@ -122,7 +124,18 @@ class Sender:
             self._require_majority(answers)
         if not source.rollback_of:  # This node's files are the new ones already.
             changes[self._node().node_id] = drafted.changes or []
-        return PushChecked(version, changes, absent, is_needless)
+        return PushChecked(version, changes, absent, is_needless, unequal)
+
+    async def _unequal_files(self, statement: Statement) -> list[str]:
+        """Return the files that the services run, that differ, and that the push does not copy.
+
+        A member of nefia 0.8.0 or older is not compared.
+        """
+        servers = []
+        for answer in _with_files(await self._ask_all(Compare(statement))).values():
+            parts = [line.partition(" ") for line in answer.lines]
+            servers.append({path: digest for digest, _, path in parts})
+        return uncopied.differing(servers)
 
     async def _is_confirmed(self, number: int, absent: Sequence[str]) -> bool:
         """Return whether all members but the absent ones run this version."""

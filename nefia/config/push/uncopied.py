@@ -1,0 +1,90 @@
+"""Finds the files that a service's command lines name, and that a push does not copy.
+
+Suppose that a service runs `python /opt/app/importer.py`, without `files:`. The operator edits the
+script on one server and pushes. Nothing in the bundle has changed, so the next failover would run
+the old code. The servers therefore compare such files during the check of a push.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterator, Mapping
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any
+
+from nefia.config.push.plan import PushPlan
+
+DIGEST_BYTES = 16
+MAX_COMPARED_BYTES = 16 * 1024 * 1024
+"""Of a larger file, only the size and this much of its beginning are compared."""
+OF_DISTRIBUTION = ("/usr", "/bin", "/sbin", "/lib")
+"""The distribution's programs differ whenever one server is upgraded before the others."""
+OF_OPERATOR = "/usr/local"
+OF_MACHINE = ("/run", "/var/log", "/dev", "/proc", "/sys")
+"""The places of logs, pid files and flags, which are meant to differ."""
+OPTION = re.compile(r"^-[^=]*=")
+"""What precedes the path in an argument such as `--config=/opt/app/app.conf`."""
+
+
+def digests(plan: PushPlan, salt: bytes) -> dict[str, str]:
+    """Return a salted digest of each such file that this node can read, by its path. Blocks."""
+    found = {}
+    for service in plan.services():
+        for path in _named_paths(service):
+            if _is_copied(plan, path) or not _should_be_equal(path):
+                continue
+            if digest := _digest(path, salt):
+                found[str(path)] = digest
+    return found
+
+
+def differing(servers: Collection[Mapping[str, str]]) -> list[str]:
+    """Return the paths that are not the same in the `digests` of all servers."""
+    paths = {path for server in servers for path in server}
+    return sorted(path for path in paths if len({server.get(path) for server in servers}) > 1)
+
+
+def _named_paths(service: dict[str, Any]) -> Iterator[Path]:
+    """Yield each word of a service's command lines that may be a path."""
+    directory = Path(service.get("directory") or "")
+    for key in ("run", "on_promote", "on_demote"):
+        line = service.get(key)
+        for word in line if isinstance(line, list) else ():
+            path = directory / OPTION.sub("", str(word))
+            if path.is_absolute():
+                yield Path(os.path.normpath(path))
+
+
+def _is_copied(plan: PushPlan, path: Path) -> bool:
+    """The command itself names what it leaves out of the configuration directory."""
+    tops = [
+        plan.directory,
+        *plan.files,
+        *(Path(top) for each in plan.file_sets for top in each.paths),
+    ]
+    real = Path(os.path.realpath(path))
+    return any(real.is_relative_to(os.path.realpath(top)) for top in tops)
+
+
+def _should_be_equal(path: Path) -> bool:
+    if path.name == "nefia":  # Each installation's launcher names its own environment.
+        return False
+    real = Path(os.path.realpath(path))
+    if real.is_relative_to(OF_OPERATOR):
+        return True
+    return not any(map(real.is_relative_to, OF_DISTRIBUTION + OF_MACHINE))
+
+
+def _digest(path: Path, salt: bytes) -> str:
+    """Return the digest of a regular file, or "" if there is none that can be read."""
+    try:
+        if not path.is_file():
+            return ""
+        with path.open("rb") as file:
+            size = os.fstat(file.fileno()).st_size
+            content = file.read(MAX_COMPARED_BYTES)
+    except OSError:
+        return ""
+    return blake2b(b"%s %d %s" % (salt, size, content), digest_size=DIGEST_BYTES).hexdigest()

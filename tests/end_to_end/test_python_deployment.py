@@ -1,0 +1,69 @@
+"""Deploying a Python program by `nefia config push`, on nodes that have their own files."""
+
+import json
+
+import pytest
+
+from tests.config.pushed_files import as_root, with_namespaces
+from tests.end_to_end.own_disks import machines
+from tests.waiting import at_leisure
+
+pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
+
+PROGRAM = "import time, rows\ntime.sleep(1000)\n"
+
+
+def importer(machine, **keys):
+    machine.write("src/importer.py", PROGRAM)
+    machine.write("src/rows.py", "VERSION = 1\n")
+    run = ["/usr/bin/python3", f"{machine.seen}/src/importer.py"]
+    env = {"PYTHONDONTWRITEBYTECODE": ""}
+    return {"name": "importer", "kind": "command", "run": run, "env": env} | keys
+
+
+def drift_seen_by(leader):
+    return [each["config_drift"] for each in leader.call("members")["members"]]
+
+
+def test_a_push_names_the_program_that_differs_and_is_not_copied(workdir):
+    with machines(workdir, 2) as (_, (first, second)):
+        first.found([importer(first)])
+        importer(second)
+        second.join(first)
+        assert "differs" not in first.ok("config", "push", "--yes")
+
+        first.write("src/importer.py", f"{PROGRAM}# the second version\n")
+        said = first.ok("config", "push", "--yes")
+        assert "Nothing to push" in said
+        assert f"{first.seen}/src/importer.py differs between the servers" in said
+
+        listed = importer(second, files=[f"{first.seen}/src"])
+        first.config.write_text(json.dumps(first.settings() | {"services": [listed]}))
+        assert "differs" not in first.ok("config", "push", "--yes")
+        assert "the second version" in second.tree("src")["importer.py"]
+
+
+@pytest.mark.parametrize("release", [None, "1c2f50d"])
+def test_bytecode_is_no_drift_and_an_edited_module_is_copied(workdir, release):
+    with machines(workdir, 2) as (cluster, (first, second)):
+        first.release = release
+        first.found([importer(first, files=[f"{first.seen}/src"])])
+        at_leisure((first.disk / "src/__pycache__").exists, "Python has compiled the module")
+        first.ok("config", "push", "--yes")
+        second.join(first)
+        at_leisure(lambda: "1" in second.versions(), "the new node has the push")
+        assert not (second.disk / "src/__pycache__").exists()
+
+        for leader in (first, second):
+            cluster.lead_with(leader)
+            at_leisure(lambda it=leader: drift_seen_by(it) == [None, None], "both are compared")
+        at_leisure((second.disk / "src/__pycache__").exists, "the next leader has compiled it")
+
+        for version, sender in enumerate((first, second), 2):
+            sender.write("src/rows.py", f"VERSION = {version}\n")
+            if release is None:
+                at_leisure(lambda: any(drift_seen_by(second)), "the edit is drift")
+            sender.ok("config", "push", "--yes")
+            for each in (first, second):
+                assert (each.disk / "src/rows.py").read_text() == f"VERSION = {version}\n"
+            at_leisure(lambda: drift_seen_by(second) == [None, None], "no drift is left")
