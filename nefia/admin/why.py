@@ -290,8 +290,8 @@ def _restore_quorum(status: Status) -> str:
         )
     if any(status.find(RenewalRefused)):
         return (
-            f"If {status.node_id} was removed, stop its daemon or invite it again. Otherwise start "
-            "all members, since the member that refuses it may not know yet that it was added."
+            f"Start all members, since the one that refuses {status.node_id} may not know yet that "
+            f"it was added. If {status.node_id} was removed, stop its daemon or invite it again."
         )
     if any([*status.find(kind)] for kind in (CertificateExpired, CaExpired, MembersExpired)):
         is_stuck = any(status.find(RenewByHand))

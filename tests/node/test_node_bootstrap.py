@@ -155,7 +155,7 @@ async def test_of_two_clusters_bootstrapped_apart_one_stops_its_services(
     await nodes.until(lambda: {life.node for life in services.lives.running()} == {"n1"}, 30)
     await nodes.until(lambda: nodes.up["n2"].node.status().warning)
     warning = nodes.up["n2"].node.status().warning
-    assert "yields to it: its services do not run. To join the other, stop" in warning
+    assert "yields to it: its services do not run; decide which cluster to keep" in warning
     assert "on its leader, n1 at n1:9700, run nefia cluster add-peer --id n2" in warning
     assert not nodes.up["n1"].node.status().warning
 

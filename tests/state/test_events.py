@@ -70,13 +70,14 @@ RELEASED_EVENTS = [
         h.StateFull(0.85, 16 * MIB, "tasks 13MiB"),
         "state_full",
         "the state is at 85% of its state_limit of 16MiB (tasks 13MiB), and new work is refused at "
-        "100%: delete tasks with nefia queue remove --state done, or raise state_limit",
+        "100%; raise state_limit, if all members have the memory. Or if nobody needs the finished "
+        "tasks, run nefia queue remove --state done",
     ),
     (
         h.StateFull(0.9, None, "tasks 1GiB"),
         "state_full",
-        "the state is at 90% of a fixed bound (tasks 1GiB), and new work is refused at 100%: "
-        "delete tasks with nefia queue remove --state done",
+        "the state is at 90% of a fixed bound (tasks 1GiB), and new work is refused at 100%; "
+        "if nobody needs the finished tasks, run nefia queue remove --state done",
     ),
     (h.LogCorrupted(), "log_damaged", "it is being repaired from the other members"),
     (h.LogWasCorrupted(), "log_damaged", "it was repaired from the other members"),

@@ -96,7 +96,7 @@ async def test_a_loss_leaves_a_warning_and_a_copy(tmp_path, dropping, name):
     (warning,) = map(str, (await reopened(tmp_path)).losses)
     assert "entries 15 to 18" in warning
     assert f"A copy is in {tmp_path / name} " in warning
-    assert warning.endswith(f"delete {tmp_path / loss_file.FILE_NAME}")
+    assert f"Once you have, delete {tmp_path / loss_file.FILE_NAME} " in warning
     assert read_kept(tmp_path, name, store.identity).entries[-6:] == (*map(marked, range(15, 21)),)
 
 

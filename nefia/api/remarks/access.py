@@ -134,14 +134,14 @@ class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
     """A tunnel is unrestricted, and there are rules for one that may be its former name."""
 
     remedy = (
-        "If you have renamed the tunnel, undo that or add the rules again. Delete the old rules "
-        "with `nefia tunnel access off --service NAME`."
+        "If you have renamed the tunnel, undo that or add the rules again. Once no tunnel needs "
+        "the old rules, delete them with `nefia tunnel access off --service NAME`."
     )
     scope = "cluster"
-    says = (
-        "{service} has no access rules, while those of {former} apply to no tunnel. If you have "
-        "renamed it, undo that or add the rules again. To delete the old ones, run nefia tunnel "
-        "access off --service {former}"
+    says = "{service} has no access rules, while those of {former} apply to no tunnel"
+    advice = (
+        "if you have renamed it, undo that or add the rules again. Once no tunnel needs the old "
+        "rules, delete them with nefia tunnel access off --service {former}"
     )
     service: Public[str]
     former: Public[str]
@@ -181,14 +181,15 @@ class PublishedNameUnanswered(StatusWarning, tag="access_published_name_unanswer
 
     headline = "{service}: {name} has no address"
     remedy = (
-        "Give the name that it follows a server's addresses with `nefia tunnel access name`, or "
-        "delete it with `nefia tunnel dns unname`."
+        "Give the name that it follows a server's addresses with `nefia tunnel access name`. If "
+        "nobody needs the name any more, delete it with `nefia tunnel dns unname`."
     )
     scope = "cluster"
     subject_fields = ("service", "name")
-    says = (
-        "{service}: {name} has no address, since {why}; correct that with nefia tunnel access "
-        "name, or run nefia tunnel dns unname {name}"
+    says = "{service}: {name} has no address, since {why}"
+    advice = (
+        "correct that with nefia tunnel access name. If nobody needs the name any more, run nefia "
+        "tunnel dns unname {name}"
     )
     service: Public[str]
     name: Public[str]

@@ -12,8 +12,8 @@ class AlertChannelFails(StatusWarning, tag="alert_channel_fails"):
     says = "the alert channel {target} keeps failing: {what}"
     headline = "the alert channel {target} keeps failing"
     remedy = (
-        "Run nefia alerts test. If the URL has changed, add the new one and remove "
-        "the channel. Waiting messages are sent as soon as the channel works."
+        "Run `nefia alerts test`. If the URL has changed, add the new one and remove the channel. "
+        "Waiting messages are sent as soon as the channel works."
     )
     scope = "cluster"
     subject_fields = ("target",)
@@ -48,7 +48,10 @@ class AlertChannelsUnreadable(StatusWarning, tag="alert_channels_unreadable"):
 
     says = "the alert channels cannot be loaded: {what}"
     headline = "the alert channels cannot be loaded"
-    remedy = "Correct the file's mode, or run nefia config push on another server to replace it."
+    remedy = (
+        "Check the file's owner and mode. If the file is corrupt, run `nefia config push` on "
+        "another server to replace it."
+    )
     file: Public[str]
     what: Public[str]
     """What is wrong with the file."""

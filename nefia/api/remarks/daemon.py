@@ -26,17 +26,18 @@ class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
     """This node's certificate has under 30 days and a third of its life left."""
 
     headline = "the certificate expires soon"
+    says = "the certificate {subject} expires soon ({expires_at:%Y-%m-%d %H:%M} UTC)"
+    advice = (
+        "check that the member with the CA key runs, which renews it. If your own CA has issued "
+        "the certificate, replace it"
+    )
     remedy = (
-        "nefia renews its own certificates, so check that the member with the CA key runs. A "
-        "certificate of your own CA has to be replaced by you."
+        "Check that the member with the CA key runs, since it renews nefia's own certificates. If "
+        "your own CA has issued the certificate, replace it yourself."
     )
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
-
-    def __str__(self) -> str:
-        when = f"{self.expires_at:%Y-%m-%d %H:%M} UTC"
-        return f"the certificate {self.subject} expires soon ({when}): replace it"
 
 
 class CertificateExpired(StatusWarning, tag="certificate_expired"):
@@ -151,7 +152,10 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
         return f"  scp {source} {shlex.quote(f'{host}:{target}')}"
 
 
-_REPLACE_CA = "replace it with nefia cert rotate-ca, or by hand if it is not nefia's own"
+_REPLACE_CA = (
+    "when all members run, replace the CA with nefia cert rotate-ca, or by hand if it is not "
+    "nefia's own. A member that is down then would be locked out"
+)
 
 
 class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
@@ -159,21 +163,26 @@ class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
 
     subject: Public[str]
     expires_at: datetime
-    says = "the CA {subject} expires on {expires_at:%Y-%m-%d}: before then, " + _REPLACE_CA
+    says = "the CA {subject} expires on {expires_at:%Y-%m-%d}"
+    advice = _REPLACE_CA
 
 
 class CaExpiring(StatusWarning, tag="ca_expiring"):
     """The CA of this node's certificate has under 30 days and a third of its life left."""
 
     headline = "the CA expires soon"
-    remedy = "Replace the CA with `nefia cert rotate-ca`, or by hand if it is not nefia's own."
+    remedy = (
+        "When all members run, replace the CA with `nefia cert rotate-ca`, or by hand if it is not "
+        "nefia's own. A member that is down then would be locked out."
+    )
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
     says = (
-        "the CA {subject} expires soon ({expires_at:%Y-%m-%d %H:%M} UTC), and all its "
-        "certificates with it: " + _REPLACE_CA
+        "the CA {subject} expires soon ({expires_at:%Y-%m-%d %H:%M} UTC), and all its certificates "
+        "with it"
     )
+    advice = _REPLACE_CA
 
 
 class CaExpired(StatusWarning, tag="ca_expired"):
@@ -241,8 +250,8 @@ class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
     """This node's certificate is not valid now, and a member knows it as removed or revoked."""
 
     remedy = (
-        "If that node was removed, stop its daemon or invite it again. Otherwise start all "
-        "members, since one may not know yet that the node was added."
+        "Start all members, since one may not know yet that the node was added. If that node was "
+        "removed, stop its daemon or invite it again."
     )
     reason: str
     says = "the members refuse to renew this node's certificate: {reason}"
@@ -252,20 +261,23 @@ class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
     """No reachable member has the CA key."""
 
     headline = "no reachable member has the CA key"
+    says = (
+        "no reachable member has the CA key, so no certificate is renewed and no node can be "
+        "invited"
+    )
+    advice = (
+        "start the member that has the key. Only if that machine or its key is lost for good, put "
+        "{file} from a backup on another member, or run nefia cert rotate-ca"
+    )
     remedy = (
-        "Start the member that has the CA key. If that machine is lost, put the key from a backup "
-        "on another member, or run `nefia cert rotate-ca`."
+        "Start the member that has the CA key. Only if that machine or its key is lost for good, "
+        "put the key from a backup on another member, or run `nefia cert rotate-ca`, which locks "
+        "out every member that is down."
     )
     scope = "cluster"
     follows_from = ("member_unreachable",)
     file: Public[str]
     """The name of the key's file."""
-
-    def __str__(self) -> str:
-        return (
-            "no reachable member has the CA key, so no certificate is renewed and no node can be "
-            f"invited: put {self.file} from a backup on a member, or run nefia cert rotate-ca"
-        )
 
 
 class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
@@ -300,9 +312,10 @@ class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
 
     headline = "the CA rotation waits for {members}"
     remedy = (
-        "Start each of those members. Remove a member that is gone for good with `nefia cluster "
+        "Start each of those members. If one is gone for good, remove it with `nefia cluster "
         "remove-peer`."
     )
+    advice = "start each such member. If one is gone for good, remove it"
     scope = "cluster"
     lasts_seconds = 600.0
     members: Public[list[str]]
@@ -310,44 +323,39 @@ class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
     expires_at: Public[str | None]
     """The end of this node's old certificate, if it still uses that."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         own = f", and this node's certificate, which expires at {self.expires_at}, is not renewed"
         return (
             f"the CA rotation waits for {', '.join(self.members)}, so the old CA is still trusted"
-            f"{own if self.expires_at else ''}; if a member is gone for good, remove it"
+            f"{own if self.expires_at else ''}"
         )
 
 
 class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
     """Members have become unreachable before they were seen to finish a CA rotation."""
 
+    says = "the CA rotation is finished here, but {members} may not have finished it"
+    advice = "start each such member. If one is gone for good, remove it"
     remedy = (
-        "Start each of those members. Remove a member that is gone for good with `nefia cluster "
+        "Start each of those members. If one is gone for good, remove it with `nefia cluster "
         "remove-peer`."
     )
     scope = "cluster"
     members: Public[list[str]]
 
-    def __str__(self) -> str:
-        return (
-            f"the CA rotation is finished here, but {', '.join(self.members)} may not have "
-            "finished it; start each such member, or remove it if it is gone for good"
-        )
-
 
 class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
     """Members cannot connect, because a CA rotation has not certified them."""
 
+    says = "the CA was replaced without {members}"
+    advice = "when all other members run, remove each such member, and invite it again"
     remedy = (
-        "Remove each of those members with `nefia cluster remove-peer`, and invite it again with "
+        "Check that the other members run, since they must be a majority. Once they do, remove "
+        "each member that was left out with `nefia cluster remove-peer`, and invite it again with "
         "`nefia cluster invite`."
     )
     scope = "cluster"
     members: Public[list[str]]
-
-    def __str__(self) -> str:
-        names = ", ".join(self.members)
-        return f"the CA was replaced without {names}: remove each such member, and invite it again"
 
 
 class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):

@@ -160,9 +160,10 @@ class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
 
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
     remedy = (
-        "Wait, for the worker's `stop_timeout` at most. Or end the jobs; for nefia's queue, use "
-        "`nefia queue list` and `nefia queue cancel`. If the switchover was called off, the worker "
-        "then starts again here; see docs/operate/switchover.md."
+        "Wait for the jobs, which takes the worker's `stop_timeout` at most. If the switchover "
+        "cannot wait, end the jobs; for nefia's queue, use `nefia queue list` and `nefia queue "
+        "cancel`. If the switchover was called off, the worker then starts again here; see "
+        "docs/operate/switchover.md."
     )
     scope = "cluster"
     lasts_seconds = 3600.0  # It is planned, and the clients are served meanwhile.

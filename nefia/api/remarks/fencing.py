@@ -29,16 +29,15 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
 class FencingFailed(StatusWarning, tag="fencing_failed"):
     """Services that should be gone may still run on this node."""
 
+    says = "fencing has failed, and {services} may still run on this node: {cause}"
+    advice = (
+        "if they still run, reboot this node now. Processes in state D point to a hung disk or "
+        "mount"
+    )
     remedy = (
-        "Reboot that node now, unless the services have gone meanwhile: they may run on two nodes. "
+        "If the services still run on that node, reboot it now: they may run on two nodes. "
         "Processes in state D point to a hung disk or mount."
     )
     lasts_seconds = 3.0  # After a guard's death, the next has confirmed by then that all is gone.
     services: Public[list[str]]
     cause: str
-
-    def __str__(self) -> str:
-        return (
-            f"fencing has failed, and {', '.join(self.services)} may still run on this node: "
-            f"{self.cause}; look for processes in state D, and reboot this node if they stay"
-        )

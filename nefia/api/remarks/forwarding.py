@@ -27,22 +27,25 @@ class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
 class DockerFirewallOff(Notice, tag="docker_firewall_off"):
     """Docker runs, but has not made `FORWARD` drop by default, since forwarding was on already."""
 
+    says = (
+        "Docker's firewall is off, since forwarding was on before Docker started. Neighbours may "
+        "reach containers' unpublished ports, and this machine's other networks"
+    )
     remedy = (
-        "Remove net.ipv4.ip_forward from /etc/sysctl.d. On a container's host, "
-        "scripts/prepare-host removes the line that it wrote before 0.6. Then reboot, or run "
-        "iptables -P FORWARD DROP. If the machine routes anything else, first accept that."
+        "Check that no file in /etc/sysctl.d sets net.ipv4.ip_forward. On a container's host, "
+        "`scripts/prepare-host` takes out the line that it wrote before 0.6. When that machine can "
+        "be spared, reboot it. If it routes nothing else, `iptables -P FORWARD DROP` does as well."
     )
     in_container: bool
     """Whether nefia runs in a container, whose host `prepare-host` has prepared."""
 
-    def __str__(self) -> str:
-        first = "See to it that no file in /etc/sysctl.d sets net.ipv4.ip_forward"
+    def advised(self) -> str:
+        first = "see to it that no file in /etc/sysctl.d sets net.ipv4.ip_forward"
         if self.in_container:
-            first = "On the host, run this version's scripts/prepare-host"
+            first = "on the host, run this version's scripts/prepare-host"
         return (
-            "Docker's firewall is off, since forwarding was on before Docker started. Neighbours "
-            "may reach containers' unpublished ports, and this machine's other networks. "
-            f"{first}. Then reboot, or run iptables -P FORWARD DROP"
+            f"{first}. When this machine can be spared, reboot it. If it routes nothing else, "
+            "iptables -P FORWARD DROP does as well"
         )
 
 

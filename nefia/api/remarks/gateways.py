@@ -49,9 +49,12 @@ class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
 
     says = (
         "{service}: {count} open connections would end at a failover, since NAT has given them "
-        "{address}, which is not a virtual IP. If you have just changed nat or nat_source, they "
-        "are from before that. Otherwise another MASQUERADE or SNAT rule, as in PostUp or ufw, "
-        "translates them before the gateway does; remove that rule for {service}"
+        "{address}, which is not a virtual IP"
+    )
+    advice = (
+        "unless you have just changed nat or nat_source, look for another MASQUERADE or SNAT rule, "
+        "as in PostUp or ufw. If one translates them before the gateway does, remove that rule for "
+        "{service}"
     )
     service: Public[str]
     address: Public[str]

@@ -11,15 +11,13 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
 
     headline = "a second machine runs as {node_id}"
     remedy = (
-        "Stop nefia on the second machine, and empty its data directory. To use that machine, "
-        "invite it under a name of its own."
+        "Stop nefia on the second machine. Once you are sure that it is the copy, empty its data "
+        "directory. To use that machine, invite it under a name of its own."
     )
     scope = "cluster"
     subject_fields = ("node_id",)
-    says = (
-        "a second machine, at {host}, runs as {node_id}, whose recorded address is "
-        "{address}: stop nefia on {host}, and empty its data directory"
-    )
+    says = "a second machine, at {host}, runs as {node_id}, whose recorded address is {address}"
+    advice = "stop nefia on {host}. Once you are sure that it is the copy, empty its data directory"
     node_id: Public[str]
     host: Public[str]
     """The IP address from which the copy connects."""

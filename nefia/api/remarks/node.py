@@ -94,11 +94,16 @@ class LostEntries(StatusWarning, tag="entries_lost"):
 
     headline = "acknowledged changes are lost"
     remedy = (
-        "Never revert a member to a snapshot of its machine. Check whether recent changes are "
-        "missing, and make them again. Then delete the file that `nefia cluster status` names."
+        "Check whether recent changes are missing, and make them again. Once you have, delete the "
+        "file that `nefia cluster why` on that node names. Never revert a member to a snapshot of "
+        "its machine."
     )
     lasts_seconds = 0.0
-    says = "{record}. To end this warning, delete {file}"
+    says = "{record}"
+    advice = (
+        "check whether recent changes are missing, and make them again. Once you have, delete "
+        "{file} to end this warning"
+    )
     record: Public[str]
     file: Public[str]
 
@@ -113,7 +118,7 @@ class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
 
 class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
     remedy = (
-        "Run `nefia cluster status` on that member. Reboot it if the warning stays: its services "
+        "Run `nefia cluster status` on that member. If the warning stays, reboot it: its services "
         "may run on two nodes."
     )
     scope = "cluster"
@@ -273,7 +278,8 @@ class LeaseTooShort(StatusWarning, tag="lease_too_short"):
 
     headline = "leader_lease is too short"
     remedy = (
-        "Raise the timeouts below `cluster.raft` on all nodes, or remove them to get the defaults."
+        "Raise the timeouts below `cluster.raft` on all nodes. Without those keys, the defaults "
+        "apply."
     )
     lease_seconds: float
     times: int
@@ -396,8 +402,8 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
 
     headline = "the services do not run, because there is a second cluster"
     remedy = (
-        "Decide which cluster to keep. On each node of the other one, stop the daemon and move its "
-        "data away; then add the node to the kept cluster."
+        "Decide which cluster to keep. Once you have, stop the daemon on each node of the other "
+        "one, and move its data away; then add the node to the kept cluster."
     )
     scope = "cluster"
     own: Public[str]
@@ -406,21 +412,27 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
     how_to_join: Public[str]
     """The steps in words, or empty if no node of the other cluster answers."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
+        return (
+            f"a peer belongs to another cluster, {self.other or 'with another CA'}, and this "
+            f"cluster, {self.own}, yields to it: its services do not run"
+        )
+
+    def advised(self) -> str:
         reset = "stop this daemon, empty its data directory and start it again"
         if self.other is None:
             reset = "stop this daemon, move its data, nefia.yaml and certificates away"
         return (
-            f"a peer belongs to another cluster, {self.other or 'with another CA'}, and this "
-            f"cluster, {self.own}, yields to it: its services do not run. To join the other, "
-            f"{reset}; {self.how_to_join or 'none of its nodes answers now'}"
+            f"decide which cluster to keep. If it is the other, {reset}; "
+            f"{self.how_to_join or 'none of its nodes answers now'}"
         )
 
 
 class StateDiverged(StatusWarning, tag="state_differs"):
     remedy = (
         "Take a backup on each of those nodes, and report the bug. A node that differs from the "
-        "majority repairs itself. Of two members, replace the one whose state is wrong."
+        "majority repairs itself. If there are only two members, replace the one whose state is "
+        "wrong."
     )
     scope = "cluster"
     says = "the state of this node differs from that of {nodes}"
@@ -436,8 +448,8 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
 
     headline = "the state is nearly full"
     remedy = (
-        "`nefia cluster status` says what takes the room, and how to delete it. Or raise "
-        "`state_limit`, if all members have the memory."
+        "Raise `state_limit`, if all members have the memory. Or see `nefia cluster why` for what "
+        "takes the room, and if nobody needs that any more, delete it."
     )
     scope = "cluster"
     lasts_seconds = 0.0
@@ -451,39 +463,42 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     task_state: Public[str] = ""
     """The state of most tasks in that queue."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         bound = "a fixed bound"
-        remedy = self._remedy()
         if self.limit_bytes:
             bound = f"its state_limit of {format_size(self.limit_bytes)}"
-            remedy += ", or raise state_limit"
-        return (
-            f"the state is at {self.ratio:.0%} of {bound} ({self.parts}), and new work is refused "
-            f"at 100%: {remedy}"
-        )
+        full = f"the state is at {self.ratio:.0%} of {bound} ({self.parts})"
+        said = f"{full}, and new work is refused at 100%"
+        if self.queue:
+            queue = shlex.quote(self.queue)
+            said += f"; the largest queue is {queue}, and most of its tasks are {self.task_state}"
+        return said
 
-    def _remedy(self) -> str:
+    def advised(self) -> str:
+        if not self.limit_bytes:
+            return self._how_to_make_room()
+        return f"raise state_limit, if all members have the memory. Or {self._how_to_make_room()}"
+
+    def _how_to_make_room(self) -> str:
         if self.parts.startswith("sessions"):
-            return "close sessions with nefia session close"
+            return "if sessions are no longer in use, close them with nefia session close"
         if self.parts.startswith("request ids"):
             return (
-                "each request id is kept for an hour, so push and claim in batches, and run "
-                "nefia kv put less often"
+                "push and claim in batches, and run nefia kv put less often, since each request id "
+                "is kept for an hour"
             )
         if self.parts.startswith("kv"):
-            return "remove unused keys with nefia kv delete"
+            return "if keys are no longer in use, remove them with nefia kv delete"
         if self.parts.startswith("tunnel peers"):
-            return "remove unused peers with nefia tunnel remove"
+            return "if peers are no longer in use, remove them with nefia tunnel remove"
         if not self.queue:
-            return "delete tasks with nefia queue remove --state done"
-        queue = shlex.quote(self.queue)
-        found = f"the largest queue is {queue}, and most of its tasks are {self.task_state}"
-        delete = f"delete them with nefia queue remove --queue {queue} --state {self.task_state}"
+            return "if nobody needs the finished tasks, run nefia queue remove --state done"
         if self.task_state == "leased":
-            return f"{found}; let its workers finish them"
+            return "let the queue's workers finish its tasks"
+        delete = f"nefia queue remove --queue {shlex.quote(self.queue)} --state {self.task_state}"
         if self.task_state == "pending":
-            return f"{found}; find out why no worker takes them, or {delete}"
-        return f"{found}; {delete}"
+            return f"find out why no worker takes the tasks. If they need not run, use {delete}"
+        return f"if nobody needs those tasks, delete them with {delete}"
 
 
 class TooLittleMemory(StatusWarning, tag="too_little_memory"):

@@ -12,7 +12,11 @@ class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
 
     remedy = (
         "See the errors with `nefia queue list --queue _reactor --state dead`. Repair the cause, "
-        "and then retry or remove those tasks."
+        "and then retry those tasks. If they are no longer needed, remove them instead."
+    )
+    advice = (
+        "fix that, and run nefia queue retry --queue _reactor --state dead. If they are no longer "
+        "needed, delete them with nefia queue remove --queue _reactor --state dead"
     )
     scope = "cluster"
     count: int
@@ -21,13 +25,12 @@ class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
     error: str
     """Why its last attempt has failed."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         what = "1 alert or command" if self.count == 1 else f"{self.count} alerts or commands"
         rule = self.target.rpartition(":")[0] or self.target
         return (
-            f"the Reactor has given up on {what}; the oldest is of the rule {rule}, and has failed "
-            f"with {self.error}; fix that and run nefia queue retry --queue _reactor --state dead, "
-            "or delete them with nefia queue remove --queue _reactor --state dead"
+            f"the Reactor has given up on {what}; the oldest is of the rule {rule}, and has "
+            f"failed: {self.error}"
         )
 
 
@@ -53,8 +56,13 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
 
     headline = "the Reactor refuses the events of {host}"
     remedy = (
-        "Quieten that host, and delete finished tasks with `nefia queue remove --queue _reactor "
-        "--state done`; or raise `state_limit`."
+        "Quieten that host, or raise `state_limit`. If nobody needs the finished tasks, delete "
+        "them with `nefia queue remove --queue _reactor --state done`."
+    )
+    advice = (
+        "quieten the noisy host, or raise state_limit. If nobody needs the finished tasks, run "
+        "nefia queue remove --queue _reactor --state done, and likewise for the queues of your "
+        "enqueue actions"
     )
     scope = "cluster"
     host: Public[str]
@@ -64,11 +72,9 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
     total_bytes: int
     """The same for the tasks of all hosts."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"the Reactor refuses the events of {self.host}, which has used up its share of the "
             f"state: its tasks take {format_size(self.held_bytes)}, and those of all hosts "
-            f"{format_size(self.total_bytes)}. Quieten the noisy host and run nefia queue remove "
-            "--queue _reactor --state done, and likewise for the queues of your enqueue actions; "
-            "or raise state_limit"
+            f"{format_size(self.total_bytes)}"
         )

@@ -47,14 +47,17 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
 
     headline = "people are about to lose their access"
     remedy = (
-        "See why with `nefia portal rechecks`. Repair the cause at the provider, or run `nefia "
-        "portal confirm-losses` if those people should lose access."
+        "See why with `nefia portal rechecks`, and repair the cause at the provider. Only if those "
+        "people should lose access, run `nefia portal confirm-losses`."
     )
     scope = "cluster"
     says = (
         "the provider's answers would take access from {people}. That may be a fault, so they keep "
-        "their access for a grace period, and the first such period ends at {until}; see why with "
-        "nefia portal rechecks, and fix the cause or run nefia portal confirm-losses"
+        "their access for a grace period, and the first such period ends at {until}"
+    )
+    advice = (
+        "see why with nefia portal rechecks, and fix the cause. Only if those people should lose "
+        "access, run nefia portal confirm-losses"
     )
     until: Public[str]
     """When the first grace ends."""

@@ -20,8 +20,12 @@ class Remark(Worded):
     headline: ClassVar[str] = ""
     """A template for the title of its alert. Declare one if the first clause of its sentence is too
     long for a title, or does not make the point."""
+    advice: ClassVar[str] = ""
+    """A template for what to do in this very case, such as a command with its arguments. It ends
+    the message, after a semicolon."""
     remedy: ClassVar[str] = ""
-    """What the operator should do about it, in plain sentences."""
+    """What to do in general, in plain sentences with commands in backticks. Here and in `advice`,
+    the harmless step comes first, and a destructive step says when it applies."""
     alerts: ClassVar[bool] = False
     """Whether somebody is told when it begins and when it ends."""
     is_outage: ClassVar[bool] = False
@@ -46,6 +50,17 @@ class Remark(Worded):
     """The fields that tell two such conditions apart. Any that the class lacks is skipped."""
     follows_from: ClassVar[tuple[str, ...]] = ()
     """The codes of the conditions that explain it. While one of those holds, it does not alert."""
+
+    def fact(self) -> str:
+        """Return what is wrong, with its names and figures. Override it if `says` does not do."""
+        return self.filled(self.says)
+
+    def advised(self) -> str:
+        """Return what to do, or "". Override it if the template `advice` does not do."""
+        return self.filled(self.advice)
+
+    def __str__(self) -> str:
+        return "; ".join(filter(None, (self.fact(), self.advised())))
 
     def has_lasted(self, seconds: float) -> bool:
         """Return whether it is recorded after it has held for this long."""

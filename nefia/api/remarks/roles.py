@@ -33,9 +33,9 @@ class RoleContested(Fault, tag="role_contested"):
     says = "several nodes have the role that {service} follows ({nodes}); {service} is on {leader}"
     headline = "several nodes have the role that {service} follows"
     remedy = (
-        "nefia cannot tell which of them is right. Take the role from the others with the program "
-        "that assigns it. If only one has the role, correct the check: each node must ask about "
-        "itself, not through the virtual IP."
+        "Ask the program that assigns the role which node is right, since nefia cannot tell. Once "
+        "you know, take the role from the others with that program. If only one has the role, "
+        "correct the check: each node must ask about itself, not through the virtual IP."
     )
     scope = "cluster"
     is_replicated = True

@@ -15,9 +15,9 @@ class TasksDead(Notice, tag="tasks_dead"):
 
     headline = "a task in the queue {queue} has failed its last attempt"
     remedy = (
-        "Read the task's output with `nefia queue show ID`, and repair the cause. Then run "
-        "`nefia queue retry ID`, or `nefia queue remove ID` if the task is no longer needed. If "
-        "its lease has expired, it may have done its work all the same, so check that first."
+        "Read the task's output with `nefia queue show ID`, and repair the cause. If its lease has "
+        "expired, check whether it has done its work all the same. Then run `nefia queue retry "
+        "ID`. If the task is no longer needed, run `nefia queue remove ID` instead."
     )
     alerts = True
     scope = "cluster"
@@ -77,7 +77,7 @@ class JobNotRun(Notice, tag="job_not_run"):
     headline = "the scheduled job {queue} does not run"
     remedy = (
         "Check with `nefia service list` that its worker runs, and that the worker and the timer "
-        "spell the queue alike. Delete the tasks of a wrong queue with "
+        "spell the queue alike. If the timer has filled a wrong queue, delete those tasks with "
         "`nefia queue remove --queue NAME --state pending`."
     )
     alerts = True

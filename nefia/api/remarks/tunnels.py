@@ -58,8 +58,8 @@ class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
 
     headline = "{service}: some peers are left out"
     remedy = (
-        "`nefia cluster status` on the leader names the conflict of each peer. Correct or remove "
-        "those peers."
+        "Correct those peers, whose conflicts `nefia cluster why` on the leader names. If a peer "
+        "is no longer in use, remove it instead."
     )
     scope = "cluster"
 
@@ -88,8 +88,8 @@ class RoutesMissing(TunnelListWarning, tag="tunnel_routes_missing"):
 
     headline = "{service}: a network cannot be routed into the tunnel"
     remedy = (
-        "Look for another route to that network with `ip route` on the leader. Remove that route, "
-        "or change the peer's networks."
+        "Look for another route to that network with `ip route` on the leader. If nothing needs "
+        "that route, remove it. Otherwise change the peer's networks."
     )
 
     def __str__(self) -> str:
@@ -173,7 +173,10 @@ class EndpointsNotKept(TunnelWarning, tag="tunnel_endpoints_not_kept"):
 class TunnelsNearlyFull(TunnelWarning, tag="tunnels_nearly_full"):
     """The tunnels have used most of a limit on peers."""
 
-    remedy = "Remove unused peers with `nefia tunnel remove`."
+    remedy = (
+        "Look for unused peers with `nefia tunnel list`. If a peer is no longer in use, remove it "
+        "with `nefia tunnel remove`."
+    )
     scope = "cluster"
     count: int
     limit: int

@@ -44,8 +44,8 @@ class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
 
     headline = "{unit} does not run on its timer's schedule"
     remedy = (
-        "Stop and disable the timer. If the job needs its schedule, take the unit out of "
-        "`services:`, and run it as a scheduled job."
+        "If the job needs its schedule, take the unit out of `services:`, and run it as a "
+        "scheduled job. If it does not, stop and disable the timer."
     )
     scope = "cluster"
     subject_fields = ("unit",)
@@ -55,7 +55,10 @@ class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
 
     says = (
         "{unit} does not run on the schedule of {units}, because nefia starts it once and keeps it "
-        "active. To run a job on one machine only, take it out of services: and follow "
+        "active"
+    )
+    advice = (
+        "to run a job on one machine only, take it out of services: and follow "
         "docs/guides/scheduled-jobs.md. If it needs no schedule, stop and disable {units}"
     )
 
@@ -64,15 +67,19 @@ class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
     """A unit runs on this node without the lease, and systemd does not stop it."""
 
     headline = "{unit} may run on two nodes"
-    remedy = "End the unit on that node with `systemctl kill UNIT`: it may run on two nodes."
+    remedy = (
+        "If the unit still runs on that node, end it now with `systemctl kill UNIT`: it may run on "
+        "two nodes."
+    )
     subject_fields = ("unit",)
     unit: Public[str]
     error: str
 
     says = (
         "{unit} runs on this node although nefia has not started it here, so it may run on two "
-        "nodes ({error}). End it with systemctl kill {unit}"
+        "nodes ({error})"
     )
+    advice = "if it still runs, end it now with systemctl kill {unit}"
 
 
 class UnitFileChanged(Notice, tag="unit_file_changed"):
@@ -81,9 +88,10 @@ class UnitFileChanged(Notice, tag="unit_file_changed"):
     subject_fields = ("unit",)
     unit: Public[str]
 
-    says = (
-        "the unit file of {unit} has changed, and systemd has not read it; run systemctl "
-        "daemon-reload on each node, and then systemctl restart {unit} on the leader"
+    says = "the unit file of {unit} has changed, and systemd has not read it"
+    advice = (
+        "run systemctl daemon-reload on each node. When a short interruption is acceptable, run "
+        "systemctl restart {unit} on the leader"
     )
 
 

@@ -11,14 +11,14 @@ class AddressConflict(StatusWarning, tag="address_conflict"):
 
     headline = "another machine claims the virtual IP {address}"
     remedy = (
-        "Find the machine with that MAC address, and remove the virtual IP there. Keep the virtual "
-        "IP out of every DHCP range."
+        "Find the machine with that MAC address, and give it another address. Keep the virtual IP "
+        "out of every DHCP range."
     )
     subject_fields = ("address",)
     says = (
-        "the machine with the MAC address {mac} on {interface} has claimed the "
-        "virtual IP {address}; remove the address there"
+        "the machine with the MAC address {mac} on {interface} has claimed the virtual IP {address}"
     )
+    advice = "find that machine, and give it another address"
     address: Public[str]
     mac: Public[str]
     """The MAC address of the other machine."""
@@ -52,8 +52,8 @@ class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
 
     headline = "a stray virtual IP cannot be ruled out or removed"
     remedy = (
-        "Look for the virtual IP with `ip address` on that node, and remove it by hand unless the "
-        "node leads."
+        "Look for the virtual IP with `ip address` on that node. If it is there and the node does "
+        "not lead, remove it by hand."
     )
     error: Public[str]
 

@@ -20,7 +20,7 @@ class Worded(Struct, tag_field="code", tag=""):
     """
 
     says: ClassVar[str]
-    """A template with the fields in braces. The items of a tuple are joined by commas."""
+    """A template with the fields in braces. The items of a list are joined by commas."""
 
     @classmethod
     def code(cls) -> str:
@@ -35,7 +35,8 @@ class Worded(Struct, tag_field="code", tag=""):
         return self.filled(self.says)
 
     def filled(self, template: str) -> str:
-        fields = msgspec.structs.asdict(self).items()
-        return template.format_map(
-            {name: ", ".join(map(str, it)) if type(it) is tuple else it for name, it in fields}
-        )
+        fields = msgspec.structs.asdict(self)
+        for name, value in fields.items():
+            if type(value) in (tuple, list):
+                fields[name] = ", ".join(map(str, value))
+        return template.format_map(fields)

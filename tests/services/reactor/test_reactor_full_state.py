@@ -101,7 +101,7 @@ async def test_an_action_whose_result_does_not_fit_is_not_repeated(autojump_cloc
     [
         ("tasks 9MiB", "_reactor", "done", "nefia queue remove --queue _reactor --state done"),
         ("tasks 9MiB", "a; b", "pending", "nefia queue remove --queue 'a; b' --state pending"),
-        ("tasks 9MiB", "a", "leased", "let its workers finish them"),
+        ("tasks 9MiB", "a", "leased", "let the queue's workers finish"),
         ("sessions 9MiB, tasks 1MiB", "", "", "nefia session close"),
         ("request ids 9MiB", "", "", "in batches"),
     ],
