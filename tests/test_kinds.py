@@ -8,10 +8,11 @@ from collections.abc import Iterator
 import pytest
 from attrs import NOTHING, fields
 
+from nefia.api.judgement import is_vital
 from nefia.api.remarks import Notice, StatusWarning, declared
 from nefia.api.remarks.fencing import WeakFencing
 from nefia.api.remarks.tunnels import TunnelNeedsRestart
-from nefia.api.services import ServiceDetail
+from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.config import kinds as config_kinds
 from nefia.config.schema.services import KINDS
 from nefia.guard.kinds import factory as guard_kinds
@@ -41,6 +42,7 @@ OWN_MODULES = {
     "hook": ("nefia.services.guarded.promotions",),
     "systemd": ("nefia.config.validation.services",),
     "portal": (
+        "nefia.api.judgement",
         "nefia.config.validation.portal",
         "nefia.services.portal",
         "nefia.hub",
@@ -132,6 +134,8 @@ def test_the_declarations_agree(kind: str) -> None:
     service = KINDS[kind](
         **{key.name: "a" for key in fields(KINDS[kind]) if key.default is NOTHING}
     )
+    shown = ServiceStatus(name="a", kind=kind, state="", since_ms=0, term=1, error="", failures=0)
+    assert is_vital(shown) == service.is_vital
     in_daemon = daemon_kinds.kind_of(service)
     assert (in_daemon.guarded is not None) == service.is_external
     needs_only_kernel = config_kinds.kind_of(service).needs_only_kernel

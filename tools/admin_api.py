@@ -131,6 +131,11 @@ _LEVELS = {
 }
 
 _STOPPED = format_duration(STOPPED_SECONDS)
+_IMPACTS = {
+    remarks.Impact.SUSPECTED_OUTAGE: "Clients may be affected.",
+    remarks.Impact.PARTIAL_OUTAGE: "Some clients are affected.",
+    remarks.Impact.OUTAGE: "Clients are affected.",
+}
 _OWN_TIMING: dict[type[remarks.Remark], str] = {
     NoLeader: "No leader can record it, so each server alerts by itself.",
     MemberUnreachable: (
@@ -337,8 +342,8 @@ def _alerting(kind: type[remarks.Remark]) -> Iterator[str]:
     """Yield the sentences on how a condition alerts, as far as that is not the usual."""
     if not kind.alerts:
         return
-    if kind.is_outage:
-        yield "Clients are affected."
+    if kind.impact in _IMPACTS:
+        yield _IMPACTS[kind.impact]
     if kind in _OWN_TIMING:
         yield _OWN_TIMING[kind]
     elif kind.lasts_seconds == 0:

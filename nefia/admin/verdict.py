@@ -24,9 +24,10 @@ from nefia.admin.why import STEP, LeaderServices, Sentence
 from nefia.api.action import Request
 from nefia.api.cluster import ServiceList
 from nefia.api.conditions import Condition, GetConditions, concerned_node, subject_of
-from nefia.api.remarks import Coded, declaration_of
+from nefia.api.judgement import judge
+from nefia.api.remarks import Coded, Impact, declaration_of
 from nefia.api.remarks.faults import ServiceDown, ServiceMissing
-from nefia.api.remarks.node import DisksStalled
+from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError
 
@@ -69,7 +70,7 @@ def verdict_of(
     still_open = [each for each in recorded if not _is_over(each, services)]
     conditions = _merged(status, why.own_conditions(status, leader_services), still_open)
     affected, summary = _who_is_affected(status, services, conditions)
-    is_ok = affected != "unknown" and not any(each.is_problem for each in conditions)
+    is_ok = not (_blindness(status, services) or any(each.is_problem for each in conditions))
 
     explanation = [] if is_ok and affected == "nobody" else [Sentence(summary)]
     explanation += why.explanation(status, leader_services)
@@ -167,62 +168,57 @@ def _recorded_sentence(condition: Condition) -> Sentence:
 
 
 def _hits_clients(condition: Condition, status: Status) -> bool:
-    return condition.is_outage and condition.is_problem and _is_on_leader(condition, status)
+    is_on_leader = condition.node_id in ("", status.leader_id)
+    return condition.is_outage and condition.is_problem and is_on_leader
 
 
-def _tells_of_clients(condition: Condition, status: Status) -> bool:
-    """Even a notice or an ignored warning is shown, so the summary must not deny what it says."""
-    kind = declaration_of(condition)
-    is_known = kind.hits_some_clients or (condition.is_outage and kind.is_certain)
-    return is_known and _is_on_leader(condition, status)
-
-
-def _is_on_leader(condition: Condition, status: Status) -> bool:
-    """Only the leader serves clients, so a standby's conditions never hit them."""
-    return condition.node_id in ("", status.leader_id)
+def _blindness(status: Status, services: LeaderServices) -> str:
+    """Say why this node cannot tell whether clients are served, or return ""."""
+    node = status.node_id
+    if not _is_member(status):
+        return f"{node} is not a member, so it cannot tell whether clients are served."
+    if status.leader_id is None:
+        return (
+            f"All clients are affected, unless only {node} is cut off: "
+            "without a leader, no service runs and nothing can be changed."
+        )
+    if status.services and services is None:
+        return f"{node} cannot tell whether clients are served."
+    return ""
 
 
 def _who_is_affected(
     status: Status, services: LeaderServices, conditions: Sequence[Condition]
 ) -> tuple[Affected, str]:
-    node = status.node_id
-    if not _is_member(status):
-        return "unknown", f"{node} is not a member, so it cannot tell whether clients are served."
-    if status.leader_id is None:
-        return "unknown", (
-            f"All clients are affected, unless only {node} is cut off: "
-            "without a leader, no service runs and nothing can be changed."
-        )
-    outages = [each for each in conditions if _hits_clients(each, status)]
-    certain = [each for each in outages if declaration_of(each).is_certain]
-    if whole := [each for each in certain if not declaration_of(each).is_partial]:
-        return "clients", f"Clients{_of_services(whole)} are affected."
-    if certain:
-        return "clients", f"Some clients{_of_services(certain)} are affected."
-    stalls = (each.read(DisksStalled) for each in conditions)
-    if any(each and each.changes_fail for each in stalls):
-        return "clients", "Clients that make changes are affected."
-    if outages:
-        return "unknown", f"Clients{_of_services(outages)} may be affected."
-    if status.services and services is None:
-        return "unknown", f"{node} cannot tell whether clients are served."
-    # A service that is only moving is no fault on a follower, but its clients do wait.
-    if moving := [it.name for it in services or () if it.wanted and it.state != "running"]:
-        names = ", ".join(moving)
+    found = judge(status.leader_id or "", services or (), ((it.node_id, it) for it in conditions))
+    has_leader = _is_member(status) and status.leader_id is not None
+    blindness = _blindness(status, services)
+    if blindness and not (has_leader and found.impact.is_outage):
+        return "unknown", blindness
+    if found.impact is Impact.NONE:
+        if any(each.is_problem for each in conditions):
+            return "nobody", "No client is known to be affected, but the cluster needs attention."
+        return "nobody", "No member is known to have a fault or a warning."
+    if not found.conditions:
+        return "clients", _why_not_running(found.services)
+    whose = _of_services(found.conditions)
+    if found.impact is Impact.SUSPECTED_OUTAGE:
+        return "unknown", f"Clients{whose} may be affected."
+    if found.impact is Impact.OUTAGE:
+        return "clients", f"Clients{whose} are affected."
+    return "clients", f"Some clients{whose} are affected."
+
+
+def _why_not_running(services: Sequence[ServiceStatus]) -> str:
+    """A service that is only moving, or was stopped, is no fault. But its clients do wait."""
+    if moving := [each.name for each in services if each.wanted]:
         them = "it" if len(moving) == 1 else "them"
-        return "clients", f"Clients of {names} are affected until the leader has started {them}."
-    if stopped := [each.name for each in services or () if not each.wanted]:
-        names = ", ".join(stopped)
-        return "clients", f"An operator has stopped {names}, whose clients are not served."
-    if minor := [each for each in conditions if _tells_of_clients(each, status)]:
-        codes = ", ".join(dict.fromkeys(each.code for each in minor))
-        return "clients", f"Some clients{_of_services(minor)} are affected: see {codes}."
-    if any(each.is_problem for each in conditions):
-        return "nobody", "No client is known to be affected, but the cluster needs attention."
-    return "nobody", "No member is known to have a fault or a warning."
+        return f"Clients of {', '.join(moving)} are affected until the leader has started {them}."
+    names = ", ".join(each.name for each in services)
+    return f"An operator has stopped {names}, whose clients are not served."
 
 
-def _of_services(conditions: Iterable[Condition]) -> str:
+def _of_services(conditions: Iterable[Coded]) -> str:
     names = dict.fromkeys(str(it.data["service"]) for it in conditions if it.data.get("service"))
     return f" of {', '.join(names)}" if names else ""
 

@@ -72,7 +72,8 @@ class LastWord:
         """Return False if no correction can become due without a new line in the history."""
         self._open.read(self._node.machine.history_after(self._open.newest))
         return bool(self._stored(UNSERVED)) or any(
-            self._was_gone(key) or each.kind.is_outage for key, each in self._open.by_key.items()
+            self._was_gone(key) or each.kind.impact.is_outage
+            for key, each in self._open.by_key.items()
         )
 
     async def is_outdated(self) -> bool:

@@ -7,14 +7,14 @@ from enum import Enum, auto
 
 from attrs import field, frozen
 
-from nefia.api import conditions
+from nefia.api.conditions import concerned_node
 from nefia.api.history import ConditionKey, DevicesBack, Failover
+from nefia.api.judgement import Judgement, impact_of, impact_of_service, is_vital, judge
 from nefia.api.members import Members
+from nefia.api.remarks import Impact
 from nefia.api.remarks.causes import LacksRole
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
-from nefia.api.remarks.forwarding import ForwardingOff
 from nefia.api.services import ServiceDetail, ServiceStatus
-from nefia.config.schema.services import KINDS
 from nefia.node.monitors.crash_loops import CRASHES
 from nefia.node.node import Node
 from nefia.services.supervisor import STABLE_SECONDS
@@ -30,7 +30,10 @@ LISTED_DEVICES = 100
 
 
 class Clients(Enum):
+    """The `Impact`, together with the doubts that only the history gives."""
+
     SERVED = auto()
+    """There is no outage. A few clients may still lack something."""
     UNPROVEN = auto()
     """No client is seen to fail, but after a move or an outage, too few have shown success."""
     IN_DOUBT = auto()
@@ -43,6 +46,13 @@ class Clients(Enum):
     @property
     def is_bad(self) -> bool:
         return self not in (Clients.SERVED, Clients.UNPROVEN)
+
+
+_BY_IMPACT = {
+    Impact.SUSPECTED_OUTAGE: Clients.IN_DOUBT,
+    Impact.PARTIAL_OUTAGE: Clients.PARTLY_SERVED,
+    Impact.OUTAGE: Clients.NOT_SERVED,
+}
 
 
 @frozen(kw_only=True)
@@ -59,8 +69,11 @@ class Situation:
     """What the history leaves open."""
     holding: Mapping[ConditionKey, LocatedCondition] = field(factory=dict)
     """What holds now, whether it is recorded or not."""
+    notices: Sequence[LocatedCondition] = ()
+    """The leader's notices. Most never alert, but they may say that some clients are affected."""
     gone: Collection[ConditionKey] = ()
-    """What is known not to hold now. An open condition in neither field cannot be checked."""
+    """What is known not to hold now. An open condition that is neither here nor in
+    `holding` cannot be checked."""
     drained: Collection[str] = ()
     missing_devices: DevicesBack | None = None
     """The count so far, if most devices have not followed the move to this leader."""
@@ -72,12 +85,8 @@ class Situation:
 
     @property
     def down(self) -> list[ServiceStatus]:
-        """The services that do not run.
-
-        That leaves out a portal that is only slow to start, and workers whose jobs are finishing.
-        """
-        down = (it for it in self.services if it.state != "running" and not it.awaits_jobs)
-        return [each for each in down if is_vital(each) or each.error]
+        """The services that clients miss."""
+        return [each for each in self.services if impact_of_service(each) is not Impact.NONE]
 
     @property
     def unrecorded(self) -> list[LocatedCondition]:
@@ -91,9 +100,10 @@ class Situation:
 
     def hits_clients(self, located: LocatedCondition) -> bool:
         """Only the leader serves clients, so a standby's conditions never hit them."""
-        if service := self._service_of(located):
-            return is_vital(service)
-        return is_outage(located) and located.node_id in ("", self.leader)
+        if located.kind is ServiceDown:
+            service = self._service_of(located)
+            return service is not None and is_vital(service)
+        return impact_of(located.condition).is_outage and located.node_id in ("", self.leader)
 
     def stopped_service(self, located: LocatedCondition) -> str:
         """Return the service whose fault has ended only because an operator has stopped it."""
@@ -105,13 +115,16 @@ class Situation:
         return next((it for it in self.services if fault and it.name == fault.service), None)
 
     @property
+    def judgement(self) -> Judgement:
+        present = (*self.holding.values(), *self.notices)
+        return judge(self.leader, self.services, ((it.node_id, it.condition) for it in present))
+
+    @property
     def clients(self) -> Clients:
-        outages = [*filter(self.hits_clients, self.holding.values())]
-        if any(map(is_vital, self.down)) or any(is_whole_outage(each) for each in outages):
-            return Clients.NOT_SERVED
-        if any(each.kind.is_certain for each in outages):
-            return Clients.PARTLY_SERVED
-        if outages or self.lacked_role or self._has_unchecked_outage():
+        impact = self.judgement.impact
+        if impact.is_outage:
+            return _BY_IMPACT[impact]
+        if self.lacked_role or self._has_unchecked_outage():
             return Clients.IN_DOUBT
         if self.missing_devices and self.is_move_recent:
             return Clients.IN_DOUBT
@@ -133,26 +146,9 @@ class Situation:
 
     @property
     def is_clear(self) -> bool:
-        is_down = any(each.wanted for each in self.down)
+        is_felt = self.judgement.impact is not Impact.NONE
         is_missing = self.is_last_majority or any(it.is_dead_machine for it in self.unrecorded)
-        return self.clients is Clients.SERVED and not (self.open or is_down or is_missing)
-
-
-def is_outage(located: LocatedCondition) -> bool:
-    """Return whether the condition hits clients. For a service that is down, ask `is_vital`."""
-    return conditions.is_outage(located.condition) and located.kind is not ServiceDown
-
-
-def is_whole_outage(located: LocatedCondition) -> bool:
-    """Return whether a service is certainly of no use to any client. That stops the heartbeat."""
-    if off := located.condition.read(ForwardingOff):
-        return not all(each.startswith("net.ipv6.") for each in off.sysctls)
-    return is_outage(located) and located.kind.is_certain and not located.kind.is_partial
-
-
-def is_vital(service: ServiceStatus) -> bool:
-    """Clients are served without the portal. A kind that is unknown here is an embedded one."""
-    return service.kind not in KINDS or KINDS[service.kind].is_vital
+        return self.clients is Clients.SERVED and not (self.open or is_felt or is_missing)
 
 
 def is_crashing(service: ServiceStatus) -> bool:
@@ -167,12 +163,9 @@ def is_serving(node: Node) -> bool:
         return False
     if any(not each.wanted or is_crashing(each) for each in filter(is_vital, services.status())):
         return False
-    own = [
-        LocatedCondition(node.node_id, it)
-        for it in node.conditions.current()
-        if it.level != "ignored"
-    ]
-    return not any(is_whole_outage(each) for each in own)
+    # A service that is down has been judged above, where a start or a restart is no outage.
+    own = (it for it in node.conditions.current() if it.code != ServiceDown.code())
+    return judge(node.node_id, (), (("", each) for each in own)).impact is not Impact.OUTAGE
 
 
 async def situation_of(node: Node, cluster: str = "") -> Situation:
@@ -200,6 +193,7 @@ async def situation_of(node: Node, cluster: str = "") -> Situation:
         is_last_majority=len(working) < len(voters) and len(working) - 1 <= len(voters) // 2,
         open=known,
         holding=holding,
+        notices=_notices(node),
         gone=gone,
         drained=node.member_health.placement.drained,
         missing_devices=_missing_devices(moves[-1], members.services, is_recent) if moves else None,
@@ -225,6 +219,11 @@ def _present(
         else:
             holding.setdefault(dead.key, dead)
     return holding, gone
+
+
+def _notices(node: Node) -> list[LocatedCondition]:
+    own = (each for each in node.conditions.current() if each.level == "notice")
+    return [LocatedCondition(concerned_node(each, node.node_id), each) for each in own]
 
 
 def _missing_devices(

@@ -16,9 +16,11 @@ from typing import NamedTuple
 from nefia.alerts.message import MAX_BODY_CHARACTERS, MAX_TITLE_CHARACTERS, Message, Tone
 from nefia.alerts.news import News
 from nefia.alerts.phrases import headline_of, safe, sentence_of
-from nefia.alerts.situation import Clients, Situation, is_crashing, is_vital
+from nefia.alerts.situation import Clients, Situation, is_crashing
 from nefia.api.history import Failover
+from nefia.api.judgement import is_vital
 from nefia.api.public import public_data
+from nefia.api.remarks import Impact
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import DisksStalled
 from nefia.api.status import Status
@@ -150,15 +152,26 @@ def _service(situation: Situation, *, is_unproven: bool = False) -> str:
         return f"Some clients are not served, although {leader} leads."
     if clients is Clients.IN_DOUBT:
         return _in_doubt(situation)
-    if clients is Clients.UNPROVEN or is_unproven:
-        if devices := situation.missing_devices:
-            return f"The services run on {leader}, but since their move only {devices}."
-        return f"{leader} leads, and no client is seen to fail."
-    if crashing := _listed(each.name for each in situation.services if is_crashing(each)):
-        return f"Clients are served by {leader} for the moment, but {crashing} has kept failing."
+    is_limited = situation.judgement.impact is Impact.LIMITATION
+    said = [f"Some clients are affected: {_limitations(situation)}."] if is_limited else []
+    served = f"{'The others' if is_limited else 'Clients'} are served by {leader}"
+    if devices := situation.missing_devices:
+        said.append(f"The services run on {leader}, but since their move only {devices}.")
+    elif clients is Clients.UNPROVEN or is_unproven:
+        said.append(
+            f"{leader} leads, and no {'other ' if is_limited else ''}client is seen to fail."
+        )
+    elif crashing := _listed(each.name for each in situation.services if is_crashing(each)):
+        said.append(f"{served} for the moment, but {crashing} has kept failing.")
+    else:
+        said.append(f"{served}." if situation.services else f"{leader} leads.")
+    return " ".join(said)
+
+
+def _limitations(situation: Situation) -> str:
     if situation.down:
-        return f"Clients are served by {leader}, but {_down(situation)} does not run."
-    return f"Clients are served by {leader}." if situation.services else f"{leader} leads."
+        return f"{_down(situation)} does not run"
+    return _listed(headline_of(LocatedCondition("", it)) for it in situation.judgement.conditions)
 
 
 def _in_doubt(situation: Situation) -> str:

@@ -6,8 +6,8 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from nefia.api.action import Read, ReadResult
+from nefia.api.judgement import impact_of
 from nefia.api.remarks import Coded, declaration_of
-from nefia.api.remarks.ports import PortDiverted
 
 
 def concerned_node(condition: Coded, reporter: str) -> str:
@@ -23,13 +23,6 @@ def subject_of(condition: Coded, reporter: str) -> tuple[str, ...]:
     names = [reporter] if kind.scope == "node" else []
     names += (str(condition.data[it]) for it in kind.subject_fields if it in condition.data)
     return tuple(dict.fromkeys(names))
-
-
-def is_outage(condition: Coded) -> bool:
-    """Return whether the condition hits clients if it holds on the leader."""
-    if diverted := condition.read(PortDiverted):
-        return diverted.protocol == "UDP"  # The other port is the portal's.
-    return declaration_of(condition).is_outage
 
 
 class Condition(Coded, kw_only=True):
@@ -57,7 +50,7 @@ class Condition(Coded, kw_only=True):
             node_id=node_id,
             since=since,
             remedy=declaration_of(condition).remedy,
-            is_outage=is_outage(condition),
+            is_outage=impact_of(condition).is_outage,
         )
 
     @property

@@ -62,7 +62,7 @@ def test_the_full_disk_of_another_member():
         (recorded(GatewayWithoutNat("wg0", ""), "node-3"), "nobody", "No client is"),
         (recorded(NetworkSilent("wg0", "10.1.0.0/24", "")), "clients", "Some clients of wg0 are"),
         (recorded(RoleContested("db", ("a", "b"), "a")), "unknown", "Clients of db may be"),
-        (recorded(DisksStalled(("node-2",), True)), "clients", "Clients that make changes"),
+        (recorded(DisksStalled(("node-2",), True)), "clients", "Some clients are affected"),
         (recorded(DisksStalled(("node-3",), False)), "nobody", "No client is"),
         (recorded(replace(example(PortDiverted), protocol="UDP")), "clients", "Clients of n1"),
     ],
@@ -89,7 +89,7 @@ def test_the_summary_admits_what_a_condition_says_of_clients(code, level, others
     condition = replace(recorded(example(DECLARED[code], "wg0")), level=level)
     verdict = verdict_of(FOLLOWER, [RUNNING], [condition, *others])
     assert verdict.affected == "clients"
-    assert verdict.summary == f"Some clients of wg0 are affected: see {code}."
+    assert verdict.summary == "Some clients of wg0 are affected."
     assert verdict.explanation[0].text == verdict.summary
     assert verdict.is_ok == (level != "warning" and not others)
 
@@ -99,6 +99,21 @@ def test_a_service_that_is_only_moving_is_no_fault_but_affects_its_clients():
     assert (verdict.is_ok, verdict.affected) == (True, "clients")
     assert verdict.summary == "Clients of vpn are affected until the leader has started it."
     assert verdict.explanation[0].text == verdict.summary
+
+
+def test_a_worker_that_finishes_its_jobs_affects_nobody():
+    worker = failed(state="stopping", error=None, failures=0, since_ms=5000, awaits_jobs=True)
+    verdict = verdict_of(FOLLOWER, [worker])
+    assert [each.code for each in verdict.conditions] == ["worker_awaits_jobs"]
+    assert verdict.affected == "nobody"
+
+
+def test_a_notice_of_a_suspected_outage_is_no_problem_but_is_not_denied():
+    silent = recorded(example(DECLARED["tunnel_remote_devices_silent"], "wg0"))
+    verdict = verdict_of(FOLLOWER, [RUNNING], [silent])
+    assert verdict.is_ok
+    assert verdict.affected == "unknown"
+    assert verdict.summary == "Clients of wg0 may be affected."
 
 
 def test_a_stopped_service_is_no_fault_but_affects_its_clients():

@@ -13,9 +13,10 @@ from nefia.alerts import wording
 from nefia.alerts.message import MAX_BODY_CHARACTERS, Message
 from nefia.alerts.news import News
 from nefia.alerts.phrases import LEFT_OUT, headline_of, sentence_of
-from nefia.alerts.situation import Situation, is_outage
+from nefia.alerts.situation import Situation
 from nefia.api.history import DevicesBack, Failover
-from nefia.api.remarks import Coded, causes, kind_of
+from nefia.api.judgement import impact_of
+from nefia.api.remarks import Coded, Impact, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
@@ -69,7 +70,7 @@ def test_a_failover_and_its_dead_machine() -> None:
     ("tunnel", "portal", "error", "opening"),
     [
         ("running", "starting", "", "Clients are served by node-2."),
-        ("running", "waiting", "exit code 1", "Clients are served by node-2, but portal does not"),
+        ("running", "waiting", "exit code 1", "Some clients are affected: portal does not run."),
         ("waiting", "running", "", "Clients are NOT fully served. Not running on the leader"),
         ("waiting", "waiting", "", "Clients are NOT served"),
     ],
@@ -145,9 +146,10 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
         began, ended = told(begun=[located]), told(ended=[located])
         assert kind.remedy.replace("`", "")[:30] in began.body
         assert f"[{condition.code}]" in began.body
-        is_whole = is_outage(located) and not kind.is_partial
-        assert ("NOT served" in began.body) == (is_whole and kind.is_certain)
-        assert ("may NOT be served" in began.body) == (not kind.is_certain)
+        impact = impact_of(condition)
+        assert ("NOT served" in began.body) == (impact is Impact.OUTAGE)
+        assert ("may NOT be served" in began.body) == (impact is Impact.SUSPECTED_OUTAGE)
+        assert (began.tone == "failure") == impact.is_outage
         assert (ended.title == "office: all clear") != kind.needs_traffic
 
 

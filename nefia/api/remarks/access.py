@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import Impact, StatusWarning
 from nefia.api.remarks.tunnels import TunnelListWarning, TunnelWarning
 
 
@@ -66,7 +66,7 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
         "device."
     )
     scope = "cluster"
-    hits_some_clients = True
+    impact = Impact.LIMITATION
     problem = (
         "these devices have lost their group, and reach nothing: {}; give each a group with nefia "
         "tunnel set or nefia person set, or disable it"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nefia.api.fields import Public
 from nefia.api.remarks.dns import UpstreamsFail
-from nefia.api.remarks.remark import Notice, StatusWarning
+from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 
 _NEXT_STEP = "nefia tunnel test shows the step that fails"
 
@@ -14,8 +14,7 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
     which points to a fault between them and the hub."""
 
     scope = "cluster"
-    is_outage = True
-    is_certain = False
+    impact = Impact.SUSPECTED_OUTAGE
     lasts_seconds = 0.0
     headline = "{service}: no device is heard any more"
     remedy = (
@@ -60,9 +59,7 @@ class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
     )
     alerts = True
     scope = "cluster"
-    is_outage = True
-    is_partial = True
-    is_certain = False
+    impact = Impact.SUSPECTED_OUTAGE
     service: Public[str]
     devices: int
     """How many devices outside the site have gone silent."""
@@ -85,8 +82,7 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     connection, or nothing but DNS."""
 
     scope = "cluster"
-    is_outage = True
-    is_partial = True
+    impact = Impact.PARTIAL_OUTAGE
     needs_traffic = True
     subject_fields = ("service", "target")
     headline = "{service}: its clients get no answer from {target}"
@@ -111,8 +107,7 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     """A name server that clients are given answers none of their repeated queries."""
 
     scope = "cluster"
-    is_outage = True
-    is_partial = True
+    impact = Impact.PARTIAL_OUTAGE
     needs_traffic = True
     subject_fields = ("service", "address")
     follows_from = (NetworkSilent.code(), UpstreamsFail.code())
@@ -138,7 +133,7 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     completes a handshake."""
 
     scope = "cluster"
-    is_outage = True
+    impact = Impact.OUTAGE
     needs_traffic = True
     headline = "{service}: the packets of its clients are lost"
     remedy = (
@@ -162,11 +157,11 @@ class HostsSilent(Notice, tag="tunnel_hosts_silent"):
     """A network answers nobody, but too few devices have tried too seldom to tell an outage."""
 
     remedy = "Nothing, if those hosts are switched off. Otherwise run `nefia tunnel test`."
+    impact = Impact.LIMITATION
     says = (
         "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
         "that is an outage"
     )
-    hits_some_clients = True
     service: Public[str]
     hosts: str
     """The first of their addresses, in words."""

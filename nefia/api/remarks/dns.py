@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Notice, StatusWarning
+from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 
 _REMEDY = (
     "Check that the name server runs, that it accepts queries from each node's own address, and "
@@ -50,8 +50,7 @@ class DnsDropped(StatusWarning, tag="tunnel_dns_dropped"):
     )
     headline = "{service}: its devices cannot resolve names"
     remedy = "Add a rule such as `ufw allow in on wg0 to any port 53`, on every node."
-    is_outage = True
-    is_partial = True
+    impact = Impact.PARTIAL_OUTAGE
     service: Public[str]
     node: Public[str]
     interface: Public[str]
@@ -107,8 +106,7 @@ class DnsDenied(StatusWarning, tag="tunnel_dns_denied"):
     headline = "{service}: the access rules keep devices from the hub's DNS"
     remedy = _ABOUT_GROUPS
     scope = "cluster"
-    is_outage = True
-    is_partial = True
+    impact = Impact.PARTIAL_OUTAGE
     subject_fields = ("service", "group")
     service: Public[str]
     group: Public[str]
@@ -128,7 +126,7 @@ class GroupWithoutDns(Notice, tag="tunnel_dns_group_closed"):
 
     remedy = _ABOUT_GROUPS
     scope = "cluster"
-    hits_some_clients = True
+    impact = Impact.LIMITATION
     subject_fields = ("service", "group")
     service: Public[str]
     group: Public[str]
@@ -149,8 +147,7 @@ class UpstreamsFail(StatusWarning, tag="tunnel_dns_fails"):
     headline = "{service}: its devices cannot resolve {names}"
     remedy = _REMEDY
     scope = "cluster"
-    is_outage = True
-    is_partial = True
+    impact = Impact.PARTIAL_OUTAGE
     subject_fields = ("service", "names")
     service: Public[str]
     names: Public[str]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Coded, Fault
+from nefia.api.remarks.remark import Coded, Fault, Impact
 from nefia.base.text import format_duration
 
 SLOW_START_SECONDS = 120.0
@@ -26,7 +26,7 @@ class NoLeader(Fault, tag="no_leader"):
         "Start the machines that are down, or repair the network between them. "
         "`nefia cluster why` says what is missing for an election."
     )
-    is_outage = True
+    impact = Impact.OUTAGE
     lasts_seconds = math.inf  # Only a leader could record it.
 
 
@@ -139,7 +139,7 @@ class ServiceDown(Fault, tag="service_down"):
         "nefia keeps trying to start the service."
     )
     scope = "cluster"
-    is_outage = True
+    impact = Impact.OUTAGE
     lasts_seconds = 15.0
     service: Public[str]
     state: Public[str]
@@ -180,6 +180,6 @@ class ServiceMissing(Fault, tag="service_missing"):
         "`nefia cluster transfer-leader`."
     )
     scope = "cluster"
-    is_outage = True
+    impact = Impact.OUTAGE
     service: Public[str]
     leader: Public[str]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Notice
+from nefia.api.remarks.remark import Impact, Notice
 from nefia.api.remarks.tunnels import TunnelWarning
 from nefia.base.container import how_to_turn_on
 
@@ -57,13 +57,17 @@ class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
         "Set the sysctls that `nefia cluster status` names to 1 on each server, and keep them in "
         "/etc/sysctl.d."
     )
-    is_outage = True
+    impact = Impact.OUTAGE
     sysctls: Public[list[str]]
     """The settings that must be 1."""
 
     def __str__(self) -> str:
         step = how_to_turn_on(self.sysctls)
         return self._says(f"peers are routed, but forwarding is off ({step})")
+
+    def actual_impact(self) -> Impact:
+        is_only_ipv6 = all(each.startswith("net.ipv6.") for each in self.sysctls)
+        return Impact.PARTIAL_OUTAGE if is_only_ipv6 else self.impact
 
 
 class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):

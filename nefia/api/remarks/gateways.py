@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Notice, StatusWarning
+from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 
 
 class GatewaySendsFromNode(Notice, tag="gateway_sends_from_node"):
@@ -147,7 +147,7 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
         "Run `modprobe -a nft_chain_nat nft_nat nft_masq nft_ct` on each server, or on the host of "
         "its container."
     )
-    is_outage = True
+    impact = Impact.OUTAGE
     says = (
         "{service}: what its peers send is not masqueraded, since nftables refuses: {error}; "
         "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
@@ -164,7 +164,7 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
         "`nefia cluster status` on the leader prints the firewall command. Run it on each node, "
         "and save it with your rules."
     )
-    is_outage = True
+    impact = Impact.OUTAGE
     service: Public[str]
     firewall: Public[str]
     """The program or the chain."""
@@ -189,8 +189,7 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
         "Unless you deny that traffic on purpose, admit it in the leader's firewall. `nefia "
         "cluster status` there prints the commands."
     )
-    is_outage = True
-    is_certain = False  # The traffic may be denied on purpose.
+    impact = Impact.SUSPECTED_OUTAGE
     service: Public[str]
     packets: int
     """The packets that have tried to open a connection."""
@@ -214,7 +213,7 @@ class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
         "Run `nefia tunnel gateway SERVICE`, so that nefia keeps the NAT in force. `nefia service "
         "restart SERVICE` helps until the next reload of the firewall."
     )
-    is_outage = True
+    impact = Impact.OUTAGE
     says = (
         "{service}: the NAT that its hooks set up is gone, so its peers reach no other network. "
         "Run nefia tunnel gateway {service}, and nefia keeps it in force; nefia service restart "

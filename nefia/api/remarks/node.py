@@ -6,7 +6,7 @@ import shlex
 
 from nefia.api.fields import Public
 from nefia.api.remarks.causes import AnyCause, PriorityLowered
-from nefia.api.remarks.remark import Coded, Notice, StatusWarning
+from nefia.api.remarks.remark import Coded, Impact, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
 from nefia.base.text import format_duration, format_size
 
@@ -77,6 +77,7 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
     remedy = "Check the storage of those machines, and look for a running fsfreeze or backup."
     follows_from = ("node_unfit",)
     scope = "cluster"
+    impact = Impact.LIMITATION
     nodes: Public[tuple[str, ...]]
     changes_fail: bool
     """True if the leader's disk is among them, or the others are no majority."""
@@ -87,6 +88,9 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
             f"{', '.join(self.nodes)}; check that storage, and look for a running fsfreeze or "
             "backup"
         )
+
+    def actual_impact(self) -> Impact:
+        return self.impact if self.changes_fail else Impact.NONE
 
 
 class LostEntries(StatusWarning, tag="entries_lost"):
@@ -209,6 +213,7 @@ class LeaderStuck(StatusWarning, tag="leader_stuck"):
         "do not see the cause, run `nefia cluster why` on the leader."
     )
     scope = "cluster"
+    impact = Impact.LIMITATION
     follows_from = ("disks_stalled",)
     says = (
         "changes fail, because {cause}. {leader} stays the leader unless another node shows that "

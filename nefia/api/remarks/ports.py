@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import Impact, StatusWarning
 
 
 class PortDiverted(StatusWarning, tag="port_diverted"):
@@ -15,6 +15,7 @@ class PortDiverted(StatusWarning, tag="port_diverted"):
         "Move the leadership to a node without that rule, with nefia cluster transfer-leader. Then "
         "let the other program leave the virtual IP alone, or give one of the two another port."
     )
+    impact = Impact.LIMITATION
     subject_fields = ("service", "port")
     service: Public[str]
     protocol: Public[str]
@@ -22,3 +23,7 @@ class PortDiverted(StatusWarning, tag="port_diverted"):
     port: int
     target: Public[str]
     """Where the packets go, and the command that shows the rule."""
+
+    def actual_impact(self) -> Impact:
+        """The TCP port is the portal's, and the tunnels work without that."""
+        return Impact.OUTAGE if self.protocol == "UDP" else self.impact

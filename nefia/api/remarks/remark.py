@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import IntEnum, auto
 from typing import Any, ClassVar, Literal, Self, TypeAlias, TypeVar
 
 import msgspec
@@ -11,6 +12,24 @@ from nefia.api.remarks.worded import Worded
 
 Level: TypeAlias = Literal["fault", "warning", "ignored", "notice", "cause"]
 R = TypeVar("R", bound="Remark")
+
+
+class Impact(IntEnum):
+    """What a condition means for the clients. The gravest is the greatest."""
+
+    NONE = auto()
+    LIMITATION = auto()
+    """A few clients lack something, but that is no outage, and so does not page as one."""
+    SUSPECTED_OUTAGE = auto()
+    """It cannot be told from something harmless, like laptops that close."""
+    PARTIAL_OUTAGE = auto()
+    """The clients that need one network or server are not served."""
+    OUTAGE = auto()
+    """A service is of no use to any client. That stops the heartbeat."""
+
+    @property
+    def is_outage(self) -> bool:
+        return self >= Impact.SUSPECTED_OUTAGE
 
 
 class Remark(Worded):
@@ -28,14 +47,8 @@ class Remark(Worded):
     the harmless step comes first, and a destructive step says when it applies."""
     alerts: ClassVar[bool] = False
     """Whether somebody is told when it begins and when it ends."""
-    is_outage: ClassVar[bool] = False
-    """Whether clients are not served while it holds."""
-    is_partial: ClassVar[bool] = False
-    """Whether such an outage hits only the clients that need one network or server."""
-    is_certain: ClassVar[bool] = True
-    """False if such an outage cannot be told from something harmless, like laptops that close."""
-    hits_some_clients: ClassVar[bool] = False
-    """Whether it says that a few clients lack something, although it is no outage."""
+    impact: ClassVar[Impact] = Impact.NONE
+    """What it means for the clients while it holds on the leader."""
     needs_traffic: ClassVar[bool] = False
     """Whether only the clients' attempts show it. Then it also ends when nobody tries any more, or
     when the hub moves, so its end is no all-clear."""
@@ -61,6 +74,10 @@ class Remark(Worded):
 
     def __str__(self) -> str:
         return "; ".join(filter(None, (self.fact(), self.advised())))
+
+    def actual_impact(self) -> Impact:
+        """Return the impact in this very case. Override it if that depends on the data."""
+        return self.impact
 
     def has_lasted(self, seconds: float) -> bool:
         """Return whether it is recorded after it has held for this long."""

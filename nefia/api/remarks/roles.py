@@ -6,7 +6,7 @@ Every server shows them. Only the leader reports them, since a follower's report
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Fault
+from nefia.api.remarks.remark import Fault, Impact
 
 
 class RoleVacant(Fault, tag="role_vacant"):
@@ -20,8 +20,8 @@ class RoleVacant(Fault, tag="role_vacant"):
         "each node's check has answered."
     )
     scope = "cluster"
+    impact = Impact.OUTAGE
     is_replicated = True
-    is_outage = True
     service: Public[str]
     leader: Public[str]
     """The node that runs the services without the role."""
@@ -38,9 +38,8 @@ class RoleContested(Fault, tag="role_contested"):
         "correct the check: each node must ask about itself, not through the virtual IP."
     )
     scope = "cluster"
+    impact = Impact.SUSPECTED_OUTAGE
     is_replicated = True
-    is_outage = True
-    is_certain = False
     service: Public[str]
     nodes: Public[tuple[str, ...]]
     """The nodes on which the check passes."""
@@ -57,8 +56,8 @@ class RoleNotFollowed(Fault, tag="role_not_followed"):
         "or give the role to another. `nefia cluster members -o wide` shows which applies."
     )
     scope = "cluster"
+    impact = Impact.OUTAGE
     is_replicated = True
-    is_outage = True
     service: Public[str]
     holder: Public[str]
     """The node with the role."""

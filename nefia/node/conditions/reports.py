@@ -14,7 +14,7 @@ import structlog
 from msgspec import Meta, Struct
 
 from nefia.api.history import ConditionKey, MemoryLow
-from nefia.api.remarks import Coded, declaration_of
+from nefia.api.remarks import Coded, Impact, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
@@ -119,7 +119,7 @@ class ConditionReports:
 
         Silent devices are not back just because an operator has stopped their tunnel.
         """
-        if declaration_of(condition).is_certain:
+        if declaration_of(condition).impact is not Impact.SUSPECTED_OUTAGE:
             return False
         name = condition.data.get("service")
         services = self._conditions.read_facts().services

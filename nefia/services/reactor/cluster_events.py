@@ -95,7 +95,7 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
             kind = kind_of(condition.code) or StatusWarning
             data |= {"condition": condition.code, "subject": " ".join(subject)}
             data["remedy"] = kind.remedy
-            severity = "error" if kind.is_outage else severity
+            severity = "error" if kind.impact.is_outage else severity
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
 
