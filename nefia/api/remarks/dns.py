@@ -170,12 +170,12 @@ class UpstreamFails(StatusWarning, tag="tunnel_dns_upstream_fails"):
 
 
 class UpstreamsDiffer(StatusWarning, tag="tunnel_dns_upstreams_differ"):
-    """One upstream resolves names of the internet, and another one never has. The hub asks both
-    and passes on the first answer, which may be an error."""
+    """One upstream resolves names of the internet, and another one never has. The hub asks them in
+    order, so a lookup may get that upstream's denial, or need a retry."""
 
     says = (
         "{service}: its devices may fail to resolve names, since the upstream name server "
-        "{address} resolves no names of the internet, and may answer before {other}"
+        "{address} resolves no names of the internet, and may be asked instead of {other}"
     )
     headline = "{service}: its devices may fail to resolve names"
     remedy = (
