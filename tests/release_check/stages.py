@@ -234,6 +234,7 @@ DEBIAN = (
         CONTAINERS + FREEZER,
         sample="switchover or all_of_nefia or guard_stuck or without_gate",
     ),
+    trial("programs", "programs", (*CONTAINERS, debian("curl")), sample="django or burst"),
     trial(
         "machines-push",
         scenarios("writer", "push", "files", "secrets"),

@@ -45,7 +45,7 @@ def scratch() -> Iterator[Path]:
 def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> Path:
     """Return the layers for `nspawn`. Later edits of the checkout do not change them."""
     base = base_image(release)
-    below = f"{_installed(release, base)}:{_downloaded(base)}:{base}"
+    below = f"{package_layer(release, base)}:{_downloaded(base)}:{base}"
     root = directory / "checkout"
     with layer(Path(below), root):
         [program] = root.glob("usr/lib/nefia/lib/*/site-packages/nefia")
@@ -66,7 +66,7 @@ def with_packages(release: str, name: str, command: str) -> Path:
     return cached_layer(base, name, command.encode(), lambda root: run_in(root, command))
 
 
-def _installed(release: str, base: Path) -> Path:
+def package_layer(release: str, base: Path) -> Path:
     """Return the layer that installing the package adds to `base`."""
 
     def install(root: Path) -> None:

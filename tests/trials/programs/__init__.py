@@ -1,0 +1,1 @@
+"""Real programs under the shipped units, each deployed as its own manual says."""
