@@ -99,16 +99,21 @@ def obstacles(hook: str, signs: Mapping[str, str] = _SIGNS_IN_TUNNELS) -> Iterat
     disk.
     """
     yield from _obstacles_in(hook, signs)
-    for path in dict.fromkeys(re.findall(rf"(?<![\w/.])/{_PATH}", _OUTSIDE.sub("", hook))):
+    for path, script in named_scripts(_OUTSIDE.sub("", hook)):
+        # A script may set WG_CONFIG itself.
+        for each in _obstacles_in(script.replace("WG_CONFIG", ""), signs):
+            yield f"runs {path}, which {each}"
+
+
+def named_scripts(line: str) -> Iterator[tuple[str, str]]:
+    """Yield the path and the text of each shell script that a line names by its full path."""
+    for path in dict.fromkeys(re.findall(rf"(?<![\w/.])/{_PATH}", line)):
         if not os.path.isfile(path) or path.startswith((*_OF_DISTRIBUTION, "/proc/", "/sys/")):
             continue
         with suppress(OSError, OversizedFile):
             content = read_file(Path(path), MAX_SCRIPT_BYTES)
             if _SCRIPT.match(content):
-                # A script may set WG_CONFIG itself.
-                script = content.decode(errors="replace").replace("WG_CONFIG", "")
-                for each in _obstacles_in(script, signs):
-                    yield f"runs {path}, which {each}"
+                yield path, content.decode(errors="replace")
 
 
 def _obstacles_in(script: str, signs: Mapping[str, str]) -> Iterator[str]:

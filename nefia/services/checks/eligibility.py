@@ -23,6 +23,7 @@ from attrs import define, frozen
 
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import FailedCheck
+from nefia.api.remarks.containers import ContainersNotFenced
 from nefia.api.remarks.hooks import CheckCannotStart, HookLinkMissing
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
@@ -30,6 +31,7 @@ from nefia.config import ServiceConfig
 from nefia.config.kinds import problems
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
+from nefia.config.validation.containers import STARTING_KEYS, unfenced_containers
 from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
@@ -159,6 +161,7 @@ class EligibilityCheck:
         self.problems: list[str] = []
         """What the services that are not vital lack here. It never costs the eligibility."""
         self._missing_links: list[HookLinkMissing] = []
+        self._unfenced_containers: list[ContainersNotFenced] = []
         self._reconfigured = trio.Event()
         member_health.update(is_examined=not member_health.own.may_lead)
 
@@ -173,6 +176,7 @@ class EligibilityCheck:
     def remarks(self) -> Iterator[Remark]:
         yield from self._role.remarks()
         yield from self._missing_links
+        yield from self._unfenced_containers
         # Such a check mostly fails on all nodes alike, which moves nothing and so goes unseen.
         for each in self._configs:
             if each.has_can_run and (error := self._health.unstartable.get(each.name)):
@@ -195,6 +199,7 @@ class EligibilityCheck:
                     nursery.start_soon(check)
                 nursery.start_soon(self._watch_problems)
                 nursery.start_soon(self._watch_hook_links)
+                nursery.start_soon(self._find_containers)
                 with_role = next((each for each in self._configs if each.can_run_is_role), None)
                 nursery.start_soon(self._role.watch, with_role)
                 await self._reconfigured.wait()
@@ -328,6 +333,18 @@ class EligibilityCheck:
             )
             await tick(self._clock, PROBLEMS_SECONDS)
         self._missing_links = []
+
+    async def _find_containers(self) -> None:
+        """Look once after each start or reload. What it finds never costs the eligibility."""
+        if any(getattr(each, key, ()) for each in self._configs for key in STARTING_KEYS):
+            self._unfenced_containers = await trio.to_thread.run_sync(
+                unfenced_containers,
+                self._configs,
+                abandon_on_cancel=True,
+                limiter=self._problems_thread,
+            )
+        else:
+            self._unfenced_containers = []
 
     async def _lasting_hold(self) -> str:
         hold = self._health.hold()
