@@ -8,13 +8,13 @@ import signal
 import subprocess
 import textwrap
 import time
+from itertools import count
 
 import pytest
 
-from nefia.hub.dns.service import UPSTREAM_SECONDS
 from tests.alerts.servers import WebServer
 from tests.lab import faults
-from tests.lab.dns import INTRANET, DnsHub, dig, needs_dns
+from tests.lab.dns import INTRANET, DnsHub, dig, failed_lookups, needs_dns
 from tests.lab.hub import SERVER
 from tests.lab.machines.base import Machine
 from tests.lab.machines.namespace import namespaces
@@ -46,7 +46,9 @@ def lose_the_forwarder(site: Site) -> list[str]:
     internet = Internet(site, 4, SERVER)
     leader = hub.switch_on(Unbound(site, 55, forwarder=internet.ip))
     with internet.silent():
-        time.sleep(LONG_ENOUGH_SECONDS)
+        deadline = time.monotonic() + LONG_ENOUGH_SECONDS
+        while not leader.problems() and time.monotonic() < deadline:
+            time.sleep(1)
         return leader.problems()
 
 
@@ -246,23 +248,64 @@ def test_a_server_of_own_zones_is_told_from_one_that_refuses_the_hub(workdir):
         await_code(leader, "tunnel_dns_fails")
 
 
-def test_one_broken_upstream_of_two_costs_no_lookup(workdir):
+class TwoUpstreams:
+    """A hub with two of Unbound, each with a forwarder of its own, and a laptop that uses it."""
+
+    def __init__(self, site: Site, more_for_first: str = "") -> None:
+        self.hub = DnsHub(site)
+        self.forwarder = Internet(site, 4, SERVER)
+        self.first = Unbound(site, 55, forwarder=self.forwarder.ip, more=more_for_first)
+        self.second = Unbound(site, 56, forwarder=Internet(site, 5, SERVER).ip)
+        self.leader = self.hub.switch_on(self.first, self.second)
+        self._numbers = count()
+        file = site.directory / "resolv.conf"
+        file.write_text(f"nameserver {HUB_IN_TUNNEL}\n")
+        self.hub.laptop.run("mount", "--bind", str(file), "/etc/resolv.conf")
+
+    def new_names(self) -> list[str]:
+        return [f"n{next(self._numbers)}.example.org" for _ in range(20)]
+
+    def look_up_until_the_first_is_last(self) -> None:
+        """No lookup may fail until the hub has noticed. After that, none may need a retry."""
+        deadline = time.monotonic() + NO_DNS_SECONDS
+        while "tunnel_dns_upstream_fails" not in codes(self.leader):
+            assert time.monotonic() < deadline
+            assert failed_lookups(self.hub.laptop, self.new_names()) == []
+        at_leisure(lambda: self.hub.dig(self.new_names()[0]), "the second is asked first")
+        assert [self.hub.dig(name) for name in self.new_names()] == [[PUBLIC]] * 20
+
+
+def test_a_silent_upstream_of_two_costs_no_lookup(workdir):
     with Site(workdir, count=1) as site:
-        hub = DnsHub(site)
-        internet = Internet(site, 4, SERVER)
-        first = Unbound(site, 55, forwarder=hub.old.ip)
-        second = Unbound(site, 56, forwarder=internet.ip)
-        leader = hub.switch_on(first, second)
+        office = TwoUpstreams(site)
+        with office.second.silent():
+            assert None not in [office.hub.dig(name) for name in office.new_names()]
+        site.healthy()
+        with office.first.silent():
+            office.look_up_until_the_first_is_last()
 
-        for number, each in enumerate((first, second)):
-            at_leisure(lambda: not leader.problems(), "both upstreams work")
-            with each.silent():
-                assert None not in [hub.dig(f"n{number}-{n}.example.com") for n in range(10)]
 
-        # Its forwarder now refuses, so Unbound says SERVFAIL without delay.
-        hub.old.host.signal_all(signal.SIGKILL, "dnsmasq")
-        hub.old.host.keep("dnsmasq", "-k", "--conf-file=/dev/null", "--no-resolv", "--pid-file=")
-        at_leisure(lambda: "no names of the internet" in str(leader.problems()), "it is noticed")
-        time.sleep(UPSTREAM_SECONDS)
-        assert dig(hub.laptop, "wiki.example.com") == [PUBLIC]
-        assert None not in [hub.dig(f"later-{n}.example.com") for n in range(20)]
+def test_an_upstream_of_two_that_loses_the_internet_costs_no_lookup(workdir):
+    with Site(workdir, count=1) as site:
+        office = TwoUpstreams(site)
+        with office.forwarder.silent():
+            office.look_up_until_the_first_is_last()
+
+
+def test_an_upstream_of_two_that_fails_for_one_zone_costs_no_lookup(workdir):
+    refusing = "forward-zone:\n name: example.org\n forward-addr: 192.0.2.57"
+    with Site(workdir, count=1) as site:
+        start_bind(site.add_host(57), workdir / "refusing", "")
+        office = TwoUpstreams(site, more_for_first=refusing)
+        direct = office.first.host.run("dig", f"@{office.first.ip}", "n.example.org")
+        assert "status: SERVFAIL" in direct
+
+        for _ in range(10):
+            assert failed_lookups(office.hub.laptop, office.new_names()) == []
+
+        # A lone upstream's error reaches the device, which would otherwise wait for it.
+        office.hub.switch_on(office.first)
+        question = "dig", "+nocookie", "+tries=1", "+time=1", f"@{HUB_IN_TUNNEL}", "n.example.org"
+        at_leisure(
+            lambda: "SERVFAIL" in office.hub.laptop.run(*question, check=False), "the error arrives"
+        )

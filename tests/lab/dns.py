@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from nefia.hub.dns import messages
+from nefia.hub.dns.upstreams import OUTSIDE_NAMES
 from nefia.tls.tunnel_keys import new_preshared_key
 from tests.lab.hosts import Host, needs
 from tests.lab.hub import SERVER, Hub, await_endpoints
@@ -23,12 +24,14 @@ from tests.waiting import until
 
 INTRANET = "intranet.example.com"
 MOVED = "192.0.2.101"
+PUBLIC = "203.0.113.80"
 LARGE_RECORDS = 40
 needs_dns = needs("dnsmasq", "dig")
 
 
 class NameServer:
-    """A host that knows intranet.example.com and large.example.com, and denies all other names."""
+    """A host that knows intranet.example.com, large.example.com and the names by which the hub
+    tests it. It denies all others."""
 
     def __init__(self, site: Site, number: int, intranet: str) -> None:
         self.host = site.add_host(number)
@@ -43,6 +46,7 @@ class NameServer:
             *("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file="),
             *("--no-resolv", "--no-hosts", "--log-queries", "--log-facility=-", "--address=/#/"),
             f"--host-record=intranet.example.com,dc.ad.example.com,{intranet},3600",
+            *(f"--host-record={name},{PUBLIC},5" for name in OUTSIDE_NAMES),
             *large,
             output=self._log,
         )
@@ -100,6 +104,15 @@ def dig(host: Host, *question: str, at: str = HUB_IN_TUNNEL) -> list[str] | None
     if not re.search("status: (NOERROR|NXDOMAIN)", said):
         return None
     return [line.split()[-1] for line in said.splitlines() if line and line[0] != ";"]
+
+
+def failed_lookups(host: Host, names: list[str]) -> list[str]:
+    """Look the names up at once with the C library's resolver, which retries as it does by default.
+
+    The host's resolv.conf has to name the hub.
+    """
+    lookups = "".join(f"(getent ahostsv4 {name}. >/dev/null || echo {name}) & " for name in names)
+    return host.run("sh", "-c", f"{lookups}wait").split()
 
 
 def seconds_until(host: Host, name: str, addresses: list[str]) -> float:

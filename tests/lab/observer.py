@@ -29,7 +29,7 @@ from tests.waiting import SLOWDOWN, repeating
 LOOK_SECONDS = 1.0 * SLOWDOWN
 LASTING_SECONDS = 6.0 * SLOWDOWN
 """For so long, a status may be green beside an outage. WireGuard repeats a handshake after 5 s."""
-NO_DNS_SECONDS = 30.0 * SLOWDOWN
+NO_DNS_SECONDS = 60.0 * SLOWDOWN
 """For so long, a status may be green while a device resolves no names."""
 FAR_SECONDS = 3.0 * SLOWDOWN
 FAR_FACTOR = 2

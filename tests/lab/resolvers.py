@@ -5,14 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from nefia.hub.dns.upstreams import OUTSIDE_NAMES
-from tests.lab.dns import INTRANET, NameServer, dig
+from tests.lab.dns import INTRANET, PUBLIC, NameServer, dig
 from tests.lab.hosts import Host
 from tests.lab.hub import SERVER
 from tests.lab.packages import command_of
 from tests.lab.site import Site
 from tests.waiting import until
 
-PUBLIC = "203.0.113.80"
 PUBLIC_IPV6 = "2001:db8::80"
 ROOT_ZONE = f"""
 $TTL 86400
@@ -57,7 +56,11 @@ class Internet(NameServer):
 class Unbound(NameServer):
     """An office's resolver, which knows the intranet and forwards all other names."""
 
-    def __init__(self, site: Site, number: int, forwarder: str, clients: str = "allow") -> None:
+    def __init__(
+        self, site: Site, number: int, forwarder: str, clients: str = "allow", more: str = ""
+    ) -> None:
+        """`more` are further clauses of its file."""
+        self._more = more
         self._forwarder = forwarder
         self._clients = clients
         super().__init__(site, number, SERVER)
@@ -79,6 +82,7 @@ class Unbound(NameServer):
             forward-zone:
                 name: .
                 forward-addr: {self._forwarder}
+            {self._more}
             """
         )
         command = *command_of("unbound", "unbound"), "-d", "-c", str(file)

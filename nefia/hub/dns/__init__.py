@@ -4,7 +4,7 @@
 tunnel, and `resolvers` gives each tunnel that service while the replicated state says so.
 `settings` judges a change of that state.
 
-The other modules find what keeps the devices from their answers: the `upstreams`, the access rules
-(`closed_groups`), the machine's `firewall`, and another program on the `port`. `memory` has what a
-leader has learned about those for its successors.
+The other modules find what keeps the devices from their answers: the `upstreams` with their
+`upstream_watch`, the access rules (`closed_groups`), the machine's `firewall`, and another program
+on the `port`. `memory` has what a leader has learned about those for its successors.
 """

@@ -50,8 +50,6 @@ _OPTIONS = (
     # come, and would answer anybody who routes the tunnel's address to this machine.
     "--bind-dynamic",
     "--except-interface=lo",
-    # Otherwise it stays with a silent upstream for 20 s.
-    "--all-servers",
     # A cache would store what an upstream says about one of the hub's own names, as the target of
     # a CNAME, and serve that to everybody. The devices and the upstreams have caches of their own.
     "--cache-size=0",
@@ -78,6 +76,17 @@ def command(interface: str, directory: Path) -> tuple[str, ...]:
 def options_file(version: Version) -> str:
     """Return the options that not every version knows."""
     return "no-ident\nmax-tcp-connections=100\n" if version >= CURRENT else ""
+
+
+def order_option(dns: TunnelDns) -> str:
+    """Return the line that makes dnsmasq ask the next upstream after a SERVFAIL or a retry.
+
+    Without it, the quickest answer wins, and an error is quick. With it, dnsmasq 2.90 drops the
+    error of a list's last upstream, and the device waits in vain. So it is left out where no list
+    has a next upstream.
+    """
+    has_spares = any(len(each) > 1 for each in dns.upstreams_by_domain.values())
+    return "strict-order\n" if has_spares else ""
 
 
 def hosts_file(names: Names, hub: Iterable[Interface], devices: Iterable[WireguardPeer]) -> str:

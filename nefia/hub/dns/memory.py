@@ -17,7 +17,9 @@ from nefia.state.cluster.service_lease import OWN_PREFIX
 from nefia.state.commands import Remember
 from nefia.state.records import unless_refused
 
-GRADES = f"{OWN_PREFIX}dns-upstreams"
+GRADES = f"{OWN_PREFIX}dns-grades"
+"""Up to 0.8.0 the subject is `dns-upstreams`. Its grades take NXDOMAIN for resolving, so a server
+that has never had the internet would seem to have lost it."""
 EXCUSED = f"{OWN_PREFIX}dns-excused"
 MAX_EXCUSED = 350
 """So many digests fit into one remembered value."""

@@ -20,6 +20,7 @@ from nefia.hub.access import published_names
 from nefia.hub.dns import dnsmasq, port, upstreams
 from nefia.hub.dns.closed_groups import ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
+from nefia.hub.dns.upstream_watch import ROUND_SECONDS, UpstreamWatch
 from nefia.hub.link.device import link_exists
 from nefia.hub.peers.dns_names import HUB, Names
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
@@ -35,7 +36,6 @@ CHECK_SECONDS = 1.0
 HUNG_SECONDS = 5.0
 FLOODED_SECONDS = 60.0
 """A service that fails only after so long is restarted, but never moved."""
-UPSTREAM_SECONDS = 5.0
 
 
 class Answerer(Enum):
@@ -77,14 +77,14 @@ class DnsService:
         self._inner = guarded(self.config)
         self.dns = dns
         """The settings from which dnsmasq's files were written."""
+        self._ordered = dns
+        """The same settings, with the upstreams in the order that the files have."""
         self._admission: object = None
         """The tunnel's `Admission`, its admitted peers, from which the files were written."""
-        self._left_out: frozenset[upstreams.Upstream] = frozenset()
-        """The upstreams that were harmful when the files were written."""
         self._files: dict[str, str] = {}
         self._pid = 0
         self._findings: upstreams.Findings = {}
-        self._failed_upstreams: dict[upstreams.Upstream, str] = {}
+        self._failed_upstreams: upstreams.Failures = {}
 
     async def start(self, tenure: Tenure) -> None:
         dnsmasq.remove(self._directory)
@@ -98,8 +98,9 @@ class DnsService:
         except OSError as error:
             raise ServiceFailed(f"dnsmasq does not run: {error}") from None
         try:
-            dnsmasq.write(self._directory, {dnsmasq.OPTIONS: dnsmasq.options_file(version)})
             await self._write_files()
+            options = dnsmasq.options_file(version) + dnsmasq.order_option(self.dns)
+            dnsmasq.write(self._directory, {dnsmasq.OPTIONS: options})
         except OSError as error:
             raise ServiceFailed(f"its files cannot be written: {error}") from None
         # dnsmasq would share a UDP port with another dnsmasq, and get only some of the queries.
@@ -128,8 +129,9 @@ class DnsService:
         while True:
             await tick(self._clock, FOLLOW_SECONDS)
             _, admission = self._tunnel.in_force
-            is_outdated = admission is not self._admission or self._left_out != self._harmful
             before = self.dns
+            is_reordered = self._in_order(before) != self._ordered
+            is_outdated = admission is not self._admission or is_reordered
             try:
                 if is_outdated and await self._write_files():
                     self._load_files(before)
@@ -146,10 +148,12 @@ class DnsService:
         A server's new name needs no restart. A query that is pending may still get the upstream's
         answer, which is no worse than the same answer in the device's cache.
         """
-        if before.upstreams_by_domain.keys() == self.dns.upstreams_by_domain.keys():
-            os.kill(self._pid, signal.SIGHUP)
-        else:
+        if before.upstreams_by_domain.keys() != self.dns.upstreams_by_domain.keys():
             self._restart("its forwarded domains have changed")
+        elif dnsmasq.order_option(before) != dnsmasq.order_option(self.dns):
+            self._restart("its number of upstreams has changed")
+        else:
+            os.kill(self._pid, signal.SIGHUP)
 
     async def _write_files(self) -> bool:
         """Return whether they have changed. Raises OSError."""
@@ -158,14 +162,13 @@ class DnsService:
         file = FilePeers(hub, tunnel.overrides)
         directory = PeerDirectory(tunnel.config.name, file, tunnel.store.registry())
         dns = directory.dns or self.dns  # After `off`, the service is about to be removed.
-        left_out = self._harmful
-        working = upstreams.without(dns, left_out)
+        ordered = self._in_order(dns)
 
         def generate() -> dict[str, str]:
             names = Names(published_names.resolved(dns, directory.policy), directory.held_names())
             return {
                 dnsmasq.HOSTS: dnsmasq.hosts_file(names, hub.addresses, admission.peers.values()),
-                dnsmasq.SERVERS: dnsmasq.servers_file(working, hub.addresses),
+                dnsmasq.SERVERS: dnsmasq.servers_file(ordered, hub.addresses),
             }
 
         files = await trio.to_thread.run_sync(generate, abandon_on_cancel=True)
@@ -174,13 +177,12 @@ class DnsService:
             dnsmasq.write(self._directory, files)  # /run is in memory.
         self.dns = dns
         self._admission = admission
-        self._left_out = left_out
+        self._ordered = ordered
         self._files = files
         return has_changed
 
-    @property
-    def _harmful(self) -> frozenset[upstreams.Upstream]:
-        return upstreams.harmful(self._findings, self._failed_upstreams)
+    def _in_order(self, dns: TunnelDns) -> TunnelDns:
+        return upstreams.in_order(dns, self._findings, self._failed_upstreams)
 
     async def _check(self) -> ServiceFailed:
         """Return once dnsmasq is silent although the tunnel is up, as when it hangs.
@@ -221,9 +223,10 @@ class DnsService:
         return Answerer.DNSMASQ if address in answer.addresses else Answerer.ANOTHER
 
     async def _watch_upstreams(self) -> None:
+        watch = UpstreamWatch(self._clock)
         while True:
             asked = upstreams.upstreams_of(self.dns)
-            found = await upstreams.examine(self._clock, asked)
+            found = await watch.round(self._ordered, self._failed_upstreams)
             if asked != upstreams.upstreams_of(self.dns):
                 continue
             best = upstreams.improved(self._memory.best_grades, found)
@@ -231,7 +234,7 @@ class DnsService:
             self._failed_upstreams = upstreams.failures(found, best)
             with suppress(NefiaError):  # The next round tries again.
                 await self._memory.store_best_grades(best)
-            await tick(self._clock, UPSTREAM_SECONDS)
+            await tick(self._clock, ROUND_SECONDS)
 
     @property
     def is_current(self) -> bool:

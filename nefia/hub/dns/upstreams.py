@@ -10,7 +10,7 @@ intended. So each upstream has a `Grade`, and fails only if that is below the be
 from __future__ import annotations
 
 import secrets
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import IntEnum
 from typing import NamedTuple
@@ -33,6 +33,8 @@ MAX_ANSWER_BYTES = 4096
 OUTSIDE_NAMES = ("www.microsoft.com", "www.apple.com", "s3.amazonaws.com")
 """Real names that content networks serve with a time to live of about 20 s or less. The majority
 counts, since a filter may answer for one of them by itself, and one owner may have an outage."""
+_BLOCKED = ("0.0.0.0",)
+"""The addresses with which Pi-hole and AdGuard Home answer for a blocked name."""
 
 
 class Upstream(NamedTuple):
@@ -56,9 +58,13 @@ class Finding(NamedTuple):
     grade: Grade
     why: str = ""
     """What it does instead of resolving, such as "does not answer"."""
+    telling_names: tuple[str, ...] = OUTSIDE_NAMES
+    """The outside names whose answers bear out the grade. A filter's own answer tells nothing."""
 
 
 Findings = Mapping[Upstream, Finding]
+Failures = Mapping[Upstream, str]
+"""What each upstream does that does less than it should."""
 BestGrades = Mapping[str, int]
 """The best `Grade` that each upstream for outside names has ever had, by its address."""
 
@@ -121,16 +127,45 @@ async def is_domain_known(clock: NodeClock, dns: TunnelDns) -> bool:
 async def examine(clock: NodeClock, upstreams: Iterable[Upstream]) -> Findings:
     found = {}
 
-    async def examine_one(each: Upstream) -> None:
-        if each.domain:
-            found[each] = await _for_domain(clock, each)
-        else:
-            found[each] = await _for_outside_names(clock, each.address)
+    async def store(each: Upstream) -> None:
+        found[each] = await examine_one(clock, each)
 
     async with trio.open_nursery() as nursery:
         for each in upstreams:
-            nursery.start_soon(examine_one, each)
+            nursery.start_soon(store, each)
     return dict(sorted(found.items()))
+
+
+async def examine_one(clock: NodeClock, upstream: Upstream) -> Finding:
+    if upstream.domain:
+        return await _for_domain(clock, upstream)
+    return await _for_outside_names(clock, upstream.address)
+
+
+async def presence(clock: NodeClock, server: str) -> Grade:
+    """Grade a server by one query that needs no recursion. The best result is `ANSWERS`."""
+    try:
+        answer = await _exchange(clock, server, _local_query(), 4)
+    except OSError:
+        return Grade.SILENT
+    return Grade.REFUSES if _is_refusal(answer) else Grade.ANSWERS
+
+
+async def resolves(clock: NodeClock, server: str, name: str) -> bool:
+    """Tell whether a server says that this outside name exists."""
+    try:
+        answer = await _exchange(clock, server, _outside_query(name), 4)
+    except OSError:
+        return False
+    return answer.code == messages.NO_ERROR
+
+
+def _local_query() -> bytes:
+    return messages.query("localhost", messages.ADDRESS_TYPES[4], recurse=False)
+
+
+def _outside_query(name: str) -> bytes:
+    return messages.query(name, messages.ADDRESS_TYPES[4])
 
 
 async def _for_domain(clock: NodeClock, upstream: Upstream) -> Finding:
@@ -144,28 +179,39 @@ async def _for_domain(clock: NodeClock, upstream: Upstream) -> Finding:
 
 
 async def _for_outside_names(clock: NodeClock, server: str) -> Finding:
-    answers: list[Resolved] = []
-
-    async def send(query: bytes) -> None:
-        with suppress(OSError):
-            answers.append(await _exchange(clock, server, query, 4))
-
-    address = messages.ADDRESS_TYPES[4]
-    async with trio.open_nursery() as nursery:
-        for name in OUTSIDE_NAMES:
-            nursery.start_soon(send, messages.query(name, address))
-    if len([each for each in answers if not each.error]) > len(OUTSIDE_NAMES) / 2:
-        return Finding(Grade.RESOLVES)
+    by_name = await _ask_all(clock, server, {it: _outside_query(it) for it in OUTSIDE_NAMES})
+    answers = [*by_name.values()]
+    # A filter may deny some of the names. A server that denies all of them has no internet.
+    existing = [name for name, it in by_name.items() if it.code == messages.NO_ERROR]
+    if existing and len([each for each in answers if not each.error]) > len(OUTSIDE_NAMES) / 2:
+        unfiltered = [name for name in existing if by_name[name].addresses != _BLOCKED]
+        return Finding(Grade.RESOLVES, telling_names=tuple(unfiltered or existing))
     # A server without the internet may try for long, or refuse. It can answer one of these.
     if all(map(_is_refusal, answers)):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(send, messages.query("localhost", address, recurse=False))
-            nursery.start_soon(send, messages.version_query())
+        own = {"localhost": _local_query(), "version": messages.version_query()}
+        answers += (await _ask_all(clock, server, own)).values()
     if not answers:
         return Finding(Grade.SILENT, "does not answer")
     if all(map(_is_refusal, answers)):
         return Finding(Grade.REFUSES, "answers REFUSED")
-    return Finding(Grade.ANSWERS, "resolves no names of the internet")
+    missing = tuple([name for name in OUTSIDE_NAMES if name not in existing])
+    return Finding(Grade.ANSWERS, "resolves no names of the internet", missing)
+
+
+async def _ask_all(
+    clock: NodeClock, server: str, queries: Mapping[str, bytes]
+) -> dict[str, Resolved]:
+    """Send the queries at once, and return the answers that come, under the queries' keys."""
+    answers = {}
+
+    async def send(key: str) -> None:
+        with suppress(OSError):
+            answers[key] = await _exchange(clock, server, queries[key], 4)
+
+    async with trio.open_nursery() as nursery:
+        for key in queries:
+            nursery.start_soon(send, key)
+    return dict(sorted(answers.items()))
 
 
 def _is_refusal(answer: Resolved) -> bool:
@@ -173,9 +219,7 @@ def _is_refusal(answer: Resolved) -> bool:
     return answer.error == "REFUSED" and not answer.offers_recursion
 
 
-def failures(found: Findings, best: BestGrades) -> dict[Upstream, str]:
-    """Return what each upstream does that does less than it should."""
-
+def failures(found: Findings, best: BestGrades) -> Failures:
     def expected(upstream: Upstream) -> int:
         if upstream.domain:
             return Grade.RESOLVES
@@ -193,34 +237,34 @@ def improved(best: BestGrades, found: Findings) -> BestGrades:
     }
 
 
-def harmful(found: Findings, failed: Mapping[Upstream, str]) -> frozenset[Upstream]:
-    """Return the failed upstreams that would spoil the answers of a working one in their list.
+def in_order(dns: TunnelDns, found: Findings, failed: Failures) -> TunnelDns:
+    """Move each list's failed upstreams to its end, since dnsmasq asks them in order.
 
-    dnsmasq asks all and passes on the first answer, and a broken upstream says SERVFAIL soonest. A
-    silent one does no harm, and helps from the moment at which it is back.
+    Among the failed ones, an upstream that still knows the office comes before a silent one.
+
+    dnsmasq sends a device's retry to the next position in the list. If two upstreams only swapped
+    places, a query that waits for the failed one would be sent to it again. So a lone working
+    upstream that moves up takes the first two positions.
     """
-    served = {each.domain for each in found if each not in failed}
-    return frozenset(
-        each for each in failed if each.domain in served and found[each].grade is not Grade.SILENT
-    )
 
+    def ordered(domain: str) -> tuple[str, ...]:
+        listed = [Upstream(domain, ip) for ip in dns.upstreams_by_domain[domain]]
+        working = [each for each in listed if each not in failed]
+        failing = [each for each in listed if each in failed]
+        if len(working) == 1 and listed[0] in failed:
+            working *= 2
+        failing.sort(key=lambda each: found[each].grade, reverse=True)
+        return tuple([each.address for each in (*working, *failing)])
 
-def without(dns: TunnelDns, left_out: Container[Upstream]) -> TunnelDns:
-    """The lists may have changed since their upstreams were examined, and none may become empty."""
-
-    def rest(domain: str) -> tuple[str, ...]:
-        listed = dns.upstreams_by_domain[domain]
-        return tuple(ip for ip in listed if Upstream(domain, ip) not in left_out) or listed
-
-    forwards = tuple(NamedAddresses(each.name, rest(each.name)) for each in dns.forwards)
-    return replace(dns, upstreams=rest(""), forwards=forwards)
+    forwards = tuple(NamedAddresses(each.name, ordered(each.name)) for each in dns.forwards)
+    return replace(dns, upstreams=ordered(""), forwards=forwards)
 
 
 def names_in(domain: str) -> str:
     return f"names in {domain}" if domain else "names outside the VPN"
 
 
-def remarks(dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]) -> Iterator[Remark]:
+def remarks(dns: TunnelDns, found: Findings, failed: Failures) -> Iterator[Remark]:
     spare: dict[str, str] = {}
     for domain, addresses in dns.upstreams_by_domain.items():
         dead = {ip: why for ip in addresses if (why := failed.get(Upstream(domain, ip)))}
@@ -234,9 +278,7 @@ def remarks(dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]) -> 
     yield from _without_internet(dns, found, failed)
 
 
-def _without_internet(
-    dns: TunnelDns, found: Findings, failed: Mapping[Upstream, str]
-) -> Iterator[Remark]:
+def _without_internet(dns: TunnelDns, found: Findings, failed: Failures) -> Iterator[Remark]:
     """An upstream that has never had the internet does harm only beside one that has it."""
     in_use = (Upstream("", address) for address in dns.upstreams)
     working = {it.address: found[it] for it in in_use if it in found and it not in failed}

@@ -31,16 +31,20 @@ def test_an_upstream_without_internet_is_a_warning_only_beside_one_that_has_it(g
 
 
 @pytest.mark.parametrize(
-    ("grades", "asked"),
+    ("grades", "order"),
     [
-        pytest.param((Grade.RESOLVES, Grade.ANSWERS), DNS.upstreams[:1], id="would say SERVFAIL"),
-        pytest.param((Grade.RESOLVES, Grade.REFUSES), DNS.upstreams[:1], id="would say REFUSED"),
-        pytest.param((Grade.RESOLVES, Grade.SILENT), DNS.upstreams, id="may be back at any moment"),
-        pytest.param((Grade.SILENT, Grade.ANSWERS), DNS.upstreams, id="still knows the office"),
+        pytest.param((Grade.RESOLVES, Grade.RESOLVES), (0, 1), id="as given"),
+        pytest.param((Grade.ANSWERS, Grade.RESOLVES), (1, 1, 0), id="has lost the internet"),
+        pytest.param((Grade.REFUSES, Grade.RESOLVES), (1, 1, 0), id="refuses"),
+        pytest.param((Grade.SILENT, Grade.RESOLVES), (1, 1, 0), id="silent"),
+        pytest.param((Grade.RESOLVES, Grade.SILENT), (0, 1), id="last already"),
+        pytest.param((Grade.SILENT, Grade.ANSWERS), (1, 0), id="still knows the office"),
     ],
 )
-def test_a_failed_upstream_is_left_out_only_if_it_would_spoil_an_answer(grades, asked):
+def test_a_failed_upstream_is_asked_last(grades, order):
     found = {Upstream("", ip): Finding(it) for ip, it in zip(DNS.upstreams, grades, strict=True)}
     failed = upstreams.failures(found, best=dict.fromkeys(DNS.upstreams, Grade.RESOLVES))
 
-    assert upstreams.without(DNS, upstreams.harmful(found, failed)).upstreams == asked
+    ordered = upstreams.in_order(DNS, found, failed).upstreams
+
+    assert ordered == tuple(DNS.upstreams[each] for each in order)
