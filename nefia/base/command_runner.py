@@ -58,6 +58,7 @@ class CommandRunner:
         text: bytes = b"",
         max_output_bytes: int = MAX_OUTPUT_BYTES,
         dialogue: Dialogue | None = None,
+        directory: str | None = None,
     ) -> None:
         """Without an `account`, the command runs as this process does. `text` is its input."""
         self.output = b""
@@ -73,6 +74,7 @@ class CommandRunner:
         self._argv = argv
         self._environment = environment
         self._account = account
+        self._directory = directory
         self._text = text
         self._dialogue = dialogue or Dialogue()
         self._lock = threading.Lock()
@@ -181,6 +183,7 @@ class CommandRunner:
                 stderr=output,
                 start_new_session=True,
                 env=self._environment,
+                cwd=self._directory,
                 user=required.uid if required else None,
                 group=required.gid if required else None,
                 preexec_fn=prepare,

@@ -90,4 +90,9 @@ STARVATION_LEVEL = 9
 
 # Level 10, in 0.9.0: the slots of the store's writers, and more keys and the logs of commands.
 
+COMMAND_KEYS_LEVEL = 10
+"""A member can load a configuration with the keys `directory`, `env_file` and `stop_signal`."""
+OPENINGS_LEVEL = 10
+"""A member knows the event for a gain of a guarded address."""
+
 NEWEST_LEVEL = 10

@@ -6,10 +6,11 @@ For a first line that ends as on Windows, it says "No such file or directory" of
 from __future__ import annotations
 
 import os
-import shutil
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress
 from pathlib import Path
+
+from nefia.base.search_path import SearchPath
 
 FIRST_LINE_BYTES = 256
 """As much as the kernel reads: BINPRM_BUF_SIZE."""
@@ -24,10 +25,10 @@ def head_of(path: Path, max_bytes: int) -> bytes:
     return b""
 
 
-def why_not_startable(program: str) -> str:
+def why_not_startable(program: str, search: SearchPath) -> str:
     """Return the fault of a program that exists, and its remedy, or "" if none shows. Blocks."""
-    if not (found := shutil.which(program)):
-        is_there = "/" in program and os.path.isfile(program)
+    if not (found := search.find(program)):
+        is_there = "/" in program and os.path.isfile(search.located(program))
         return "it is not executable; run chmod +x on it" if is_there else ""
     head = head_of(Path(found), FIRST_LINE_BYTES)
     if head.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE, b"#\0!\0", b"\0#\0!")):

@@ -26,6 +26,7 @@ from nefia.base.caller import MAX_USER_CHARACTERS
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
+    InvalidConfiguration,
     NefiaError,
     NotFound,
     OutcomeUnknown,
@@ -79,6 +80,7 @@ def check(setup: Setup, file: str | None) -> None:
     if file is not None:
         setup.config = file
     config = setup.load()
+    _require_usable_env_files(config)
     notes = [*_lacking(config), *cluster.advice(config), *advice(config)]
     notes += systemd_units.leaving(config.state_dir, config.services)
     notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
@@ -91,6 +93,9 @@ def check(setup: Setup, file: str | None) -> None:
     if missing := _links_of_hooks(config):
         verdict = "is valid, but a hook does not fit this machine"
         warnings += missing
+    if unsafe := _unsafe_paths(config):
+        verdict = "is valid, but another user can choose what root runs"
+        warnings += unsafe
     if unreachable := _loopback_names(config):
         verdict = "is valid, but other machines cannot reach this one"
         warnings += unreachable
@@ -452,8 +457,26 @@ def _confirm() -> None:
 def note_lacking(config: Config) -> None:
     for sentence in _lacking(config):
         note(sentence)
-    for sentence in (*_links_of_hooks(config), *_loopback_names(config)):
+    for sentence in (*_links_of_hooks(config), *_unsafe_paths(config), *_loopback_names(config)):
         note(f"warning: {sentence}")
+
+
+def _require_usable_env_files(config: Config) -> None:
+    """Raise InvalidConfiguration, so that a reload does not stop a service that could not start."""
+    from nefia.base.secret_files import UnusableFile
+    from nefia.config.environment import with_env_file
+
+    for service in config.services if config.cluster.may_lead else ():
+        try:
+            with_env_file(service)
+        except UnusableFile as error:
+            raise InvalidConfiguration(str(error)) from None
+
+
+def _unsafe_paths(config: Config) -> list[str]:
+    from nefia.config.validation.ownership import unsafe_paths
+
+    return [f"{each}." for each in unsafe_paths(config.services if config.cluster.may_lead else ())]
 
 
 def _loopback_names(config: Config) -> list[str]:
@@ -477,6 +500,9 @@ def _lacking(config: Config) -> Iterator[str]:
 
     if not config.cluster.may_lead:
         return
+    for service in config.services:
+        if (directory := service.directory_for("run")) and not os.path.isdir(directory):
+            yield f"{directory}, the directory of {service.name}, does not exist on this machine."
     if missing := lacking(config):
         yield (
             f"The services need programs that this machine does not have: {', '.join(missing)}. "

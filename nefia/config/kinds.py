@@ -58,6 +58,8 @@ class ConfigKind:
     """The programs that nefia runs for it, and that may be installed later."""
     problems: Callable[[], Iterable[str]] = tuple
     """Yields what the service lacks on this machine. A push is then refused, and status warns."""
+    may_mount: bool = False
+    """Its start may mount or create a directory that a later service works in."""
     needs_only_kernel: bool = False
     """The kernel alone can fence the service, so a short stop budget is enough."""
 
@@ -70,7 +72,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case CommandConfig():
             return ConfigKind(checks=(services.check_commands,), advice=services.sandbox_advice)
         case HookConfig():
-            return ConfigKind(advice=services.sandbox_advice)
+            return ConfigKind(advice=services.sandbox_advice, may_mount=True)
         case WireguardConfig():
             return ConfigKind(
                 host_checks=(wireguard.check_tunnels,),
@@ -90,7 +92,9 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             )
         case SystemdConfig():
             return ConfigKind(
-                checks=(services.check_units,), host_checks=(services.check_container,)
+                checks=(services.check_units,),
+                host_checks=(services.check_container,),
+                may_mount=True,
             )
         case ReactorConfig():
             return ConfigKind(
@@ -125,9 +129,12 @@ def problems(configs: Iterable[ServiceConfig]) -> list[str]:
 
 def advice(config: Config) -> Iterator[str]:
     """Yield notes on settings that are valid but rarely intended."""
+    from nefia.config.validation.containers import unfenced_containers
+
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
     yield from undeclared_workers(config.services)
+    yield from (f"{each}." for each in unfenced_containers(config.services))
 
 
 def portal_hosts(config: Config) -> list[str]:

@@ -182,7 +182,7 @@ def named_paths(config: Config) -> list[Path]:
 
 def _copied(config: Config, paths: Iterable[Path]) -> list[Path]:
     """Leave out repeated paths, this node's own files, and what a service's `files:` covers."""
-    in_file_sets = [path for service in config.services for path in service.files]
+    in_file_sets = [path for service in config.services for path in service.all_files]
     copied = []
     for path in dict.fromkeys(paths):
         is_covered = any(path.is_relative_to(top) for top in in_file_sets)
@@ -206,7 +206,7 @@ def _is_portable(path: Path) -> bool:
 
 def _words_of(service: ServiceConfig) -> Iterator[str]:
     """Yield the words of a service that may be paths: programs, arguments and variables."""
-    yield from (word for _, word in programs_run_by(service))
+    yield from (program.word for program in programs_run_by(service))
     yield from (value for _, value in service.env)
     for _, value in values_of(service):
         if isinstance(value, tuple):

@@ -46,6 +46,7 @@ class Spawn:
     is_main: bool = False
     """This is the service's long-running process. `TenureMachine.executed` reports its exec."""
     account: Account | None = None
+    directory: str | None = None
 
 
 @frozen
@@ -60,10 +61,11 @@ class CallAction:
 
 @frozen
 class Terminate:
-    """Send SIGTERM to all processes of a run, or to a worker and not its jobs (`stop_relay`)."""
+    """Ask all processes of a run to end, or a worker and not its jobs (`stop_relay`)."""
 
     run: int
     spares_children: bool = False
+    stop_signal: str = "TERM"
 
 
 @frozen

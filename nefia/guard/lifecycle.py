@@ -48,7 +48,7 @@ class Phase(Enum):
     STARTING = "starting"
     RUNNING = "running"
     STOPPING = "stopping"
-    """A graceful stop: the plan's `stop` steps, and then SIGTERM."""
+    """A graceful stop: the plan's `stop` steps, and then its stop signal."""
     FENCED = "fenced"
     """The service is killed and fenced repeatedly, until nothing is left of it."""
     CLEANING = "cleaning"
@@ -87,7 +87,7 @@ class Lifecycle:
     deadline: float = math.inf
     """The time at which the current phase times out."""
     is_terminated: bool = False
-    """SIGTERM has been sent."""
+    """The stop signal has been sent."""
     is_gone: bool = False
     """The daemon has been told that only the clean-up remains."""
     clean_up_error: str = ""
@@ -338,7 +338,8 @@ class Lifecycles:
                 raise AssertionError("a running service has no steps")
             case Phase.STOPPING:
                 service.is_terminated = True
-                self._out.add(Terminate(service.run, service.plan.stops_its_children))
+                plan = service.plan
+                self._out.add(Terminate(service.run, plan.stops_its_children, plan.stop_signal))
                 self._out.census_soon()
             case Phase.FENCED | Phase.CLEANING:
                 self._out.census_soon()
@@ -363,6 +364,7 @@ class Lifecycles:
                 not_after=self._not_after(service),
                 is_main=is_main,
                 account=service.plan.account,
+                directory=service.plan.directory,
             )
         )
         return number

@@ -360,10 +360,8 @@ class GuardLoop:
                 self._spawn(effect)
             case CallAction():
                 self._call_action(effect)
-            case Terminate(run, spares_children=True):
-                self._children.send_to_worker(signal.SIGTERM, run)
-            case Terminate(run):
-                self._children.send(signal.SIGTERM, run)
+            case Terminate():
+                self._terminate(effect)
             case Hurry(run):
                 self._children.send_to_worker(signal.SIGINT, run)
             case Kill(run):
@@ -387,6 +385,13 @@ class GuardLoop:
                 self._log.info(event, **details)
             case _:
                 assert_never(effect)
+
+    def _terminate(self, effect: Terminate) -> None:
+        number = signal.Signals[f"SIG{effect.stop_signal}"]
+        if effect.spares_children:
+            self._children.send_to_worker(number, effect.run)
+        else:
+            self._children.send(number, effect.run)
 
     def _census(self, plans: Mapping[int, Plan]) -> Census:
         running, has_unattributed = self._children.census()

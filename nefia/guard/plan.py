@@ -89,9 +89,11 @@ class Plan:
     finish: tuple[Step, ...] = ()
     """Steps of the start that wait for the daemon's `Finish`."""
     stop: tuple[Step, ...] = ()
-    """Steps of a graceful stop. Then all processes get SIGTERM, and SIGKILL at the deadline."""
+    """Steps of a graceful stop. Then processes get `stop_signal`, and SIGKILL at the deadline."""
+    stop_signal: str = "TERM"
+    """The name of the signal that asks the processes to end, without SIG."""
     stops_its_children: bool = False
-    """If true, only `main` gets that SIGTERM. SIGKILL still goes to all processes."""
+    """If true, only `main` gets that signal. SIGKILL still goes to all processes."""
     silence: Callable[[], None] = _nothing
     """Does the part of `fence` that needs no lock, and is called just before it."""
     fence: Callable[[], None] = _nothing
@@ -122,5 +124,7 @@ class Plan:
     account: Account | None = None
     """The user that the commands run as, with a minimal environment. None means the guard's user
     and environment."""
+    directory: str | None = None
+    """The working directory of the commands. None means the guard's."""
     environment: Mapping[str, str] = field(factory=dict)
     """Additional variables for all commands."""

@@ -24,8 +24,10 @@ from attrs import define, field
 
 from nefia.base import procfs
 from nefia.base.accounts import become
+from nefia.base.mask import Mask
 from nefia.base.procfs import Process
-from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask
+from nefia.base.program_output import MAX_OUTPUT_BYTES
+from nefia.base.search_path import SearchPath
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
@@ -50,7 +52,14 @@ CLOSED = -1
 EXIT_TOO_LATE = 75
 EXIT_NOT_RUN = 127
 
-_RESET_SIGNALS = (signal.SIGPIPE, signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGCHLD)
+_RESET_SIGNALS = (
+    signal.SIGPIPE,
+    signal.SIGINT,
+    signal.SIGQUIT,  # A shell ignores it in the jobs that it starts in the background.
+    signal.SIGHUP,
+    signal.SIGTERM,
+    signal.SIGCHLD,
+)
 
 
 @define(eq=False)
@@ -396,13 +405,36 @@ def _execute(
         os.dup2(os.open(os.devnull, os.O_RDWR), 0)
         os.dup2(output, 1)
         os.dup2(output, 2)
+        if spawn.directory:
+            _enter(spawn.directory)
+        programs = _find(spawn.argv[0], environment)
         if boottime() >= spawn.not_after:
             os.write(execed, b"!")
             os.write(2, b"the lease has ended")
             os._exit(EXIT_TOO_LATE)
-        os.execvpe(spawn.argv[0], spawn.argv, environment)
+        for program in programs[:-1]:  # Like execvp(3), skip a script whose interpreter is gone.
+            with suppress(OSError):
+                os.execve(program, spawn.argv, environment)
+        os.execve(programs[-1], spawn.argv, environment)
     except (OSError, ValueError) as error:
         os.write(execed, b"!")
         os.write(2, f"cannot run {spawn.argv[0]}: {error}".encode(errors="replace"))
     finally:
         os._exit(EXIT_NOT_RUN)
+
+
+def _enter(directory: str) -> None:
+    """Change the working directory, as the service's user. Raises OSError."""
+    try:
+        os.chdir(directory)
+    except OSError as error:
+        raise OSError(f"its directory {directory} cannot be entered: {error.strerror}") from None
+
+
+def _find(word: str, environment: Mapping[str, str]) -> list[str]:
+    """Return the files to try. For a path, the exec has the better error. Raises OSError."""
+    if "/" in word:
+        return [word]
+    if found := list(SearchPath.of(environment).find_all(word)):
+        return found
+    raise FileNotFoundError(f"{word}: not found in the PATH, or not executable")

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import secrets
-import shutil
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from hashlib import blake2b
@@ -227,11 +226,10 @@ def _copied_files(config: Config) -> list[Path]:
 
 def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -> dict[str, str]:
     """Return the part of `file_digests` for the scripts that these keys of one service run."""
-    words = (word for key, word in programs_run_by(service) if keys is None or key in keys)
+    programs = (each for each in programs_run_by(service) if keys is None or each.key in keys)
     # Each installation's launcher names its own environment, so it differs between the nodes.
     launcher = launcher_of_worker(service)
-    words = (word for word in words if word != launcher)
-    found = (word if "/" in word else shutil.which(word) for word in words)
+    found = (each.path() for each in programs if each.word != launcher)
     paths = [each for each in found if each and _OPERATORS.match(each)]
     return {path: digest_of(_content(Path(path))) for path in paths}
 

@@ -35,7 +35,8 @@ from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
 from nefia.base.execute import execute
-from nefia.base.program_output import Mask, cause_of_failure
+from nefia.base.mask import Mask
+from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS, ungated_warning
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.base.program_output import MAX_OUTPUT_BYTES, MIN_SECRET_CHARACTERS, Mask
+from nefia.base.mask import MIN_SECRET_CHARACTERS, Mask
+from nefia.base.program_output import MAX_OUTPUT_BYTES
 
 TOKEN = "Zq7Xw9Kp2Vb5Nj8Rt4Ym6Hg3"
 VALUES = (
     TOKEN,
     "Zq7Xw9",
+    "4929173650281946",
     f"Bearer {TOKEN}",
     "Zq7X  w9Kp\t2Vb5 Nj8R",
     "Zq7Xw9Kp2Vb5\nNj8Rt4Ym6Hg3\n",
@@ -31,12 +33,16 @@ def leaks(value: str, text: str) -> list[str]:
 @pytest.mark.parametrize(
     ("value", "printed", "shown"),
     [
-        (TOKEN, f"401 for {TOKEN}, twice: {TOKEN}{TOKEN}", "401 for ***, twice: ***"),
-        (f"Bearer {TOKEN}", f"token={TOKEN}&a=b", "token=***&a=b"),
-        (f"postgres://app:{TOKEN}@db", f"bad password {TOKEN}.", "bad password ***."),
-        (TOKEN, f"using {TOKEN[:10]} (shortened)", "using *** (shortened)"),
-        (TOKEN, f"using {TOKEN[:5]}... now", "using ***... now"),
-        ("a.c*", "abc a.c* end", "abc *** end"),
+        (
+            TOKEN,
+            f"401 for {TOKEN}, twice: {TOKEN}{TOKEN}",
+            "401 for ${NAME}, twice: ${NAME}${NAME}",
+        ),
+        (f"Bearer {TOKEN}", f"token={TOKEN}&a=b", "token=${NAME}&a=b"),
+        (f"postgres://app:{TOKEN}@db", f"bad password {TOKEN}.", "bad password ${NAME}."),
+        (TOKEN, f"using {TOKEN[:10]} (shortened)", "using ${NAME} (shortened)"),
+        (TOKEN, f"using {TOKEN[:5]}... now", "using ${NAME}... now"),
+        ("a.c*", "abc a.c* end", "abc ${NAME} end"),
         ("1", "exit code 1", "exit code 1"),
         ("", "nothing", "nothing"),
         (" " * 20, "a" + " " * 20, "a" + " " * 20),
@@ -65,4 +71,40 @@ def test_a_command_is_killed_in_the_middle_of_a_value(value: str) -> None:
 
 def test_a_command_line_loses_only_whole_values() -> None:
     mask = mask_of("/usr/local/bin:/usr/bin", TOKEN)
-    assert mask.command(f"/usr/local/bin/up {TOKEN}") == "/usr/local/bin/up ***"
+    assert mask.command(f"/usr/local/bin/up {TOKEN}") == "/usr/local/bin/up ${NAME}"
+
+
+DJANGO = {
+    "DJANGO_SETTINGS_MODULE": "shop.setings",
+    "PORT": "8000",
+    "DEBUG": "False",
+    "LOG_LEVEL": "ERROR",
+    "SITE": "shop",
+    "PATH": "/srv/shop/venv/bin:/usr/bin",
+    "VIRTUAL_ENV": "/srv/shop/venv",
+    "PYTHONPATH": "/srv/shop/src",
+    "MEDIA": "/srv/shop/uploads",
+    "SOCKET": "/srv/shop/src/s",
+    "DSN": f"sqlite:///srv/shop/src/db?key={TOKEN}",
+}
+
+
+@pytest.mark.parametrize(
+    ("printed", "shown"),
+    [
+        ("No module named 'shop.setings'", "No module named '${DJANGO_SETTINGS_MODULE}'"),
+        ("order 180007 on port 8000.", "order 180007 on port ${PORT}."),
+        ("ERROR: False", None),
+        ('File "/srv/shop/venv/lib/python3.11/site-packages/a.py", line 1', None),
+        ('File "/srv/shop/src/views.py", line 1', None),
+        ("/srv/shop/uploads is full", "${MEDIA} is full"),
+        ("at /srv/shop/src/s", "at ${SOCKET}"),
+        (f"cannot open {DJANGO['DSN']}", "cannot open ${DSN}"),
+    ],
+)
+def test_causes_stay_readable(printed: str, shown: str | None) -> None:
+    assert Mask(DJANGO.items()).line(printed) == (shown or printed)
+
+
+def test_a_variable_that_is_named_is_masked_although_it_looks_harmless() -> None:
+    assert Mask([("PASSWORD", "debug")], always=["PASSWORD"]).line("debug") == "${PASSWORD}"

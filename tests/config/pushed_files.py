@@ -24,7 +24,7 @@ with_namespaces = pytest.mark.skipif(
 )
 
 
-def configure(directory: Path, **keys: object) -> Config:
+def configure(directory: Path, /, **keys: object) -> Config:
     directory.mkdir(exist_ok=True)
     path = directory / "nefia.yaml"
     service = {"name": "app", "kind": "command", "run": ["true"]} | keys

@@ -138,9 +138,8 @@ def test_hooks_are_found_among_a_million_blank_lines(tmp_path):
     """A search that is quadratic in them would not end."""
     path = tmp_path / "wg0.conf"
     path.write_text(OWN + " \n" * 1_000_000 + "MTU = 1400\nPostUp = /opt/up.sh\n")
-    assert ("config", "/opt/up.sh") in programs.programs_run_by(
-        WireguardConfig(name="hub", config=path)
-    )
+    found = programs.programs_run_by(WireguardConfig(name="hub", config=path))
+    assert ("config", "/opt/up.sh") in [(each.key, each.word) for each in found]
 
 
 @pytest.mark.parametrize(
@@ -158,7 +157,7 @@ def test_a_file_that_a_hook_tests_or_writes_is_no_program(tmp_path, hook, paths)
     path = tmp_path / "wg0.conf"
     path.write_text(f"{OWN}PostUp = {hook}\n")
     found = programs.programs_run_by(WireguardConfig(name="hub", config=path))
-    assert [word for _, word in found if "/" in word] == paths
+    assert [each.word for each in found if "/" in each.word] == paths
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,9 @@ CUT = ("sh", "-c", f"printf '%s %0{MAX_OUTPUT_BYTES - 7}d' $TOKEN 0; exit 3")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runs a command as another user")
 
 
-@pytest.mark.parametrize(("argv", "shown"), [(FAILS, "3: denied: ***"), (CUT, "3: *** ...")])
+@pytest.mark.parametrize(
+    ("argv", "shown"), [(FAILS, "3: denied: ${TOKEN}"), (CUT, "3: ${TOKEN} ...")]
+)
 async def test_a_hook_that_fails(tmp_path: Path, argv: tuple[str, ...], shown: str) -> None:
     config = HookConfig(name="app", on_promote=argv, env=ENV)
     async with open_guard([config], tmp_path, CLOCK) as guard:
@@ -51,7 +53,7 @@ async def test_the_guards_log(tmp_path: Path, capfd: pytest.CaptureFixture[str])
             await guard.service(config).start(TENURE)
         await eventually_on_stderr("failed")
     logged = capfd.readouterr().err
-    assert logged.count("denied: ***") == 2
+    assert logged.count("denied: ${TOKEN}") == 2
     assert TOKEN not in logged
 
 
@@ -63,7 +65,7 @@ async def test_a_command_that_ends_after_its_env_has_changed(tmp_path: Path) -> 
         await (service := guard.service(config)).start(TENURE)
         guard.configure([evolve(config, env=())])
         (tmp_path / "end").touch()
-        assert (await service.failed()).message.endswith("exit code 3: denied: ***")
+        assert (await service.failed()).message.endswith("exit code 3: denied: ${TOKEN}")
 
 
 async def test_the_demotion_of_a_hook_that_is_no_longer_configured(tmp_path: Path) -> None:
@@ -74,15 +76,15 @@ async def test_the_demotion_of_a_hook_that_is_no_longer_configured(tmp_path: Pat
         await over(guard)
         [warning] = guard.promotions.remarks()
     assert TOKEN[:8] not in str(warning)
-    assert "denied: ***" in str(warning)
+    assert "denied: ${TOKEN}" in str(warning)
 
 
 async def test_checks(nursery: trio.Nursery) -> None:
     health = Health("node-1", TrioNodeClock())
     nursery.start_soon(health.run)
     config = HookConfig(name="app", check=FAILS, can_run=CUT, env=ENV)
-    assert await health.check(config, TENURE) == "sh: exit code 3: denied: ***"
-    assert await health.can_run(config) == "app could not run: sh: exit code 3: *** ..."
+    assert await health.check(config, TENURE) == "sh: exit code 3: denied: ${TOKEN}"
+    assert await health.can_run(config) == "app could not run: sh: exit code 3: ${TOKEN} ..."
 
 
 @needs_root
@@ -109,5 +111,5 @@ async def test_what_the_reactor_replicates(code: int) -> None:
         async with connected(running.url) as beacon:
             await asked(beacon, EVENT)
         await eventually(lambda: "denied" in repr(running.node.tasks("_reactor")))
-    assert "denied: ***" in repr(running.node.tasks("_reactor"))
+    assert "denied: ${TOKEN}" in repr(running.node.tasks("_reactor"))
     assert TOKEN not in repr(running.node.commands)

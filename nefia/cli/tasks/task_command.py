@@ -28,8 +28,8 @@ from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableR
 from nefia.api.queue import Task
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
+from nefia.base.mask import PATH_VARIABLES, Mask
 from nefia.base.procfs import Process
-from nefia.base.program_output import Mask
 from nefia.base.system import signal_name
 from nefia.base.text import format_duration, printable
 from nefia.cli.output import is_data, json_line, write_data
@@ -68,8 +68,16 @@ class Secrets:
 
     def __init__(self, environment: Mapping[str, str], named: Collection[str]) -> None:
         self.names = _masked_variables(environment, named)
-        self._all = Mask((name, environment[name]) for name in self.names)
-        self._each = {name: Mask([(name, environment[name])]) for name in self.names}
+        paths = [(name, environment[name]) for name in PATH_VARIABLES if name in environment]
+
+        def mask_of(names: list[str]) -> Mask:
+            # A result is data that programs read, and it lists the names beside the output.
+            variables = [(name, environment[name]) for name in names]
+            harmless = [each for each in paths if each[0] not in named]
+            return Mask([*variables, *harmless], always=named, placeholder="***")
+
+        self._all = mask_of(self.names)
+        self._each = {name: mask_of([name]) for name in self.names}
 
     def mask(self, output: bytes) -> tuple[str, tuple[str, ...]]:
         """Return the masked output, and the variables whose values it had."""

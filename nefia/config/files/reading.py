@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.text import format_size, is_printable, printable
+from nefia.config.environment import with_usable_env_file
 from nefia.config.files.places import (
     failing_as,
     is_hidden,
@@ -44,7 +45,7 @@ def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
     """Return the files of the services, for another node. Raises NefiaError."""
     if not config.cluster.may_lead:
         return ()
-    sets = current(config, [_empty_set(service) for service in config.services if service.files])
+    sets = current(config, [_empty_set(each) for each in config.services if each.all_files])
     for each in sets:
         for path in each.paths:
             if path not in each.entries and not missing_ok:
@@ -58,10 +59,10 @@ def _empty_set(service: ServiceBase) -> FileSet:
     user, group = service.account
     return FileSet(
         service=service.name,
-        paths=service.files,
+        paths=service.all_files,
         entries={},
         validate=service.validate,
-        env=service.env,
+        env=with_usable_env_file(service).env if service.validate else service.env,
         user=user,
         group=group,
     )
@@ -166,7 +167,7 @@ def digests(service: ServiceBase) -> dict[str, bytes]:
     """
     reader = Reader(is_lenient=True)
     found = {}
-    for path in service.files:
+    for path in service.all_files:
         tree: dict[str, Entry] | str
         try:
             with failing_as(path, "read"):

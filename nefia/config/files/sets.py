@@ -122,6 +122,15 @@ class FileSet(msgspec.Struct, frozen=True):
         }
         return replace(self, entries=entries)
 
+    def followed(self, path: str) -> str:
+        """Return the entry that `path` leads to, through symlinks among the entries."""
+        for _ in self.entries:
+            entry = self.entries.get(path)
+            if entry is None or entry.kind != "link":
+                break
+            path = os.path.normpath(os.path.join(os.path.dirname(path), os.fsdecode(entry.content)))
+        return path
+
     def moved(self, old: str | Path, new: str | Path) -> FileSet:
         """Return the set for a node whose configuration directory is `new` instead of `old`."""
         return replace(

@@ -16,7 +16,8 @@ import msgspec
 
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidConfiguration
-from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask, cause_of_failure
+from nefia.base.mask import Mask
+from nefia.base.program_output import MAX_OUTPUT_BYTES, cause_of_failure
 from nefia.base.system import module_command
 from nefia.base.text import printable
 from nefia.config.files import view

@@ -15,11 +15,12 @@ from __future__ import annotations
 
 import difflib
 import json
+import os
 import re
 import shlex
 import stat
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -49,6 +50,10 @@ _SECRETS = (
         r"""["']?(?:\s*[=:]\s*|", "|\s+)(?:bearer |basic )?)(?:"[^"]*"|'[^']*'|[^\s"]+)""",
         re.IGNORECASE,
     ),
+    re.compile(  # A variable such as SECRET_KEY or DB_PASS.
+        r"""(\b[A-Z0-9_]*(?:SECRET|TOKEN|PASS|_PWD?|_KEY|CREDENTIAL)[A-Z0-9_]*\s*=\s*)"""
+        r"""(?:"[^"]*"|'[^']*'|[^\s"]+)"""
+    ),
     re.compile(r"()[A-Za-z0-9+/]{43}="),  # A WireGuard key.
     re.compile(r"(\bauth\s+[^\s:]+:)\S+"),  # HAProxy's `stats auth USER:PASSWORD`.
     re.compile(r"(://)[^\s/@]+(?=@)"),
@@ -75,18 +80,27 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines += _ports_left_behind(before, after)
     lines += provider_warnings(old.values(), new.values())
     lines += _services(old, new, reveal)
+    secret_paths = _env_files(before, after)
     for path, file in after.files.items():
         was = before.files.get(path)
         is_tunnel = path.name in tunnels
         if was != file:
             old_side = _of_file(was, is_tunnel) if was else None
             lines += _file(path, old_side, _of_file(file, is_tunnel), reveal)
-    lines += _sets(before.file_sets, after.file_sets, reveal)
+    lines += _sets(before.file_sets, after.file_sets, secret_paths, reveal)
     lines = [line.replace("\t", "    ") for line in lines]
     if reveal:
         return [printable(line, sys.maxsize) for line in lines]
     more = [f"... and {len(lines) - MAX_LINES} more lines"] if len(lines) > MAX_LINES else []
     return [printable(line, MAX_LINE_CHARACTERS) for line in lines[:MAX_LINES]] + more
+
+
+def _env_files(*plans: PushPlan) -> set[str]:
+    """Return the paths of what is an environment file in any of the plans, also behind symlinks."""
+    named = {path for plan in plans for path in plan.env_files()}
+    sets = [each for plan in plans for each in plan.file_sets]
+    linked = {each.followed(path) for each in sets for path in named}
+    return named | linked | {os.path.realpath(path) for path in named}
 
 
 def _units(services: dict[Any, Any]) -> set[str]:
@@ -191,22 +205,24 @@ def _of_file(file: File, is_tunnel: bool) -> _Side:
     return _Side("file", file.content, access, not (is_public or is_tunnel))
 
 
-def _entries(sets: Sequence[FileSet]) -> dict[Path, _Side]:
+def _entries(sets: Sequence[FileSet], secret_paths: Container[str]) -> dict[Path, _Side]:
     return {
         Path(path): _Side(
             entry.kind,
             entry.content,
             f"mode {entry.mode:04o}, owner {entry.user}:{entry.group}",
-            not each.is_public(path) or b"PRIVATE KEY" in entry.content,
+            path in secret_paths or not each.is_public(path) or b"PRIVATE KEY" in entry.content,
         )
         for each in sets
         for path, entry in each.entries.items()
     }
 
 
-def _sets(before: Sequence[FileSet], after: Sequence[FileSet], reveal: bool) -> Iterator[str]:
-    old = _entries(before)
-    new = _entries(after)
+def _sets(
+    before: Sequence[FileSet], after: Sequence[FileSet], secret_paths: Container[str], reveal: bool
+) -> Iterator[str]:
+    old = _entries(before, secret_paths)
+    new = _entries(after, secret_paths)
     for path, side in new.items():
         was = old.get(path)
         # Secrecy also depends on the directories above, which a push leaves as they are.

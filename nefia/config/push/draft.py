@@ -13,6 +13,7 @@ from attrs import fields, frozen
 from msgspec import UNSET
 
 from nefia.base.errors import Conflict
+from nefia.base.feature_levels import COMMAND_KEYS_LEVEL, FINISHES_JOBS_LEVEL
 from nefia.base.text import format_size
 from nefia.config.loader import load
 from nefia.config.push import bundle
@@ -28,6 +29,14 @@ from nefia.config.schema.services import KINDS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
+KEY_LEVELS = {
+    "finishes_jobs": FINISHES_JOBS_LEVEL,
+    "directory": COMMAND_KEYS_LEVEL,
+    "env_file": COMMAND_KEYS_LEVEL,
+    "stop_signal": COMMAND_KEYS_LEVEL,
+}
+"""The feature level from which a member can load a service with each of these keys."""
+
 
 @frozen
 class Draft:
@@ -36,7 +45,8 @@ class Draft:
     has_file_sets: bool
     new_kinds: list[str]
     """Its kinds of service that members of 0.2.0 cannot read."""
-    has_finishes_jobs: bool
+    key_levels: dict[str, int]
+    """The keys of its services that older members do not know, with their feature levels."""
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
 
@@ -72,9 +82,9 @@ def draft(
     sections = [each for each in plan.services() if isinstance(each, dict)]
     kinds = (KINDS.get(str(each.get("kind"))) for each in sections)
     new_kinds = [fields(of).kind.default for of in kinds if of and not of.is_in_level_3]
-    has_finishes_jobs = any("finishes_jobs" in each for each in sections)
+    key_levels = {key: KEY_LEVELS[key] for each in sections for key in each if key in KEY_LEVELS}
     changes = describe(before, plan) if before else None
-    return Draft(data, bool(plan.file_sets), new_kinds, has_finishes_jobs, changes)
+    return Draft(data, bool(plan.file_sets), new_kinds, key_levels, changes)
 
 
 def not_portable(config: Config) -> list[Path]:

@@ -17,11 +17,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 from ruamel.yaml.error import YAMLError
 
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
+from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
+from nefia.config.environment import with_env_file
 from nefia.config.files import reading
 from nefia.config.files.sets import FileSet
 from nefia.config.kinds import problems
@@ -196,7 +198,7 @@ class PushPlan:
                         parent.mkdir(mode=0o700, exist_ok=True)
                 copy_of(path).write_bytes(file.content)
                 copy_of(path).chmod(file.mode)
-            loaded = _load(config, copy_of(draft))
+            loaded = self._with_env_files(_load(config, copy_of(draft)))
             entries = [Path(path) for each in self.file_sets for path in each.entries]
             arriving = {str(path) for path in (*self.files, *entries) if not path.exists()}
             missing = [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
@@ -207,6 +209,25 @@ class PushPlan:
             raise Permission(f"{trial} cannot be written: {error.strerror}") from None
         finally:
             shutil.rmtree(trial, ignore_errors=True)
+
+    def _with_env_files(self, loaded: Config) -> Config:
+        """Give the services the variables that the plan's files have, which may set their PATH."""
+        contents = {
+            path: entry.content
+            for each in self.file_sets
+            for path in self.env_files()
+            if (entry := each.entries.get(each.followed(path))) and entry.kind == "file"
+        }
+        try:
+            services = tuple(with_env_file(each, contents) for each in loaded.services)
+        except UnusableFile as error:
+            raise InvalidConfiguration(str(error)) from None
+        return evolve(loaded, services=services)
+
+    def env_files(self) -> set[str]:
+        """Return the paths of the services' environment files."""
+        sections = (each for each in self.services() if isinstance(each, dict))
+        return {os.path.normpath(str(each["env_file"])) for each in sections if "env_file" in each}
 
 
 def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import ClassVar
+from pathlib import PurePath
+from typing import ClassVar, Self
 
 from attrs import field, frozen
 
@@ -60,21 +61,28 @@ def _url(raw: Scalar) -> str:
 
 
 def _absolute_path(raw: Scalar) -> str:
-    """Return text, since a `Path` in a service is a file that nefia itself reads."""
+    """Return text, since a `Path` in a service is a file that a push rewrites for each node."""
     text = str(PATH.convert(raw))
     if not (is_printable(text) and text.startswith("/") and ".." not in text.split("/")):
         raise InvalidValue(f'{shown(raw)} is not an absolute path; write it from "/", without ".."')
+    return "/" + text.lstrip("/")
+
+
+def _copied_path(raw: Scalar) -> str:
+    text = _absolute_path(raw)
     if "*" in text:
         raise InvalidValue(f"{shown(raw)} has a wildcard; name the directory, or each file")
     if re.match(r"/+(proc|sys|dev)(/|$)", text):
         raise InvalidValue(f"{shown(raw)} belongs to the kernel, so it cannot be copied")
-    return "/" + text.lstrip("/")
+    return text
 
 
 _TCP = optional(DIAL_ADDRESS, absent=None)
 _URL = optional(Kind("URL", _url), absent=None)
 _STOP = duration(SHORTEST, LONGEST)
 ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
+ABSOLUTE_PATH = Kind("absolute path", _absolute_path)
+COPIED_PATH = Kind("absolute path", _copied_path)
 AUTO = "auto"
 RETRY = "retry"
 YIELD = "yield"
@@ -122,7 +130,7 @@ class ServiceBase:
     files: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            Texts(Kind("absolute path", _absolute_path), MAX_FILES),
+            Texts(COPIED_PATH, MAX_FILES),
             "",
             "The service's own files and directories. They are pushed, joined, backed up and "
             "compared for drift, with their owners and modes.",
@@ -232,6 +240,27 @@ class ServiceBase:
     def account(self) -> tuple[str | None, str | None]:
         """The user and the group that its commands run as. None is the daemon's own."""
         return None, None
+
+    def directory_for(self, key: str) -> str | None:
+        """Return the working directory of the command under `key`, or None if that is inherited."""
+        return None
+
+    @property
+    def environment_file(self) -> str | None:
+        """The path of the file from which its commands get further variables."""
+        return None
+
+    def with_file_variables(self, variables: dict[str, str]) -> Self:
+        """Return a copy that has these variables in `env`, in place of its environment file."""
+        return self
+
+    @property
+    def all_files(self) -> tuple[str, ...]:
+        """The paths of `files`, and the environment file unless one of those has it."""
+        path = self.environment_file
+        if path is None or any(PurePath(path).is_relative_to(top) for top in self.files):
+            return self.files
+        return (*self.files, path)
 
     @property
     def created_interface(self) -> str | None:

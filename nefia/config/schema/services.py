@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import pairwise
 from os.path import basename
 from pathlib import Path
-from typing import TypeAlias, get_args
+from typing import Self, TypeAlias, get_args
 
 from attrs import evolve, field, fields, frozen
 
@@ -30,7 +30,13 @@ from nefia.config.schema.keys import (
 )
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.service_base import ARGUMENTS, finishes_jobs_key, kind_of
+from nefia.config.schema.service_base import (
+    ABSOLUTE_PATH,
+    ARGUMENTS,
+    COPIED_PATH,
+    finishes_jobs_key,
+    kind_of,
+)
 from nefia.config.schema.service_base import ServiceBase as ServiceBase
 from nefia.config.schema.systemd import SystemdConfig
 
@@ -47,6 +53,10 @@ MAIN_TABLE = 254
 DEFAULT_ROUTE = "default"
 CONNTRACK_PROGRAMS = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
+STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH")
+IN_DIRECTORY = ("run", "ready", "check")
+"""The keys of the commands that run in `directory`. They run only on the leader, whereas a standby
+may not have the directory mounted."""
 
 _INTERFACE = re.compile(rf"[!-.0-9;-~]{{1,{MAX_INTERFACE_CHARACTERS}}}")
 
@@ -105,6 +115,13 @@ def _route_ip(raw: Scalar) -> str:
             f"{shown(raw)} has a zone; leave it out, since `interface` names the link"
         )
     return ip
+
+
+def _stop_signal(raw: Scalar) -> str:
+    name = raw.upper().removeprefix("SIG") if isinstance(raw, str) else ""
+    if name not in STOP_SIGNALS:
+        raise InvalidValue(f"{shown(raw)} is no stop signal; write {' or '.join(STOP_SIGNALS)}")
+    return name
 
 
 _INTERFACE_NAME = Kind("interface", _interface)
@@ -354,7 +371,36 @@ class CommandConfig(ProgramBase):
             "0. Unlike `check`, it does not run afterwards.",
         ),
     )
+    directory: str | None = setting(
+        optional(ABSOLUTE_PATH, absent=None),
+        "",
+        "The working directory of `run`, `ready` and `check`. It does not apply to `can_run` and "
+        "`validate`, since a standby may not have it mounted. Empty: the guard's, which is `/` "
+        "under systemd.",
+    )
+    env_file: str | None = setting(
+        optional(COPIED_PATH, absent=None),
+        "",
+        "A file of [`NAME=value` lines](../guides/services.md#environment) with variables for the "
+        "service's commands and checks. `env` wins over it. It counts as one of `files`.",
+    )
+    stop_signal: str = setting(
+        Kind(" or ".join(STOP_SIGNALS), _stop_signal),
+        "TERM",
+        "The signal that asks the program to stop, with or without `SIG`. The time after which it "
+        "is killed stays the same.",
+    )
     finishes_jobs: bool = finishes_jobs_key()
+
+    def directory_for(self, key: str) -> str | None:
+        return self.directory if key in IN_DIRECTORY else None
+
+    @property
+    def environment_file(self) -> str | None:
+        return self.env_file
+
+    def with_file_variables(self, variables: dict[str, str]) -> Self:
+        return evolve(self, env=tuple((variables | dict(self.env)).items()), env_file=None)
 
     @property
     def is_worker(self) -> bool:

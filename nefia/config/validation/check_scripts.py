@@ -7,13 +7,13 @@ nefia looks only at the script's exit status, so that line would move nothing.
 from __future__ import annotations
 
 import re
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 from nefia.base.scripts import head_of, why_not_startable
 from nefia.base.secret_files import text_lines
 from nefia.base.text import quoted
+from nefia.config.environment import search_path
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.programs import programs_run_by
@@ -38,7 +38,7 @@ def warnings(config: Config) -> Iterator[str]:
             if not (argv := getattr(service, key, ())):
                 continue
             check = f"{key} of {service.name}"
-            if why := why_not_startable(argv[0]):
+            if why := why_not_startable(argv[0], search_path(service, key)):
                 yield f"{check} can never pass: {argv[0]} cannot be started: {why}."
             for place, line in _lines(service, key):
                 if _STOPS_KEEPALIVED.search(line):
@@ -51,8 +51,8 @@ def warnings(config: Config) -> Iterator[str]:
 def _lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:
     """Yield (location, text) for a check's command, and for its scripts' lines without comments."""
     yield "in its command", " ".join(getattr(service, key))
-    for program in dict.fromkeys(it for name, it in programs_run_by(service) if name == key):
-        path = Path(shutil.which(program) or program)
+    found = (program.path() for program in programs_run_by(service) if program.key == key)
+    for path in map(Path, dict.fromkeys(filter(None, found))):
         if (content := head_of(path, MAX_SCRIPT_BYTES)).startswith(b"\x7fELF"):
             continue
         for number, line in enumerate(text_lines(content), 1):

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from nefia.api.remarks.commands import PathNotRootOnly
+from nefia.config.environment import inherited_search_path, with_usable_env_file
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
@@ -126,11 +127,46 @@ def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
 
 
 def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
-    """Yield the programs that a service runs as root."""
-    user, _ = service.account
-    if user not in (None, "root"):
+    """Yield what decides which programs a service runs as root, apart from its own PATH."""
+    if not _runs_as_root(service):
         return
-    for name, word in programs_run_by(service):
-        found = word if "/" in word else shutil.which(word)
-        if found:  # A missing program can appear later only in the PATH, which is checked too.
-            yield name, Path(found)
+    if directory := service.directory_for("run"):
+        yield "directory", Path(directory)
+    if service.environment_file:
+        yield "env_file", Path(service.environment_file)
+    run = {(each.key, each.path()) for each in programs_run_by(service)}
+    for program in programs_run_by(service, inherited_search_path):
+        path = program.path()
+        # A missing program can appear later only in the PATH, which is checked too.
+        if path and (program.key, path) in run:
+            yield program.key, Path(path)
+
+
+def _runs_as_root(service: ServiceConfig) -> bool:
+    user, _ = service.account
+    return user in (None, "root")
+
+
+def why_own_path_unsafe(service: ServiceConfig) -> str | None:
+    """Return how another user can choose what root runs through the service's own PATH, or None.
+
+    Releases before 0.9.0 have run such a service. So this is no error of nefia.yaml, which would
+    keep the daemon from starting after its upgrade. Blocks.
+    """
+    if os.geteuid() != ROOT or not _runs_as_root(service):
+        return None
+    if "PATH" not in dict(with_usable_env_file(service).env):
+        return None
+    for program in programs_run_by(service):
+        # Whoever can write to one of these directories can put a program in front of another.
+        places = [program.search.located(place or ".") for place in program.search.places]
+        for path in filter(None, (program.path(), *places)):
+            if why := why_not_root_only(Path(path)):
+                return why
+    return None
+
+
+def unsafe_paths(services: Iterable[ServiceConfig]) -> list[PathNotRootOnly]:
+    """Return a warning for each service for which `why_own_path_unsafe` has a reason. Blocks."""
+    found = ((each.name, why_own_path_unsafe(each)) for each in services)
+    return [PathNotRootOnly(name, why) for name, why in found if why]

@@ -11,9 +11,13 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
+from attrs import frozen
+
+from nefia.base.search_path import SearchPath
+from nefia.config.environment import search_path
 from nefia.config.kinds import kind_of
 from nefia.config.schema.keys import TEXT, Texts, settings_of
 from nefia.config.schema.services import (
@@ -51,11 +55,31 @@ REDIRECTION = re.compile(rf"""{QUOTED}|(?:>>?\s*|\$\(<)(?:{QUOTED}|[^\s<>;&|()'"
 SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 
 
+@frozen
+class Program:
+    """A program or script that one of a service's commands runs."""
+
+    key: str
+    """The key of the service that leads to it, such as `run`."""
+    word: str
+    """Its name or path, as it is written."""
+    search: SearchPath
+
+    def path(self) -> str | None:
+        """Return its file, which need not exist, or None for a name that is not in the PATH."""
+        return self.search.located(self.word) if "/" in self.word else self.search.find(self.word)
+
+
 def lacking(config: Config) -> list[str]:
     """Return the programs and scripts that the services need and this machine lacks."""
-    named = {word for service in config.services for _, word in programs_run_by(service)}
-    named.update(*(kind_of(each).programs for each in config.services))
-    return sorted(word for word in named if not (shutil.which(word) or os.path.exists(word)))
+    missing = set()
+    for service in config.services:
+        for program in programs_run_by(service):
+            path = program.path()
+            if path is None or not os.path.exists(path):
+                missing.add(path or program.word)
+        missing.update(each for each in kind_of(service).programs if not shutil.which(each))
+    return sorted(missing)
 
 
 def missing_hook_files(config: Config) -> list[str]:
@@ -64,10 +88,14 @@ def missing_hook_files(config: Config) -> list[str]:
     return sorted(path for path in paths if not os.path.exists(path))
 
 
-def programs_run_by(service: ServiceConfig) -> Iterator[tuple[str, str]]:
-    """Yield each program that `service` runs, as written, with its key within the service."""
-    for name, line in _command_lines(service):
-        yield from ((name, word) for word in _programs(line))
+def programs_run_by(
+    service: ServiceConfig, search_for: Callable[[ServiceConfig, str], SearchPath] = search_path
+) -> Iterator[Program]:
+    """Yield each program that `service` runs. Blocks."""
+    for key, line in _command_lines(service):
+        if line:
+            search = search_for(service, key)
+            yield from (Program(key, word, search) for word in _programs(line, search))
 
 
 def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
@@ -77,7 +105,7 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
     yield from kind_of(service).command_lines()
 
 
-def _programs(line: CommandLine) -> Iterator[str]:
+def _programs(line: CommandLine, search: SearchPath) -> Iterator[str]:
     """Yield the programs that `line` executes, in order."""
     if not line:
         return
@@ -85,33 +113,35 @@ def _programs(line: CommandLine) -> Iterator[str]:
     yield program
     name = os.path.basename(program)
     if name in WRAPPERS:
-        yield from _programs(_wrapped_command(arguments, WRAPPERS[name]))
+        yield from _programs(_wrapped_command(arguments, WRAPPERS[name], search), search)
     for interpreter in INTERPRETERS:
         if interpreter.fullmatch(name):
-            yield from _interpreted(interpreter, arguments)
+            yield from _interpreted(interpreter, arguments, search)
     # Any other argument that is an executable file may be run too.
-    yield from (each for each in arguments if os.path.isabs(each) and shutil.which(each))
+    yield from (each for each in arguments if os.path.isabs(each) and search.find(each))
 
 
-def _wrapped_command(arguments: CommandLine, operands: int) -> CommandLine:
+def _wrapped_command(arguments: CommandLine, operands: int, search: SearchPath) -> CommandLine:
     """Return the command that a wrapper runs. It starts at the first word that can be a program."""
     for number, each in enumerate(arguments):
         if each.startswith("-") or "=" in each:
             continue
         if operands:
             operands -= 1
-        elif shutil.which(each) or ("/" in each and not os.path.isdir(each)):
+        elif search.find(each) or ("/" in each and not os.path.isdir(search.located(each))):
             return arguments[number:]
     return ()
 
 
-def _interpreted(interpreter: re.Pattern[str], arguments: CommandLine) -> Iterator[str]:
+def _interpreted(
+    interpreter: re.Pattern[str], arguments: CommandLine, search: SearchPath
+) -> Iterator[str]:
     """Yield an interpreter's script file, or the programs in its inline shell script."""
     no_script, value_follows = INTERPRETERS[interpreter]
     words = iter(arguments)
     for each in words:
         if interpreter is SHELL and SCRIPT_FOLLOWS.fullmatch(each):
-            yield from _programs_in(next(words, ""))
+            yield from _programs_in(next(words, ""), search)
             return
         if each in no_script:
             return
@@ -122,7 +152,7 @@ def _interpreted(interpreter: re.Pattern[str], arguments: CommandLine) -> Iterat
             return
 
 
-def _programs_in(script: str) -> Iterator[str]:
+def _programs_in(script: str, search: SearchPath) -> Iterator[str]:
     """Yield the programs in a shell script. Names outside the PATH are taken for builtins."""
     substituted = map("".join, SUBSTITUTION.findall(script))
     lines = "\n".join([script, *substituted])
@@ -133,4 +163,4 @@ def _programs_in(script: str) -> Iterator[str]:
         words = [word for word in unquoted if not word.startswith("$")]
         while words and ("=" in words[0] or words[0] in KEYWORDS):
             del words[0]
-        yield from (each for each in _programs(words) if "/" in each or shutil.which(each))
+        yield from (each for each in _programs(words, search) if "/" in each or search.find(each))

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from collections.abc import Container, Iterable, Iterator
 from itertools import dropwhile
+from pathlib import PurePath
 
+from nefia.base.secret_files import UnusableFile
+from nefia.config.environment import search_path, with_env_file
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.validation.programs import INTERPRETERS, QUOTED, SHELL, CommandLine
@@ -61,22 +63,49 @@ _OF_WG_QUICK = re.compile(
 
 
 def missing_programs(services: Iterable[ServiceConfig], arriving: Container[str] = ()) -> list[str]:
-    """Return a clause for each needed program or script that this machine lacks. Blocks.
+    """Return a clause for each thing that a start needs, and that this machine lacks. Blocks.
 
-    The paths in `arriving` count as present.
+    Those are programs, scripts, working directories and environment files. The paths in `arriving`
+    count as present.
     """
-    found = []
+    found: list[str] = []
+    may_be_mounted = False
     for service in services:
-        for key, line in _needed_lines(service):
-            needs = f"which {key} of {service.name} needs"
-            if line[0] not in arriving and not shutil.which(line[0]):
-                why = " without chmod +x" if os.path.isfile(line[0]) and "/" in line[0] else ""
-                found.append(f"{line[0]}, {needs}, cannot be run{why}")
-            elif (script := _script_of(line)) and not (
-                script in arriving or os.path.exists(script)
-            ):
-                found.append(f"{script}, {needs}, does not exist")
+        try:
+            found += _missing_for(with_env_file(service), arriving, may_be_mounted)
+        except UnusableFile as error:
+            found.append(str(error))
+        may_be_mounted = may_be_mounted or kind_of(service).may_mount
     return list(dict.fromkeys(found))
+
+
+def _missing_for(
+    service: ServiceConfig, arriving: Container[str], may_be_mounted: bool
+) -> Iterator[str]:
+    """`may_be_mounted` is true if an earlier service may provide the working directory.
+
+    A standby then cannot know what is in that directory, so all of it counts as present.
+    """
+    directory = service.directory_for("run")
+
+    def is_expected(path: str) -> bool:
+        if directory and may_be_mounted and PurePath(path).is_relative_to(directory):
+            return True
+        return os.path.normpath(path) in arriving
+
+    if directory and not (is_expected(directory) or os.path.isdir(directory)):
+        yield f"{directory}, the directory of {service.name}, does not exist"
+        return
+    for key, line in _needed_lines(service):
+        search = search_path(service, key)
+        needs = f"which {key} of {service.name} needs"
+        if not (search.find(line[0]) or any(map(is_expected, search.candidates(line[0])))):
+            exists = "/" in line[0] and os.path.isfile(search.located(line[0]))
+            yield f"{line[0]}, {needs}, cannot be run{' without chmod +x' if exists else ''}"
+        elif script := _script_of(line):
+            path = search.located(script)
+            if not (is_expected(path) or os.path.exists(path)):
+                yield f"{path}, {needs}, does not exist"
 
 
 def _needed_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:

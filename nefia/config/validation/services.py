@@ -91,7 +91,7 @@ def _hosts_asked_by(service: ServiceBase) -> set[str | None]:
 
 def check_validators(config: Config) -> Iterator[Finding]:
     for number, service in enumerate(config.services):
-        if service.validate and not service.files:
+        if service.validate and not service.all_files:
             keys = (f"services[{number}].validate", f"services[{number}].files")
             yield Finding(keys, "has no effect without files; name the files that it checks")
 

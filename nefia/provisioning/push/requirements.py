@@ -11,11 +11,14 @@ from pathlib import Path
 
 from attrs import evolve
 
-from nefia.config import Config
+from nefia.config import Config, ServiceConfig
+from nefia.config.environment import with_usable_env_file
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
+from nefia.config.schema.keys import values_of
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
+from nefia.config.validation.ownership import unsafe_paths
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip.interfaces import missing_interfaces
 
@@ -39,9 +42,19 @@ def new_obstacles(
     # The files may have longer timeouts, but those apply only after a restart.
     if why := why_restart_needed(evolve(running, services=pushed.services)):
         found.append(why)
+    found += map(str, unsafe_paths(_added_or_changed(running, pushed)))
     hint = "first add the service to this node's file, with its own interface"
     interfaces = [each for each in missing_interfaces(pushed.services) if each not in known]
     return found + [f"{each}; {hint}" for each in interfaces]
+
+
+def _added_or_changed(running: Config, pushed: Config) -> list[ServiceConfig]:
+    def settings(service: ServiceConfig) -> dict[str, object]:
+        """The paths in a pushed configuration are those of its trial copy."""
+        return {key: value for key, value in values_of(service) if not isinstance(value, Path)}
+
+    before = [settings(with_usable_env_file(each)) for each in running.services]
+    return [each for each in pushed.services if settings(each) not in before]
 
 
 async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:

@@ -34,7 +34,7 @@ from nefia.base.errors import (
     PeerUnreachable,
     ShuttingDown,
 )
-from nefia.base.feature_levels import FILE_SETS_LEVEL, FINISHES_JOBS_LEVEL
+from nefia.base.feature_levels import FILE_SETS_LEVEL
 from nefia.config import Config
 from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND
@@ -170,17 +170,15 @@ class Sender:
         drafted = await self._bundles.on_disk(
             draft, self._config(), self._node().node_id, history, last, source, statement.body
         )
-        new = ["files:"] if drafted.has_file_sets else []
-        new += [f"kind: {each}" for each in drafted.new_kinds]
-        if new and self._node().replica.feature_level < FILE_SETS_LEVEL:
-            raise NewerFormat(
-                f"a member runs a version of nefia that does not know {new[0]}", hint=UPGRADE_HINT
-            )
-        if drafted.has_finishes_jobs and self._node().replica.feature_level < FINISHES_JOBS_LEVEL:
-            raise NewerFormat(
-                "a member runs a version of nefia that does not know finishes_jobs",
-                hint=UPGRADE_HINT,
-            )
+        levels = dict(drafted.key_levels)
+        if drafted.has_file_sets:
+            levels["files:"] = FILE_SETS_LEVEL
+        levels |= {f"kind: {each}": FILE_SETS_LEVEL for each in drafted.new_kinds}
+        for what, level in levels.items():
+            if self._node().replica.feature_level < level:
+                raise NewerFormat(
+                    f"a member runs a version of nefia that does not know {what}", hint=UPGRADE_HINT
+                )
         return drafted
 
     @performs(ConfigPush)

@@ -52,6 +52,8 @@ class Checks:
         user: str | None = None,
         group: str | None = None,
         masked: Sequence[tuple[str, str]] = (),
+        directory: str | None = None,
+        env_file: str | None = None,
     ) -> str:
         """Run a command, and return its error, or "" if it exited with 0.
 
@@ -66,6 +68,8 @@ class Checks:
             "user": user,
             "group": group,
             "masked": masked,
+            "directory": directory,
+            "env_file": env_file,
         }
         for _ in range(ATTEMPTS):
             if (result := await self._attempt(request)) is not None:

@@ -23,16 +23,16 @@ from attrs import define, frozen
 
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import FailedCheck
-from nefia.api.remarks.containers import ContainersNotFenced
-from nefia.api.remarks.hooks import CheckCannotStart, HookLinkMissing
+from nefia.api.remarks.hooks import CheckCannotStart
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.kinds import problems
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
-from nefia.config.validation.containers import STARTING_KEYS, unfenced_containers
+from nefia.config.validation.containers import unfenced_containers
 from nefia.config.validation.hook_links import missing_links
+from nefia.config.validation.ownership import unsafe_paths
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
 from nefia.raft.leader_preference import FailedChecks
@@ -160,8 +160,8 @@ class EligibilityCheck:
         self._problems_thread = trio.CapacityLimiter(1)
         self.problems: list[str] = []
         """What the services that are not vital lack here. It never costs the eligibility."""
-        self._missing_links: list[HookLinkMissing] = []
-        self._unfenced_containers: list[ContainersNotFenced] = []
+        self._found: list[Remark] = []
+        """The last result of `_remarks_on`."""
         self._reconfigured = trio.Event()
         member_health.update(is_examined=not member_health.own.may_lead)
 
@@ -175,8 +175,7 @@ class EligibilityCheck:
 
     def remarks(self) -> Iterator[Remark]:
         yield from self._role.remarks()
-        yield from self._missing_links
-        yield from self._unfenced_containers
+        yield from self._found
         # Such a check mostly fails on all nodes alike, which moves nothing and so goes unseen.
         for each in self._configs:
             if each.has_can_run and (error := self._health.unstartable.get(each.name)):
@@ -198,8 +197,7 @@ class EligibilityCheck:
                 for check in checks.values():
                     nursery.start_soon(check)
                 nursery.start_soon(self._watch_problems)
-                nursery.start_soon(self._watch_hook_links)
-                nursery.start_soon(self._find_containers)
+                nursery.start_soon(self._watch_remarks)
                 with_role = next((each for each in self._configs if each.can_run_is_role), None)
                 nursery.start_soon(self._role.watch, with_role)
                 await self._reconfigured.wait()
@@ -323,28 +321,17 @@ class EligibilityCheck:
             await tick(self._clock, PROBLEMS_SECONDS)
         self.problems = []
 
-    async def _watch_hook_links(self) -> None:
-        """This only warns, since the tunnel may work without the rule that names the link."""
-        while any(each.created_interface for each in self._configs):
-            self._missing_links = await trio.to_thread.run_sync(
-                partial(missing_links, self._member_health.node_id, self._configs),
+    async def _watch_remarks(self) -> None:
+        """Look for what only deserves a warning or a notice, since the services may well work."""
+        node_id = self._member_health.node_id
+        while any(map(_may_have_remarks, self._configs)):
+            self._found = await trio.to_thread.run_sync(
+                partial(_remarks_on, node_id, self._configs),
                 abandon_on_cancel=True,
                 limiter=self._problems_thread,
             )
             await tick(self._clock, PROBLEMS_SECONDS)
-        self._missing_links = []
-
-    async def _find_containers(self) -> None:
-        """Look once after each start or reload. What it finds never costs the eligibility."""
-        if any(getattr(each, key, ()) for each in self._configs for key in STARTING_KEYS):
-            self._unfenced_containers = await trio.to_thread.run_sync(
-                unfenced_containers,
-                self._configs,
-                abandon_on_cancel=True,
-                limiter=self._problems_thread,
-            )
-        else:
-            self._unfenced_containers = []
+        self._found = []
 
     async def _lasting_hold(self) -> str:
         hold = self._health.hold()
@@ -414,6 +401,20 @@ class EligibilityCheck:
                 limiter=self._threads,
             )
         return "the files of its services are on a disk that does not answer"
+
+
+def _may_have_remarks(service: ServiceConfig) -> bool:
+    runs_programs = any(getattr(service, key, ()) for key in (*NEEDED_TO_START, "can_run"))
+    return runs_programs or service.created_interface is not None or bool(service.env)
+
+
+def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]:
+    """Return the warnings and notices about the services' programs on this machine. Blocks."""
+    return [
+        *missing_links(node_id, services),
+        *unsafe_paths(services),
+        *unfenced_containers(services),
+    ]
 
 
 def _failed_check(what: str) -> FailedCheck:

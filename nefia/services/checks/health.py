@@ -99,7 +99,15 @@ class Health(HealthSource):
         environment = dict(config.env) | environment
         what = f"{name} of {config.name}"
         return await self._checks.ask(
-            what, argv, timeout, environment, user=user, group=group, masked=config.env
+            what,
+            argv,
+            timeout,
+            environment,
+            user=user,
+            group=group,
+            masked=config.env,
+            directory=config.directory_for(name),
+            env_file=config.environment_file,
         )
 
     def obstacle(self, config: Supervisable) -> str:

@@ -25,8 +25,11 @@ from queue import Empty, SimpleQueue
 from typing import TypedDict
 
 from nefia.base.command_runner import CommandRunner
-from nefia.base.program_output import Mask
+from nefia.base.env_file import read_env_file
+from nefia.base.mask import Mask
 from nefia.base.scripts import why_not_startable
+from nefia.base.search_path import SearchPath
+from nefia.base.secret_files import UnusableFile
 from nefia.guard.commands import describe_exit, environment_for, find_account
 
 READY = 0
@@ -53,6 +56,10 @@ class CheckRequest(TypedDict):
     group: str | None
     masked: Sequence[tuple[str, str]]
     """The variables whose values its error must not show."""
+    directory: str | None
+    """The working directory. None means this process's own."""
+    env_file: str | None
+    """A file with further variables, which are masked too. `environment` wins over them."""
 
 
 class _Slot:
@@ -61,6 +68,8 @@ class _Slot:
     def __init__(self) -> None:
         self._taken = threading.Lock()
         self._runner: CommandRunner | None = None
+        self._from_file: dict[str, str] = {}
+        """The variables that the check's `env_file` had when it was last usable."""
 
     def answer(self, request: CheckRequest) -> None:
         _reply(request["seq"], self._result(request))
@@ -95,28 +104,43 @@ class _Slot:
             results.put(self._run(request))
         except (OSError, KeyError, ValueError, subprocess.SubprocessError) as error:
             program = request["argv"][0]
-            why = why_not_startable(program) or getattr(error, "strerror", None) or error
+            why = self._why_not_startable(request) or getattr(error, "strerror", None) or error
             results.put(f"{program} {CANNOT_START}: {why}")
         finally:
             self._taken.release()
 
+    def _why_not_startable(self, request: CheckRequest) -> str:
+        directory = request["directory"]
+        if directory and not os.path.isdir(directory):
+            return f"its directory {directory} does not exist"
+        search = SearchPath.of(self._from_file | dict(request["environment"]), directory)
+        return why_not_startable(request["argv"][0], search)
+
     def _run(self, request: CheckRequest) -> str:
-        self._runner = runner = _runner_for(request)
+        # A file that somebody is just editing must not fail the check of a service that works.
+        with suppress(UnusableFile):
+            self._from_file = read_env_file(request["env_file"]) if request["env_file"] else {}
+        self._runner = runner = _runner_for(request, self._from_file)
         if not (code := runner.run()):
             return ""
-        output = Mask(request["masked"]).output(runner.output)
+        output = Mask([*self._from_file.items(), *request["masked"]]).output(runner.output)
         return f"{request['argv'][0]}: {describe_exit(code, output.encode())}"
 
 
-def _runner_for(request: CheckRequest) -> CommandRunner:
+def _runner_for(request: CheckRequest, from_file: Mapping[str, str]) -> CommandRunner:
     """Give the check the user, groups and environment that a service's commands have.
 
     Raises KeyError if the user or group does not exist.
     """
     account = find_account(request["user"], request["group"])
-    environment = {**environment_for(account), **request["environment"]}
+    environment = {**environment_for(account), **from_file, **request["environment"]}
     switches_account = os.geteuid() == 0 and (request["user"] or request["group"])
-    return CommandRunner(request["argv"], environment, account if switches_account else None)
+    return CommandRunner(
+        request["argv"],
+        environment,
+        account if switches_account else None,
+        directory=request["directory"],
+    )
 
 
 def _reply(seq: int, error: str) -> None:

@@ -35,8 +35,8 @@ from nefia.api.remarks import Remark
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost
+from nefia.base.mask import Mask
 from nefia.base.procfs import still_runs
-from nefia.base.program_output import Mask
 from nefia.config import ServiceConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (

@@ -15,8 +15,10 @@ from msgspec.structs import replace
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
-from nefia.base.program_output import Mask
+from nefia.base.mask import Mask
+from nefia.base.secret_files import UnusableFile
 from nefia.config import ServiceConfig
+from nefia.config.environment import with_env_file
 from nefia.config.files import reading
 from nefia.config.queue_worker import works_for_own_daemon
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
@@ -97,15 +99,25 @@ class ExternalService(Generic[C]):
             self._scripts = await self._script_digests()
             self._files = await self._file_digests()
             environment = tenure.environment("leader")
-            if works_for_own_daemon(self.config):
+            config = await self._with_env_file()
+            if works_for_own_daemon(config):
                 environment[STATE_DIR] = str(self._guard.state_dir.absolute())
-            start = Start(0, to_section(self.config), environment)
+            start = Start(0, to_section(config), environment)
             error = await self._start(start)
         except (GuardLost, GuardMessageMalformed, ServiceFailed) as failure:
             error = failure.message
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
         self._guard.send(Ask(self.config.name))
+
+    async def _with_env_file(self) -> ServiceConfig:
+        """The guard reads no files, so it gets all variables as `env`. Raises ServiceFailed."""
+        if not self.config.environment_file:
+            return self.config
+        try:
+            return await self._read(with_env_file, self.config)
+        except UnusableFile as error:
+            raise ServiceFailed(str(error)) from None
 
     async def _take_name(self) -> None:
         """Wait until an earlier run under this name is gone, since its stop may have timed out.
@@ -140,7 +152,7 @@ class ExternalService(Generic[C]):
 
     async def _file_digests(self) -> dict[str, bytes]:
         """Without `files` no disk is needed, and a virtual IP never uses them."""
-        uses_files = self.config.files and (self.runs_scripts or self.config.units)
+        uses_files = self.config.all_files and (self.runs_scripts or self.config.units)
         return await self._read(reading.digests, self.config) if uses_files else {}
 
     async def _has_its_files(self) -> bool:

@@ -23,7 +23,7 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks.hooks import DemotionFailed, PromotionNotRecorded
 from nefia.base.accounts import Account
 from nefia.base.clock import NodeClock
-from nefia.base.program_output import Mask
+from nefia.base.mask import Mask
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import HookConfig

@@ -24,7 +24,8 @@ from nefia.base.accounts import Account
 from nefia.base.clock import NodeClock
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import NefiaError
-from nefia.base.program_output import Mask, cause_of_failure
+from nefia.base.mask import Mask
+from nefia.base.program_output import cause_of_failure
 from nefia.base.text import format_duration
 from nefia.config.parsing.reactor_files import read_headers, read_secret
 from nefia.config.schema.reactor import (

@@ -16,7 +16,7 @@ from nefia.api.remarks.reactor import SenderOverShare
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock
 from nefia.base.errors import InvalidArgument, NefiaError, Overloaded, ServiceFailed, TooLarge
-from nefia.base.program_output import Mask
+from nefia.base.mask import Mask
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
 from nefia.config.parsing.reactor_files import Hosts

@@ -411,13 +411,24 @@ async def test_older_members_take_part_in_all_but_files(machines):
         await machines.check("n1")
 
 
-async def test_older_members_are_never_pushed_finishes_jobs(machines):
-    machines.settings = evolve(machines.settings, features=8)
+@pytest.mark.parametrize(
+    ("level", "key", "value"),
+    [
+        (8, "finishes_jobs", "true"),
+        (9, "directory", "/"),
+        (9, "stop_signal", "QUIT"),
+        (9, "env_file", "{}/app.env"),
+    ],
+)
+async def test_older_members_are_never_pushed_a_newer_key(machines, level, key, value):
+    machines.settings = evolve(machines.settings, features=level)
     await machines.form("n1", "n2")
+    (machines.directory("n1") / "app.env").touch()
+    value = value.format(machines.directory("n1"))
     await machines.until(lambda: machines.starts)
     with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write("  - {name: jobs, kind: command, run: ['true'], finishes_jobs: true}\n")
-    with pytest.raises(NewerFormat, match="does not know finishes_jobs"):
+        file.write(f"  - {{name: jobs, kind: command, run: ['true'], {key}: {value}}}\n")
+    with pytest.raises(NewerFormat, match=f"does not know {key}"):
         await machines.check("n1")
 
 

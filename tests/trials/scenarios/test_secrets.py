@@ -62,12 +62,14 @@ def test_a_printed_secret_is_masked_everywhere(site: Site, hub: ManualHub):
     lead_with(site, first)
     first.type("nefia event send --type who")
     tasks = ("nefia", "queue", "list", "--queue", "_reactor", "--state", "done", "-o", "json")
-    at_leisure(lambda: "as nobody with ***" in first.run(*tasks).stdout, "the exec has run")
+    at_leisure(lambda: "as nobody with ${TOKEN}" in first.run(*tasks).stdout, "the exec has run")
 
     first.type("touch /run/broken; nefia service restart api || true")
     history = ("nefia", "cluster", "history")
-    at_leisure(lambda: "refused: ***" in witness.run(*history).stdout, "the failure is recorded")
-    assert "refused: ***" in second.type("nefia cluster why || true")
+    at_leisure(
+        lambda: "refused: ${TOKEN}" in witness.run(*history).stdout, "the failure is recorded"
+    )
+    assert "refused: ${TOKEN}" in second.type("nefia cluster why || true")
     [reason] = json.loads(fetched(hub, first, "/leader"))["reasons"]
     assert reason.startswith("service api is down")
     for machine in (first, second):
@@ -76,7 +78,7 @@ def test_a_printed_secret_is_masked_everywhere(site: Site, hub: ManualHub):
     assert "api failed" in fetched(hub, first, "/api/overview", "-H", "Host: hub.example.org")
     assert "http.hosts" in fetched(hub, first, "/api/overview", "-H", "Host: rebound.example")
     journal = first.journal()
-    assert "refused: ***" in journal
+    assert "refused: ${TOKEN}" in journal
     assert TOKEN not in journal
     assert holders(witness, [TOKEN]) == set()
 

@@ -1,0 +1,196 @@
+"""Keeps the values of a service's variables out of what its commands have printed.
+
+nefia cannot know which values are secrets, so it masks all but those that are certainly none. It
+shows `${NAME}` in their place, from which the reader can still tell what went wrong.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterable, Iterator
+from typing import NamedTuple
+
+MIN_SECRET_CHARACTERS = 4
+"""A shorter value, such as 1 or yes, is no secret, and masking it would garble every message."""
+FRAGMENT_CHARACTERS = 8
+"""This many consecutive characters of a secret are masked wherever they appear."""
+LOG_LEVELS = ("trace", "debug", "info", "notice", "warn", "warning", "error", "critical", "fatal")
+HARMLESS_VALUES = frozenset({"true", "false", *LOG_LEVELS})
+PATH_VARIABLES = frozenset({"PATH", "PYTHONPATH", "VIRTUAL_ENV"})
+"""The paths in these variables are in every traceback."""
+
+_RESTS = range(MIN_SECRET_CHARACTERS, FRAGMENT_CHARACTERS)
+"""The lengths of a secret's beginning or end that are masked where the output was cut."""
+_ELLIPSIS = re.compile(r" ?\.{3,}")
+_NUMBER = re.compile(rf"[0-9]{{{MIN_SECRET_CHARACTERS},}}")
+
+
+class _Span(NamedTuple):
+    """A stretch of text to mask, with the variable whose value has it."""
+
+    first: int
+    end: int
+    name: str
+
+
+class Mask:
+    """Masks the values of some variables in text.
+
+    Output is cut, by nefia and by the programs themselves, so parts of a value are masked too. A
+    value that a program has encoded, for example in base64, is not recognized.
+
+    The variables in `always` are masked even if they look harmless. `placeholder` replaces a value,
+    with the variable's name for `{}`.
+    """
+
+    def __init__(
+        self,
+        env: Iterable[tuple[str, str]],
+        *,
+        always: Collection[str] = (),
+        placeholder: str = "${{{}}}",
+    ) -> None:
+        self._placeholder = placeholder
+        self._paths: set[str] = set()
+        """The paths that are never masked."""
+        self._secrets: dict[str, str] = {}
+        """The variable of each value but the numbers. The dictionaries below have names too."""
+        self._numbers: dict[str, str] = {}
+        for name, value in env:
+            if name in always or not _is_harmless(name, value):
+                self._add(name, value)
+            elif name in PATH_VARIABLES:
+                self._paths.update(_paths_in(value))
+        secrets = self._secrets.items()
+        self._short = {it: name for it, name in secrets if len(it) < FRAGMENT_CHARACTERS}
+        self._fragments = {part: name for it, name in secrets for part in _fragments_of(it)}
+        self._heads = {it[:size]: name for it, name in secrets for size in _RESTS}
+        self._tails = {it[-size:]: name for it, name in secrets for size in _RESTS}
+
+    def _add(self, name: str, value: str) -> None:
+        # `cause_of_failure` picks single lines, and collapses white space.
+        lines = {line.strip() for line in value.splitlines()}
+        lines |= {" ".join(line.split()) for line in lines}
+        known = self._numbers if _NUMBER.fullmatch(value.strip()) else self._secrets
+        for line in lines:
+            if len(line) >= MIN_SECRET_CHARACTERS:
+                known.setdefault(line, name)
+
+    def line(self, text: str) -> str:
+        """Return a whole line of output without the values."""
+        return self._replaced(text, self._spans(text))
+
+    def output(self, output: str | bytes | bytearray) -> str:
+        """Return a program's output, which may be cut at both ends, without the values."""
+        text = output if isinstance(output, str) else output.decode(errors="replace")
+        # A cut may have left less than a fragment, and may have split a character.
+        start = len(text) - len(text.lstrip("\ufffd"))
+        end = len(text.rstrip("\ufffd").rstrip())
+        spans = [*self._spans(text), *self._after_cut(text, start), *self._before_cut(text, end)]
+        return self._replaced(text, spans)
+
+    def command(self, text: str) -> str:
+        """Return a command line, or an error that quotes one, without whole values.
+
+        Parts stay, since a program's path often shares one with a variable.
+        """
+        return self._replaced(text, [*_occurrences(text, self._secrets), *self._numbers_in(text)])
+
+    def _spans(self, text: str) -> Iterator[_Span]:
+        """Yield the stretches to mask in text that nefia has not cut. They may overlap."""
+        yield from _occurrences(text, self._short)
+        yield from self._numbers_in(text)
+        for first in range(len(text) - FRAGMENT_CHARACTERS + 1) if self._fragments else ():
+            end = first + FRAGMENT_CHARACTERS
+            if name := self._fragments.get(text[first:end]):
+                yield _Span(first, end, name)
+        for ellipsis in _ELLIPSIS.finditer(text):
+            yield from self._before_cut(text, ellipsis.start())
+
+    def _numbers_in(self, text: str) -> Iterator[_Span]:
+        """Only a whole number counts, or a port of 8000 would garble the order 180007."""
+        for number in _NUMBER.finditer(text) if self._numbers else ():
+            if name := self._numbers.get(number[0]):
+                yield _Span(*number.span(), name)
+
+    def _after_cut(self, text: str, cut: int) -> Iterator[_Span]:
+        """Yield the end of a secret that follows the position `cut`."""
+        for size in _RESTS:
+            if name := self._tails.get(text[cut : cut + size]):
+                yield _Span(cut, cut + size, name)
+        if digits := _NUMBER.match(text, cut):
+            for number, name in self._numbers.items():
+                if number.endswith(digits[0]):
+                    yield _Span(*digits.span(), name)
+
+    def _before_cut(self, text: str, cut: int) -> Iterator[_Span]:
+        """Yield the beginning of a secret that precedes the position `cut`."""
+        for size in _RESTS:
+            if cut >= size and (name := self._heads.get(text[cut - size : cut])):
+                yield _Span(cut - size, cut, name)
+        first = cut
+        while self._numbers and first > 0 and text[first - 1].isdecimal():
+            first -= 1
+        if cut - first >= MIN_SECRET_CHARACTERS:
+            for number, name in self._numbers.items():
+                if number.startswith(text[first:cut]):
+                    yield _Span(first, cut, name)
+
+    def _replaced(self, text: str, spans: Iterable[_Span]) -> str:
+        pieces = []
+        shown_from = 0
+        for first, end, name in self._outside_paths(text, _merged(spans)):
+            # Values may share fragments, so a whole value knows its variable best.
+            name = self._secrets.get(text[first:end], name)
+            pieces += [text[shown_from:first], self._placeholder.format(name)]
+            shown_from = end
+        return "".join(pieces) + text[shown_from:]
+
+    def _outside_paths(self, text: str, spans: list[_Span]) -> Iterator[_Span]:
+        """Leave out the spans that only share a harmless path with a secret.
+
+        With the virtual environment /srv/shop/venv, the value /srv/shop/static must not garble the
+        paths of a traceback. A whole value that reaches beyond such a path is still masked.
+        """
+        is_path = bytearray(len(text))
+        for first, end, _ in _occurrences(text, dict.fromkeys(self._paths, "")) if spans else ():
+            is_path[first:end] = b"\1" * (end - first)
+        for span in spans:
+            outside = is_path.count(0, span.first, span.end)
+            is_whole = text[span.first : span.end] in self._secrets
+            if outside >= MIN_SECRET_CHARACTERS or (outside and is_whole):
+                yield span
+
+
+def _is_harmless(name: str, value: str) -> bool:
+    return name in PATH_VARIABLES or value.strip().lower() in HARMLESS_VALUES
+
+
+def _paths_in(value: str) -> Iterator[str]:
+    return (path for path in value.split(os.pathsep) if len(path) >= MIN_SECRET_CHARACTERS)
+
+
+def _fragments_of(secret: str) -> Iterator[str]:
+    for first in range(len(secret) - FRAGMENT_CHARACTERS + 1):
+        yield secret[first : first + FRAGMENT_CHARACTERS]
+
+
+def _occurrences(text: str, names: dict[str, str]) -> Iterator[_Span]:
+    """Yield each place at which `text` has a key of `names`, also where two overlap."""
+    for value, name in names.items():
+        first = text.find(value)
+        while first >= 0:
+            yield _Span(first, first + len(value), name)
+            first = text.find(value, first + 1)
+
+
+def _merged(spans: Iterable[_Span]) -> list[_Span]:
+    """Return the spans in order, with those joined that overlap."""
+    merged: list[_Span] = []
+    for span in sorted(spans):
+        if merged and span.first < merged[-1].end:
+            merged[-1] = merged[-1]._replace(end=max(merged[-1].end, span.end))
+        else:
+            merged.append(span)
+    return merged

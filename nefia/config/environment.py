@@ -1,0 +1,50 @@
+"""Works out the variables that a service's commands get, and where their programs are found."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TypeVar
+
+from nefia.base.env_file import parse_env_file, read_env_file
+from nefia.base.search_path import SearchPath
+from nefia.base.secret_files import UnusableFile
+from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
+
+S = TypeVar("S", bound=ServiceBase)
+
+
+def with_env_file(service: S, pushed: Mapping[str, bytes] | None = None) -> S:
+    """Return the service with the variables of its `env_file` in its `env`, whose own ones win.
+
+    `pushed` has the contents, by path, of files that are about to replace those on the disk.
+    Blocks. Raises UnusableFile, whose text names the file.
+    """
+    path = service.environment_file
+    if path is None:
+        return service
+    try:
+        found = parse_env_file(pushed[path]) if pushed and path in pushed else read_env_file(path)
+        if reserved := sorted(found.keys() & SET_BY_NEFIA):
+            raise UnusableFile(f"sets {reserved[0]}, which is set by nefia; take that line out")
+    except UnusableFile as error:
+        raise UnusableFile(f"{path}, the env_file of {service.name}, {error}") from None
+    return service.with_file_variables(found)
+
+
+def with_usable_env_file(service: S) -> S:
+    """Like `with_env_file`, but ignore a faulty file. `missing_programs` reports it."""
+    with suppress(UnusableFile):
+        return with_env_file(service)
+    return service
+
+
+def search_path(service: ServiceBase, key: str) -> SearchPath:
+    """Return where the programs of the command under `key`, such as `run`, are found. Blocks."""
+    return SearchPath.of(dict(with_usable_env_file(service).env), service.directory_for(key))
+
+
+def inherited_search_path(service: ServiceBase, key: str) -> SearchPath:
+    """Return what `search_path` would be if the service had no PATH of its own."""
+    return SearchPath.of(os.environ, service.directory_for(key))
