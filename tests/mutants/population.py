@@ -7,12 +7,13 @@ all mutants. One operator is added, which deletes a call whose result is unused,
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterator, Mapping
 from pathlib import Path
 from random import Random
 
 import libcst as cst
 from attrs import frozen
+from libcst.metadata import MetadataWrapper, PositionProvider
 from mutmut.mutation.mutators import mutation_operators
 
 from tests.mutants.mistakes import Edit, equal_lines
@@ -88,15 +89,23 @@ class _Finder(cst.CSTVisitor):
         return True
 
 
-def changes_of(file: str, source: str) -> list[Change]:
+def changes_of(file: str, source: str, lines: Container[int] | None = None) -> list[Change]:
+    """Return the file's mutants, or only those of a node that begins in one of the `lines`."""
     module = cst.parse_module(source)
     finder = _Finder(file, module)
     module.visit(finder)
-    return finder.changes
+    if lines is None:
+        return finder.changes
+    places = MetadataWrapper(module, unsafe_skip_copy=True).resolve(PositionProvider)
+    return [each for each in finder.changes if places[each.old].start.line in lines]
 
 
-def draw(root: Path, files: Iterable[str], seed: int, size: int) -> tuple[int, list[Edit]]:
+def draw(
+    root: Path, files: Mapping[str, Container[int] | None], seed: int, size: int
+) -> tuple[int, list[Edit]]:
     """Return the number of all mutants, and a sample. A smaller one is the start of a larger."""
-    changes = [each for file in files for each in changes_of(file, (root / file).read_text())]
+    changes = []
+    for file, lines in files.items():
+        changes += changes_of(file, (root / file).read_text(), lines)
     Random(seed).shuffle(changes)
     return len(changes), [each.edit() for each in changes[:size]]

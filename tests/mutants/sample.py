@@ -15,12 +15,14 @@ import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from difflib import unified_diff
+from functools import cache
 from pathlib import Path
 
 from attrs import asdict, frozen
 
 from tests import ROOT
 from tests.mutants import reach
+from tests.mutants.changed_lines import can_harm_the_machine, changed_lines
 from tests.mutants.mistakes import Edit, equal_lines
 from tests.mutants.reach import Reach
 from tests.mutants.run import shard
@@ -70,9 +72,8 @@ TARGETS = {
     "nefia/cli/tasks/task_command.py": "tests/cli/",
     "nefia/cli/tasks/work.py": "tests/cli/",
 }
-"""The files that are mutated, each with the directory of its nearest tests."""
+"""The files that are mutated without `--since`, each with the directory of its nearest tests."""
 FURTHER_TESTS = ("alerts", "daemon", "portal", "releases", "services", "simulation")
-TESTS = sorted({*TARGETS.values(), *(f"tests/{name}/" for name in FURTHER_TESTS)})
 MARKERS = {"landing": "not release and not realtime", "release": "release and not realtime"}
 """The tests of each check. Those on real time are left out, since they can fail by chance."""
 CHECKS = (*MARKERS, "mypy")
@@ -106,8 +107,12 @@ class Result:
     cpu_seconds: float = 0.0
 
 
-def targets() -> dict[str, str]:
-    """Return the directory of the nearest tests for each file that is mutated."""
+Targets = dict[str, set[int] | None]
+"""The files that are mutated, each with the numbers of its lines that are, or None for all."""
+
+
+@cache
+def _nearest_of_targets() -> dict[str, str]:
     return {
         str(path.relative_to(ROOT)): nearest
         for pattern, nearest in TARGETS.items()
@@ -115,12 +120,28 @@ def targets() -> dict[str, str]:
     }
 
 
-def drawn(path: Path, seed: int) -> tuple[int, list[Edit]]:
+def nearest_tests(file: str) -> str:
+    """Return the directory of a file's nearest tests. That of most packages has their name."""
+    own = f"tests/{Path(file).parts[1]}/"
+    return _nearest_of_targets().get(file, own if (ROOT / own).is_dir() else "tests/admin/")
+
+
+def targets(since: str | None = None) -> Targets:
+    """Return `TARGETS`, or else the lines that have changed since a commit."""
+    found = changed_lines(ROOT, since) if since else dict.fromkeys(_nearest_of_targets())
+    return {
+        file: lines
+        for file, lines in found.items()
+        if not can_harm_the_machine(file, (ROOT / file).read_text())
+    }
+
+
+def drawn(path: Path, files: Targets, seed: int) -> tuple[int, list[Edit]]:
     """Return the number of all mutants and the sample, which is drawn only once."""
     if not path.exists():
         from tests.mutants.population import draw  # Only this step needs mutmut.
 
-        population, edits = draw(ROOT, targets(), seed, SIZE)
+        population, edits = draw(ROOT, files, seed, SIZE)
         path.write_text(json.dumps([population, [asdict(each) for each in edits]], indent=1))
     population, fields = json.loads(path.read_text())
     return population, [Edit(**each) for each in fields]
@@ -130,11 +151,11 @@ def _options(tree: Tree) -> list[str]:
     return ["-p", "tests.mutants.reach", "--assert=plain", f"--basetemp={tree.root / 'tmp'}"]
 
 
-def record_reach(path: Path, markers: str, tests: Sequence[str]) -> None:
+def record_reach(path: Path, files: Targets, markers: str, tests: Sequence[str]) -> None:
     """Run the tests that are not recorded yet, in a copy with probes."""
     with copied_tree() as copy:
         tree = Tree(copy.root, RECORDING_SECONDS)
-        for file in targets():
+        for file in files:
             source = tree.root / file
             source.write_text(reach.with_probes(file, source.read_text()))
         choice = ["-m", markers, "-k", f"not {READS_SOURCE}", "--maxfail=0", *tests]
@@ -187,7 +208,7 @@ def judge(tree: Tree, number: int, edit: Edit, known: Sequence[Reach], seconds: 
     source = (tree.root / edit.file).read_text()
     line = equal_lines(source.splitlines(), mutated.splitlines()) + 1
     statements = reach.statements_at(edit.file, source, line)
-    nearest = targets()[edit.file]
+    nearest = nearest_tests(edit.file)
     if statements:
         tests = [each for each in known if not statements.isdisjoint(each.statements)]
     else:  # The file has only declarations.
@@ -251,11 +272,12 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants.sample", description=__doc__)
     add = parser.add_argument
     add("seed", type=int, help="take a new one once a sample's survivors have guided new tests")
+    add("--since", metavar="COMMIT", help="mutate the lines that have changed since then")
     add("--size", type=int, default=SIZE, help=f"only the first of the {SIZE} mutants")
     add("--shard", type=shard, default="1/1", metavar="I/N", help="the Ith of N parts, from 1")
     add("--seconds", type=float, default=50.0, help="of CPU time for each mutant (default: 50)")
     add("--again", type=int, nargs="+", default=[], metavar="NUMBER", help="repeat these mutants")
-    add("--tests", nargs="*", default=TESTS, metavar="PATH", help="record only these, or none")
+    add("--tests", nargs="*", metavar="PATH", help="record only these, or none")
     add("--check", choices=CHECKS, default="landing", help="the others get only its survivors")
     add("--report", action="store_true", help="only print the results so far")
     add("--directory", type=Path, default=ROOT / ".nox/mutants", help="(default: .nox/mutants)")
@@ -306,13 +328,20 @@ def judge_all(options: argparse.Namespace, edits: Sequence[Edit], path: Path) ->
 
 def main(arguments: list[str] | None = None) -> int:
     options = parse(arguments)
-    directory = options.directory = options.directory.resolve()
+    files = targets(options.since)
+    if options.tests is None:
+        further = (f"tests/{name}/" for name in FURTHER_TESTS)
+        options.tests = sorted({*map(nearest_tests, files), *further})
+    directory = options.directory.resolve()
+    if options.since:  # Other files have probes, so nothing that was recorded can be shared.
+        directory /= f"since-{options.since}"
+    options.directory = directory
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # One shard prepares for all.
-        population, edits = drawn(directory / f"sample-{options.seed}.json", options.seed)
+        population, edits = drawn(directory / f"sample-{options.seed}.json", files, options.seed)
         if options.check in MARKERS and options.tests and not options.report:
-            record_reach(reach_file(options), MARKERS[options.check], options.tests)
+            record_reach(reach_file(options), files, MARKERS[options.check], options.tests)
     path = results_file(options, options.check)
     unchanged = Verdict() if options.report else judge_all(options, edits[: options.size], path)
     results = [result for _, result in sorted(read_results(path).items())]

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import ast
+import subprocess
 
 import pytest
 
 from tests import ROOT
 from tests.mutants import reach, sample
+from tests.mutants.changed_lines import can_harm_the_machine, changed_lines
 from tests.mutants.mistakes import Edit
 from tests.mutants.reach import Reach
 from tests.mutants.tree import Tree
@@ -37,6 +39,52 @@ def test_every_target_exists():
     for pattern, nearest in sample.TARGETS.items():
         assert any(ROOT.glob(pattern)), pattern
         assert (ROOT / nearest).is_dir()
+
+
+def test_the_lines_that_have_changed_since_a_commit(tmp_path):
+    def git(*words):
+        identity = ("-c", "user.name=test", "-c", "user.email=test@localhost")
+        subprocess.run(["git", *identity, *words], cwd=tmp_path, check=True, capture_output=True)
+
+    package = tmp_path / "nefia"
+    package.mkdir()
+    for name in ("edited", "shortened", "moved", "deleted"):
+        (package / f"{name}.py").write_text("".join(f"{name}_{n} = {n}\n" for n in range(1, 6)))
+    git("init")
+    git("add", ".")
+    git("commit", "--message=first")
+
+    (package / "edited.py").write_text("edited_1 = 1\nnew = 0\nedited_3 = 3\nedited_5 = 5\na\nb\n")
+    (package / "shortened.py").write_text("shortened_1 = 1\n")
+    (package / "moved.py").rename(package / "elsewhere.py")
+    (package / "deleted.py").unlink()
+    (package / "added.py").write_text("x = 1\n")
+    git("add", ".")
+    assert changed_lines(tmp_path, "HEAD") == {"nefia/added.py": {1}, "nefia/edited.py": {2, 5, 6}}
+
+
+@pytest.mark.parametrize(
+    ("file", "source", "can_harm"),
+    [
+        (FILE, "os.killpg(group, 9)", True),
+        (FILE, "process.send_signal(15)", True),
+        (FILE, "kill_group(pid)", True),
+        (FILE, "undo.callback(shutil.rmtree, path)", True),
+        ("nefia/guard/plan.py", "", True),
+        (FILE, "is_killed = skill  # os.kill(pid, 9)", False),
+    ],
+)
+def test_a_file_that_signals_or_deletes_trees_is_left_out(file, source, can_harm):
+    assert can_harm_the_machine(file, source) is can_harm
+
+
+@pytest.mark.release
+def test_only_the_chosen_lines_are_mutated():
+    pytest.importorskip("mutmut", reason="needs the dependency group mutants")
+    from tests.mutants.population import changes_of
+
+    edits = [each.edit() for each in changes_of(FILE, SOURCE, lines={7})]
+    assert {each.old for each in edits} == {"    while number > LIMIT:\n"}
 
 
 def test_probes_record_the_statements_that_run():
