@@ -18,6 +18,7 @@ import pytest
 import nefia
 from nefia.state.codec import FEATURES
 from tests.lab import faults
+from tests.lab.closed_directories import open_python_to_all
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs_hosts
@@ -184,6 +185,7 @@ def test_a_restored_cursor_is_not_overwritten(site, importer):
 def test_a_service_with_its_own_user_uses_the_workers_socket(site, importer, public):
     [grant] = [parse(block.text) for block in blocks(PAGE) if "worker_socket:" in block.text]
     for machine in site.machines:
+        open_python_to_all(machine.host)
         directory = str(public / machine.node_id)
         machine.configure(worker_socket=grant["worker_socket"] | {"directory": directory})
     trespass = ("sh", "-c", '"$@"; exec sleep infinity', "-", *NEFIA, "kv", "put", "payroll", "0")
