@@ -1,5 +1,8 @@
 """Lets a program finish its task before SIGTERM ends it.
 
+After the task the program unwinds by SystemExit, so that its `with`, `finally` and `atexit` code
+runs. It then dies by the signal, because systemd counts the exit code 143 as a failure.
+
 A forked child would inherit the handler, and `multiprocessing` ends its children by SIGTERM. So a
 child gets the default action back. The signal is blocked during the fork, because Python discards
 a signal that reaches the child before that.
@@ -7,6 +10,7 @@ a signal that reaches the child before that.
 
 from __future__ import annotations
 
+import atexit
 import os
 import signal
 import sys
@@ -18,8 +22,11 @@ from typing import NoReturn
 
 SIGNAL_EXIT_BASE = 128
 """A shell reports a process that a signal has ended as this plus the signal's number."""
+THREADS_SECONDS = 5
+"""How long the program's other threads may delay its end, once the main thread has unwound."""
 
 _forking = threading.local()
+_exiting = threading.Event()
 
 
 class _Handler:
@@ -34,7 +41,7 @@ class _Handler:
 
 @contextmanager
 def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
-    """Make SIGTERM call `stop`, and end the process only after the block.
+    """Make SIGTERM call `stop`, and raise SystemExit after the block.
 
     It does nothing outside the main thread, or if the program handles or ignores the signal.
     """
@@ -42,6 +49,8 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
     if not is_main or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
         yield
         return
+    if _exiting.is_set():  # The program has caught the SystemExit, and would work on.
+        _die()
     _watch_forks()
     handler = _Handler(stop)
     signal.signal(signal.SIGTERM, handler)
@@ -50,7 +59,7 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
     finally:
         _remove_handler()
         if handler.was_called:
-            _terminate()
+            _exit()
 
 
 def _remove_handler() -> None:
@@ -59,13 +68,33 @@ def _remove_handler() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _terminate() -> NoReturn:
+def _exit() -> NoReturn:
+    _exiting.set()
+    # `atexit` would be too late, since Python first waits for the threads. `concurrent.futures`
+    # shuts its pools down by this hook too.
+    threading._register_atexit(_limit_wait_for_threads)  # type: ignore[attr-defined]
+    raise SystemExit(SIGNAL_EXIT_BASE + signal.SIGTERM)
+
+
+def _limit_wait_for_threads() -> None:
+    """Have `_die` called when the threads have ended, or else after `THREADS_SECONDS`."""
+    atexit.register(_die)
+    signal.signal(signal.SIGALRM, lambda *_: _die())
+    signal.alarm(THREADS_SECONDS)
+
+
+def _die() -> NoReturn:
+    """Call the program's `atexit` functions, and end the process by SIGTERM."""
+    signal.alarm(0)
+    atexit.unregister(_die)
+    atexit._run_exitfuncs()
     for stream in filter(None, (sys.stdout, sys.stderr)):
         with suppress(OSError, ValueError):
             stream.flush()
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.raise_signal(signal.SIGTERM)
     # The kernel drops the signal for the first process of a container.
-    sys.exit(SIGNAL_EXIT_BASE + signal.SIGTERM)
+    os._exit(SIGNAL_EXIT_BASE + signal.SIGTERM)
 
 
 @cache
@@ -83,4 +112,5 @@ def _unblock() -> None:
 
 def _reset_child() -> None:
     _remove_handler()
+    _exiting.clear()
     _unblock()

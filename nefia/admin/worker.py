@@ -152,8 +152,9 @@ class Worker:
     def run(self) -> None:
         """Work until `stop` is called, through failovers and outages of any length.
 
-        In the main thread, SIGTERM lets the current task finish and then ends the process, unless
-        the program has its own handler.
+        In the main thread, SIGTERM lets the current task finish and then raises SystemExit, unless
+        the program has its own handler. After the program's clean-up the process dies by that
+        signal. Other threads may delay this by 5 seconds at most.
 
         Raises permanent errors, such as InvalidArgument and Permission.
         """

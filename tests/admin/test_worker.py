@@ -16,6 +16,7 @@ from nefia.admin import task_text, worker
 from nefia.state import limits
 from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.manual.pages import program
+from tests.processes import lives
 from tests.waiting import until
 
 ANSWER = {"task": TASK}
@@ -235,6 +236,34 @@ worker = nefia.Worker(nefia.Client(sys.argv[1]), "mail", do)
         assert done == 1
         assert process.returncode == -signal.SIGTERM
         assert process.stdout == "worked\n"
+
+    def test_the_program_cleans_up_before_it_dies_by_the_signal(self, tmp_path):
+        before = "import atexit; atexit.register(print, 'atexit')\n"
+        before += "from concurrent.futures import ProcessPoolExecutor\n"
+        before += "pool = ProcessPoolExecutor(1); print(pool.submit(os.getpid).result())"
+        run = "try: worker.run()\nfinally: print('finally'); atexit.register(print, 'late')"
+        process, done = self.ended(tmp_path, before=before, run=run)
+        in_pool, *clean_up = process.stdout.split()
+        assert done == 1
+        assert clean_up == ["finally", "late", "atexit"]
+        assert not lives(int(in_pool))
+        assert (process.returncode, process.stderr) == (-signal.SIGTERM, "")
+
+    @pytest.mark.release
+    def test_only_the_wait_for_other_threads_is_limited(self, tmp_path):
+        before = "import atexit, threading, time; atexit.register(print, 'atexit')\n"
+        before += "from nefia.admin import termination; termination.THREADS_SECONDS = 1\n"
+        before += "threading.Thread(target=threading.Event().wait).start()"
+        run = "try: worker.run()\nfinally: time.sleep(1.2); print('finally')"
+        process, _ = self.ended(tmp_path, before=before, run=run)
+        assert process.stdout.split() == ["finally", "atexit"]
+        assert (process.returncode, process.stderr) == (-signal.SIGTERM, "")
+
+    def test_a_program_that_catches_everything_takes_no_further_task(self, tmp_path):
+        run = "while True:\n  try: nefia.Worker(nefia.Client(sys.argv[1]), 'mail', do).run()\n"
+        process, done = self.ended(tmp_path, run=f"{run}  except: pass")
+        assert done == 1
+        assert process.returncode == -signal.SIGTERM
 
     def test_a_programs_own_handler_stays(self, tmp_path):
         before = "signal.signal(signal.SIGTERM, lambda *_: (print('mine'), worker.stop()))"
