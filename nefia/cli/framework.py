@@ -46,6 +46,10 @@ SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
 LEADER_WAIT_SECONDS = 30.0
 BETWEEN_LEADERS = (NoLeader, NotLeader, NoQuorum, ShuttingDown)
+_LOCAL_CHANGES = ("init", "invite", "config_push", "renew_certificate")
+"""The actions that change the cluster although this node answers them itself."""
+_PASSING_CHANGES = ("tunnel_probe_admit", "tunnel_probe_end")
+"""The changes that their command undoes again."""
 
 T = TypeVar("T")
 
@@ -96,6 +100,8 @@ class Setup:
     """The program that the history names beside the user."""
     socket: Path | None = None
     """The socket that a command has chosen by itself."""
+    has_changed: bool = False
+    """A request of this command has changed something, which no later error may deny."""
 
     def socket_path(self) -> Path:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
@@ -144,7 +150,7 @@ class Setup:
 
                     with suppress(UnknownAction):  # The daemon is older than 0.8.0.
                         client.ask(Identify(self.via), timeout=options["timeout"])
-                return client.answer(request, **options)
+                answer = client.answer(request, **options)
         except KeyboardInterrupt:
             if self.request_id:
                 output.note(
@@ -152,6 +158,8 @@ class Setup:
                     f"safely, add --request-id {self.request_id}."
                 )
             raise
+        self.has_changed |= _has_changed(request, answer)
+        return answer
 
     def initialize(self, timeout: float | None, *, force: bool = False) -> str:
         """Bootstrap a cluster and return its id. Raises AlreadyInitialized, among other errors.
@@ -167,6 +175,17 @@ class Setup:
             from nefia.daemon import daemon
 
             return daemon.initialize(config, force=force)
+
+
+def _has_changed(request: Request[T], answer: Answer[T]) -> bool:
+    """Return whether an answered request has made a change that outlasts its command."""
+    if request.access is Access.NODE:
+        return request.action in _LOCAL_CHANGES
+    if request.reads_only or request.action in _PASSING_CHANGES:
+        return False
+    if getattr(request, "dry_run", False):
+        return False
+    return answer.json.get("changed") is not False
 
 
 pass_setup = click.make_pass_decorator(Setup, ensure=True)
@@ -323,18 +342,19 @@ class Root(Group):
     def main(self, *args: Any, **kwargs: Any) -> NoReturn:
         """Run a command and exit. No error that an operator can cause prints a traceback."""
         kwargs["standalone_mode"] = False
+        setup: Setup = kwargs.setdefault("obj", Setup())
         try:
             code = super().main(*args, **kwargs)
             sys.stdout.flush()
         except NefiaError as error:
-            output.show_error(error)
+            output.show_error(error, after_change=setup.has_changed)
             code = error.exit_code
         except click.exceptions.NoArgsIsHelpError as error:
             output.note(error.format_message())
             code = error.exit_code
         except click.ClickException as error:
             usage = _usage_error(error)
-            output.show_error(usage)
+            output.show_error(usage, after_change=setup.has_changed)
             code = usage.exit_code
         except (click.Abort, KeyboardInterrupt):
             code = EXIT_INTERRUPTED
@@ -345,7 +365,7 @@ class Root(Group):
         except (MemoryError, OSError, RuntimeError) as error:
             if (lack := lack_of_resources(error)) is None:
                 raise
-            output.show_error(lack)
+            output.show_error(lack, after_change=setup.has_changed)
             code = lack.exit_code
         sys.exit(code if isinstance(code, int) else 0)
 

@@ -108,8 +108,12 @@ def next_step(error: NefiaError, *, for_agents: bool = False) -> str:
     return (with_tools or error.hint).replace("--force", "force=true")
 
 
-def show_error(error: NefiaError) -> None:
-    """Print the error's code and message, whether anything changed, and the next step."""
+def show_error(error: NefiaError, *, after_change: bool = False) -> None:
+    """Print the error's code and message, whether anything changed, and the next step.
+
+    An error knows only about its own request. `after_change` says that an earlier request of the
+    same command has changed something.
+    """
     mistakes = error.details.get("mistakes")
     what = "\n  " + error.message.replace("\n", "\n  ") if mistakes else _sentence(error.message)
     _flush()
@@ -125,6 +129,8 @@ def show_error(error: NefiaError) -> None:
     changed = _CHANGED.get(error.changed, _CHANGED["unknown"])
     if error.changed is False and error.details.get("workers_stopped"):
         changed = "The services have not moved, but the workers were asked to stop, and restart."
+    if error.changed is False and after_change:
+        changed = "The command had already made a change, which stays."
     note(f"{changed} {_sentence(step, capital=True)}".rstrip())
 
 
