@@ -14,7 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.config.queue_worker import undeclared_workers
+from nefia.config.queue_worker import undeclared_workers, workers_behind_shells
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
@@ -135,6 +135,7 @@ def advice(config: Config) -> Iterator[str]:
         yield from advise(config)
     yield from undeclared_workers(config.services)
     yield from (f"{each}." for each in unfenced_containers(config.services))
+    yield from workers_behind_shells(config.services)
 
 
 def portal_hosts(config: Config) -> list[str]:

@@ -14,6 +14,7 @@ from nefia.base.text import format_duration
 from nefia.config.schema.keys import settings_of
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import CommandConfig, ServiceConfig
+from nefia.config.shell_wrappers import is_shell_without_exec
 
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
@@ -76,6 +77,17 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
                 f"If another service fails, the stop of {each.name} can hold up its move for "
                 f"{format_duration(each.stop_timeout)}. If {each.name} only finishes its jobs in "
                 "that time, set finishes_jobs: true; a failure then ends the wait."
+            )
+
+
+def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
+    """Yield a note for each command that is a worker, and is started by a shell without `exec`."""
+    for each in services:
+        if isinstance(each, CommandConfig) and each.is_worker and is_shell_without_exec(each.run):
+            yield (
+                f"{each.name} runs its worker through a shell without exec. The worker gets its "
+                "stop signal only once that shell has ended, and a shell outlives SIGINT. Put exec "
+                "before the worker's command."
             )
 
 

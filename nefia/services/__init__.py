@@ -11,5 +11,6 @@
 * `checks` has the health checks, and decides if this node is eligible to lead.
 * `links` follows the state of the network interfaces.
 * `virtual_ip`, `conntrack` and `systemd_units` are the daemon's parts of those features.
+  `worker_units` adds what a unit with `finishes_jobs` needs.
 * `reactor` and `embedded` are services that run inside the daemon.
 """

@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -31,6 +31,7 @@ from nefia.api.remarks.units import (
     UnitPartsUnlisted,
     UnitUngated,
 )
+from nefia.api.remarks.workers import WorkerBehindShell
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
@@ -40,6 +41,7 @@ from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS, ungated_warning
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
+from nefia.services import worker_units
 
 DROP_INS = Path("/etc/systemd/system")
 MISSING_UNIT = "nefia-start-gate-was-reset.service"
@@ -58,7 +60,7 @@ _ENDING = ("ActiveState", "Result", "Job")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
 _PARTS = ("Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
 """The properties that `_parts_of` reads."""
-_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload")
+_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload", "TimeoutStopUSec")
 ASK_SECONDS = 5.0
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
@@ -70,22 +72,32 @@ _SCRIPT = (
 
 _Shown: TypeAlias = dict[str, str]
 """The properties of one unit, by name, as `systemctl show` prints them."""
-_Mistake: TypeAlias = UnitPartsUnlisted | UnitHasTimer
+_Mistake: TypeAlias = UnitPartsUnlisted | UnitHasTimer | WorkerBehindShell
 """A unit that nefia can run, but probably not with the effect that the operator wants."""
 
 _log = structlog.get_logger("nefia.services")
 
 
-def drop_in(state_dir: Path, unit: str, *, is_reset: bool = False) -> str:
-    """Return the drop-in. It uses ExecCondition=, since Restart= can bypass Condition...=."""
+def drop_in(state_dir: Path, unit: str, *, is_reset: bool = False, stop_seconds: int = 0) -> str:
+    """Return the drop-in. It uses ExecCondition=, since Restart= can bypass Condition...=.
+
+    `stop_seconds` replaces the unit's TimeoutStopSec=, unless it is 0.
+    """
     pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
     blocked = f"[Unit]\nRequires={MISSING_UNIT}\n" if is_reset else ""
+    timeout = f"TimeoutStopSec={stop_seconds}\n" if stop_seconds else ""
     return f"""{_heading(state_dir)}
 # This unit starts only while nefia holds the lease for it.
 {blocked}[Service]
 ExecCondition=+/bin/sh -c '{_SCRIPT}' {GATES}/%n
 EnvironmentFile=-{GATES}/{pattern}.env
-"""
+{timeout}"""
+
+
+def _stop_seconds_in(text: str) -> int:
+    """Return the `stop_seconds` that a drop-in was written with."""
+    found = re.search(r"^TimeoutStopSec=(\d+)$", text, re.MULTILINE)
+    return int(found[1]) if found else 0
 
 
 def _heading(state_dir: Path) -> str:
@@ -123,17 +135,28 @@ def other_owner(state_dir: Path, unit: str) -> Path | None:
 
 
 def write_gates(
-    state_dir: Path, units: Collection[str], reset: Collection[str] | None = None
+    state_dir: Path,
+    units: Collection[str],
+    reset: Collection[str] | None = None,
+    stop_seconds: Mapping[str, int] | None = None,
 ) -> set[str]:
     """Give these units, and no others, the drop-in. Returns the units whose file has changed.
 
-    The units in `reset` get a drop-in that refuses every start. Without `reset`, those that have
-    such a drop-in keep it. Another daemon's drop-in stays as it is. Blocks. Raises OSError.
+    The units in `reset` get a drop-in that refuses every start, and those in `stop_seconds` get
+    that TimeoutStopSec=. For either, None keeps what the drop-ins have. Another daemon's drop-in
+    stays as it is. Blocks. Raises OSError.
     """
     found = gated_units(state_dir)
     if reset is None:
         reset = [unit for unit, text in found.items() if MISSING_UNIT in text]
-    texts = {unit: drop_in(state_dir, unit, is_reset=unit in reset) for unit in units}
+    if stop_seconds is None:
+        stop_seconds = {unit: _stop_seconds_in(text) for unit, text in found.items()}
+    texts = {
+        unit: drop_in(
+            state_dir, unit, is_reset=unit in reset, stop_seconds=stop_seconds.get(unit, 0)
+        )
+        for unit in units
+    }
     outdated = [unit for unit in units if found.get(unit) != texts[unit]]
     outdated = [unit for unit in outdated if not other_owner(state_dir, unit)]
     for unit in outdated:
@@ -154,12 +177,18 @@ class Units:
     """Maintains the drop-ins of one daemon's units, and notices when a running unit ends.
 
     `configured` returns the units of nefia.yaml, and `started` those that the guard may be running.
-    A unit that still runs keeps its gate, even if a reload has taken it out of the file.
+    A unit that still runs keeps its gate, even if a reload has taken it out of the file. `workers`
+    returns the units among both that are workers (`worker_units.stop_seconds`).
     """
 
     def __init__(
-        self, state_dir: Path, configured: Callable[[], set[str]], started: Callable[[], set[str]]
+        self,
+        state_dir: Path,
+        configured: Callable[[], set[str]],
+        started: Callable[[], set[str]],
+        workers: Callable[[], Mapping[str, int]] = dict,
     ) -> None:
+        self._workers = workers
         self._state_dir = state_dir
         self._configured = configured
         self._started = started
@@ -237,7 +266,8 @@ class Units:
         if shown is not None:
             self._changed = sorted(u for u in wanted if shown[u]["NeedDaemonReload"] == "yes")
             with suppress(ServiceFailed):
-                self._mistakes = await _mistakes({unit: shown[unit] for unit in wanted})
+                listed = {unit: shown[unit] for unit in wanted}
+                self._mistakes = await _mistakes(listed, self._workers(), reads_scripts=False)
 
     async def _poll(self, wanted: set[str]) -> dict[str, _Shown] | None:
         """Ask systemd about the units, report those that have ended, and stop the strays.
@@ -286,7 +316,8 @@ class Units:
     async def _write(self, wanted: set[str], shown: dict[str, _Shown] | None) -> set[str]:
         """Write and remove drop-ins, and return the units whose file has changed."""
         reset = None if shown is None else [unit for unit in shown if _is_reset(shown[unit])]
-        write = partial(write_gates, self._state_dir, wanted, reset)
+        timeouts = None if shown is None else worker_units.to_raise(self._workers(), shown)
+        write = partial(write_gates, self._state_dir, wanted, reset, timeouts)
         try:
             rewritten = await trio.to_thread.run_sync(
                 write, abandon_on_cancel=True, limiter=self._threads
@@ -308,7 +339,7 @@ class Units:
         lacking = {unit for unit in wanted if not _is_in_force(shown[unit])}
         left = self._ungated - wanted
         lingering = {unit for unit in shown if unit in left and _has_drop_in(shown[unit])}
-        return lacking | lingering
+        return lacking | lingering | worker_units.too_short(self._workers(), shown)
 
     async def _forget_disabled(self) -> None:
         with suppress(ServiceFailed):
@@ -381,23 +412,29 @@ def _idle_timers(shown: _Shown) -> tuple[str, ...]:
     return tuple(sorted(unit for unit in _words(shown["TriggeredBy"]) if unit.endswith(".timer")))
 
 
-async def _mistakes(listed: dict[str, _Shown]) -> list[_Mistake]:
+async def _mistakes(
+    listed: dict[str, _Shown], workers: Collection[str], *, reads_scripts: bool
+) -> list[_Mistake]:
+    """The daemon does not read the units' scripts, since their disk may hang."""
     found: list[_Mistake] = []
     for unit, shown in sorted(listed.items()):
         if timers := _idle_timers(shown):
             found.append(UnitHasTimer(unit, timers))
+        if unit in workers and worker_units.has_shell_as_main(shown, reads_scripts=reads_scripts):
+            found.append(WorkerBehindShell(unit))
         parts = await show(sorted(_parts_of(shown) - listed.keys()), "Id", "LoadState")
         if installed := tuple(each["Id"] for each in parts if each["LoadState"] == "loaded"):
             found.append(UnitPartsUnlisted(unit, installed))
     return found
 
 
-async def advice(services: Iterable[ServiceBase], clock: NodeClock) -> list[str]:
-    """Return a warning for each unit that has a timer, or leaves its work to unlisted units."""
+async def advice(services: Sequence[ServiceBase], clock: NodeClock) -> list[str]:
+    """Return a warning for each unit that probably does not work as the operator wants."""
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
         shown = await _show_by_unit(units, *_PARTS, *_SCHEDULE)
-        return [*map(str, await _mistakes(shown))]
+        workers = worker_units.stop_seconds(services)
+        return [*map(str, await _mistakes(shown, workers, reads_scripts=True))]
     return []  # This machine may not be the one that is to run them.
 
 

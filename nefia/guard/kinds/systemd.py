@@ -18,6 +18,7 @@ import fcntl
 import os
 import re
 import shlex
+import signal
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -129,16 +130,21 @@ def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
 
 
 def _finish_jobs(unit: _Unit) -> Run:
-    """Send SIGTERM to the main process alone, and wait for its exit.
+    """Send the unit's KillSignal= to its main process alone, and wait for that process's exit.
 
-    `systemctl stop` would by default signal the jobs too, and kill them after 90 s. A unit without
-    a main process is left to that.
+    `systemctl stop` would by default signal the jobs too, and hold up the stops of the units that
+    this one is ordered after. A unit without a main process is left to that.
+
+    A unit with an ExecStop= may have SIGKILL or SIGCONT as its KillSignal=. No worker takes those
+    as a request to stop, so it gets SIGTERM.
     """
-    script = (
-        'pid=$(systemctl show --property=MainPID --value "$0") && [ "$pid" != 0 ] && '
-        'systemctl --no-ask-password kill --kill-who=main --signal=SIGTERM "$0" && '
-        'while [ -e "/proc/$pid" ]; do sleep 0.1; done'
-    )
+    script = f"""
+        eval "$(systemctl show --property=MainPID,KillSignal "$0")"
+        [ "${{MainPID:-0}}" != 0 ] || exit 0
+        case $KillSignal in {signal.SIGKILL:d} | {signal.SIGCONT:d}) KillSignal=SIGTERM ;; esac
+        systemctl --no-ask-password kill --kill-who=main --signal="$KillSignal" "$0" || exit
+        while [ -e "/proc/$MainPID" ]; do sleep 0.05; done
+    """
     return Run(("sh", "-c", script, unit.name), may_fail=True, what=f"let {unit.name} finish")
 
 

@@ -61,7 +61,7 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
-from nefia.services import fencing_status, systemd_units
+from nefia.services import fencing_status, systemd_units, worker_units
 from nefia.services.guard_client.connection import (
     GuardConnection,
     OtherVersion,
@@ -117,7 +117,10 @@ class GuardClient:
         self.no_nftables = ""
         self._configs = services
         self.units = systemd_units.Units(
-            state_dir, lambda: _units_of(self._configs), lambda: _units_of(self.started.values())
+            state_dir,
+            lambda: _units_of(self._configs),
+            lambda: _units_of(self.started.values()),
+            lambda: worker_units.stop_seconds([*self._configs, *self.started.values()]),
         )
         self.state_dir = state_dir
         self._clock = clock

@@ -1,0 +1,80 @@
+"""What a systemd unit with `finishes_jobs` needs, so that systemd does not end its jobs.
+
+systemd kills a unit that has been stopping for its TimeoutStopSec=, by default 90 s. That time
+runs from `systemctl stop`, or from the moment at which the unit reports STOPPING=1, as Sidekiq
+does. So the drop-in (`systemd_units`) raises it. It does not lower it, since the unit's own value
+also applies to stops that are not nefia's.
+
+The functions take the units' properties as `systemctl show` prints them.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Mapping
+
+from nefia.config.queue_worker import planned_stop_seconds
+from nefia.config.schema.service_base import ServiceBase
+from nefia.config.shell_wrappers import is_shell_without_exec
+
+_SECONDS_PER = {
+    "us": 1e-6,
+    "ms": 1e-3,
+    "s": 1,
+    "min": 60,
+    "h": 3600,
+    "d": 86_400,
+    "w": 604_800,
+    "month": 2_629_800,
+    "y": 31_557_600,
+}
+"""The units of a time span that systemd prints: systemd.time(7)."""
+
+
+def stop_seconds(services: Iterable[ServiceBase]) -> dict[str, int]:
+    """Return the TimeoutStopSec= that each worker's unit needs.
+
+    After a reload a unit may be listed twice, and its running job has the old `stop_timeout`.
+    """
+    needed: dict[str, int] = {}
+    for each in services:
+        for unit in each.units if each.is_worker else ():
+            needed[unit] = max(needed.get(unit, 0), math.ceil(planned_stop_seconds(each)))
+    return needed
+
+
+def to_raise(needed: Mapping[str, int], shown: Mapping[str, Mapping[str, str]]) -> dict[str, int]:
+    """Return the part of `needed` that the drop-ins must set.
+
+    A unit that has exactly the needed time may have it from its drop-in. One that has more may have
+    that from an outdated drop-in; its own value then shows at the next poll.
+    """
+    return {
+        unit: seconds
+        for unit, seconds in needed.items()
+        if unit in shown and _timeout_of(shown[unit]) <= seconds
+    }
+
+
+def too_short(needed: Mapping[str, int], shown: Mapping[str, Mapping[str, str]]) -> set[str]:
+    """Return the units that systemd would kill too early."""
+    loaded = {unit: each for unit, each in shown.items() if each["LoadState"] == "loaded"}
+    return {unit for unit, each in loaded.items() if _timeout_of(each) < needed.get(unit, 0)}
+
+
+def _timeout_of(shown: Mapping[str, str]) -> float:
+    """Return a unit's TimeoutStopSec= in seconds. systemd prints it like `1min 30s`."""
+    span = shown["TimeoutStopUSec"]
+    if span == "infinity":
+        return math.inf
+    parts = re.findall(r"([\d.]+)([a-z]+)", span)
+    return sum(float(number) * _SECONDS_PER.get(unit, 0) for number, unit in parts)
+
+
+def has_shell_as_main(shown: Mapping[str, str], *, reads_scripts: bool) -> bool:
+    """Return whether a unit's main process is a shell that does not `exec` its worker."""
+    found = re.search(r"\{ path=(\S+) ; argv\[\]=\S+(.*?) ; ignore_errors=", shown["ExecStart"])
+    if found is None or shown["Type"] in ("forking", "oneshot"):  # Their shell ends in the start.
+        return False
+    return is_shell_without_exec([found[1], *found[2].split()], reads_scripts=reads_scripts)

@@ -1,0 +1,38 @@
+"""`config check` names a worker's shell that does not `exec`."""
+
+import pytest
+
+from nefia.config.queue_worker import workers_behind_shells
+from nefia.config.schema.services import CommandConfig
+
+
+def is_named(*run, finishes_jobs=True):
+    service = CommandConfig(name="jobs", run=tuple(map(str, run)), finishes_jobs=finishes_jobs)
+    return bool([*workers_behind_shells([service])])
+
+
+@pytest.mark.parametrize(
+    ("code", "lacks_exec"),
+    [
+        ("cd /srv/shop && celery worker", True),
+        ("exec 2>&1; celery worker", True),
+        ("# exec is not needed\n/usr/libexec/worker", True),
+        ("cd /srv/shop && exec celery worker", False),
+        ("exec >> log 2>&1\nexec celery worker", False),
+    ],
+)
+def test_the_code_is_found_in_an_argument_and_in_a_script(tmp_path, code, lacks_exec):
+    script = tmp_path / "start"
+    script.write_text(f"#!/usr/bin/env bash\n{code}\n")
+    assert is_named("sh", "-c", code) == lacks_exec
+    assert is_named("/bin/bash", "-elc", code) == lacks_exec
+    assert is_named("sh", "-e", script) == lacks_exec
+    assert is_named(script) == lacks_exec
+
+
+def test_other_commands_are_not_named(tmp_path):
+    program = tmp_path / "celery"
+    program.write_text("#!/usr/bin/python3\nimport celery\n")
+    assert not is_named(program, "worker", "-c", "2")
+    assert not is_named("sh", tmp_path / "missing")
+    assert not is_named("sh", "-c", "celery worker", finishes_jobs=False)

@@ -1,0 +1,132 @@
+"""Units with `finishes_jobs`. tests/trials/programs/ runs real ones."""
+
+import subprocess
+
+import pytest
+
+from nefia.api.remarks.workers import WorkerBehindShell
+from nefia.base.clock import TrioNodeClock
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.guard.kinds.systemd import plan_of
+from nefia.services import systemd_units, worker_units
+
+UNIT = "jobs.service"
+
+
+def worker(stop_timeout=600):
+    return SystemdConfig(name="jobs", unit=UNIT, finishes_jobs=True, stop_timeout=stop_timeout)
+
+
+class Systemd:
+    """Has one unit, and reads its drop-in only at a `daemon-reload`."""
+
+    def __init__(self):
+        self.own_timeout = "1min 30s"
+        self.type = "simple"
+        self.command = "/usr/bin/celery worker"
+        self.drop_in = ""
+        self.reloads = 0
+
+    @property
+    def timeout(self):
+        _, is_set, seconds = self.drop_in.partition("TimeoutStopSec=")
+        return f"{seconds.strip()}s" if is_set else self.own_timeout
+
+    async def __call__(self, verb, *arguments):
+        if verb == "daemon-reload":
+            self.reloads += 1
+            self.drop_in = (systemd_units.DROP_INS / f"{UNIT}.d/zz-nefia.conf").read_text()
+        program = self.command.split()[0]
+        shown = {
+            "Id": UNIT,
+            "LoadState": "loaded",
+            "ActiveState": "inactive",
+            "Type": self.type,
+            "ExecStart": f"{{ path={program} ; argv[]={self.command} ; ignore_errors=no ; pid=0 }}",
+            "ExecCondition": systemd_units.GATES if self.drop_in else "",
+            "TimeoutStopUSec": self.timeout,
+        }
+        return "\n".join(f"{name}={value}" for name, value in shown.items())
+
+
+@pytest.fixture
+def systemd(drop_ins, monkeypatch):
+    monkeypatch.setattr(systemd_units, "systemctl", fake := Systemd())
+    return fake
+
+
+async def polled(state_dir, *services):
+    """Return a daemon's units after a few polls."""
+    units = systemd_units.Units(
+        state_dir, lambda: {UNIT}, set, lambda: worker_units.stop_seconds(services)
+    )
+    for _ in range(4):
+        await units.update()
+    return units
+
+
+@pytest.mark.parametrize(
+    ("own", "in_force"),
+    [("1min 30s", "601s"), ("500ms", "601s"), ("1h", "1h"), ("infinity", "infinity")],
+)
+async def test_the_drop_in_raises_the_timeout_and_never_lowers_it(systemd, tmp_path, own, in_force):
+    systemd.own_timeout = own
+    await polled(tmp_path, worker())
+    assert systemd.timeout == in_force
+    assert systemd.reloads == 1
+
+
+async def test_the_timeout_follows_the_configuration(systemd, tmp_path):
+    await polled(tmp_path, worker(300), worker(600))
+    assert systemd.timeout == "601s", "a replaced worker's job has the old stop_timeout"
+    await polled(tmp_path, worker(300))
+    assert systemd.timeout == "301s"
+    await polled(tmp_path, SystemdConfig(name="jobs", unit=UNIT, stop_timeout=300))
+    assert systemd.timeout == systemd.own_timeout
+
+
+async def test_a_timeout_that_systemd_has_not_read_is_put_in_force(systemd, tmp_path):
+    await polled(tmp_path)
+    systemd_units.write_gates(tmp_path, [UNIT], stop_seconds={UNIT: 601})
+    await polled(tmp_path, worker())
+    assert systemd.timeout == "601s"
+
+
+def test_the_timeout_stays_while_systemd_does_not_answer(drop_ins, tmp_path):
+    systemd_units.write_gates(tmp_path, [UNIT], stop_seconds={UNIT: 601})
+    assert not systemd_units.write_gates(tmp_path, [UNIT])
+
+
+@pytest.mark.parametrize(
+    ("kind", "command", "is_named"),
+    [
+        ("simple", "/bin/sh -c cd /srv/shop && celery worker", True),
+        ("simple", "/bin/sh -c cd /srv/shop ; exec celery worker", False),
+        ("forking", "/bin/sh -c celery multi start w1 w2", False),
+        ("simple", "/usr/bin/celery worker -c 2", False),
+    ],
+)
+async def test_a_shell_as_the_main_process_is_named(systemd, tmp_path, kind, command, is_named):
+    systemd.type = kind
+    systemd.command = command
+    expected = [WorkerBehindShell(UNIT)] if is_named else []
+    assert (await polled(tmp_path, worker())).remarks() == expected
+    assert await systemd_units.advice([worker()], TrioNodeClock()) == [*map(str, expected)]
+    assert (await polled(tmp_path)).remarks() == [], "any other unit is stopped by systemd"
+
+
+@pytest.mark.parametrize(
+    ("main_pid", "kill_signal", "sent"),
+    [(1 << 30, 2, "2"), (1 << 30, 9, "SIGTERM"), (1 << 30, 18, "SIGTERM"), (0, 15, "")],
+)
+def test_the_main_process_gets_the_units_own_signal(tmp_path, main_pid, kill_signal, sent):
+    systemctl = tmp_path / "systemctl"
+    shown = f"echo MainPID={main_pid}; echo KillSignal={kill_signal}"
+    systemctl.write_text(f'#!/bin/sh\nif [ "$1" = show ]; then {shown}; else echo "$@"; fi\n')
+    systemctl.chmod(0o755)
+    _, finish, _ = plan_of(worker(), {}, ()).stop
+
+    asked = subprocess.check_output(finish.argv, env={"PATH": f"{tmp_path}:/bin"}, text=True)
+
+    kill = f"--no-ask-password kill --kill-who=main --signal={sent} {UNIT}\n"
+    assert asked == (kill if sent else "")
