@@ -206,7 +206,8 @@ def restore(
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
     every later term, task token and version of a key is larger than any earlier one. Tunnel peers
-    that were removed stay removed. The services restart, which interrupts the VPN for a moment.
+    that were removed stay removed. The services restart, which interrupts running jobs, and the VPN
+    for a moment.
     """
     from nefia.cli.snapshot_changes import changes
     from nefia.state.restore import encode_step, steps
@@ -237,6 +238,8 @@ def restore(
         for sentence in others:
             tell(f"  {sentence}")
     tell("The services would restart, which interrupts the VPN for a moment.")
+    if any(each.kind in ("command", "systemd") for each in status.services):
+        tell("Running jobs would be interrupted, also those of a service with finishes_jobs.")
     result = {"changed": not dry_run, "snapshot": described(summary), "differences": others}
     if dry_run:
         replaced = "all sessions, tasks, kv keys and tunnel peers"
@@ -252,8 +255,10 @@ def restore(
         for number, step in enumerate(made):
             send = partial(setup.call, SnapshotRestore(encode_step(step), says_so))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
-    _await_epoch(setup, status.term)
+    problem = _await_epoch(setup, status.term)
     show(result, f"Restored {what}.")
+    if problem:
+        note(f"warning: the services may not have restarted yet: {problem}. See nefia status.")
 
 
 def _present_rights(
@@ -362,14 +367,21 @@ def confirm(question: str) -> None:
         raise RecoveryRefused("the restore was not confirmed")
 
 
-def _await_epoch(setup: Setup, before: int) -> None:
-    """Wait for the election that follows a restore, so that the next command finds a leader."""
+def _await_epoch(setup: Setup, before: int) -> str:
+    """Wait for the election that follows a restore, so that the next command finds a leader.
+
+    Returns why no election was seen, or "".
+    """
     deadline = time.monotonic() + LEADER_WAIT_SECONDS
     while time.monotonic() < deadline:
-        status = setup.call(GetStatus())
+        try:
+            status = setup.call(GetStatus())
+        except NefiaError as error:
+            return error.message
         if status.term > before and status.leader_id:
-            return
+            return ""
         time.sleep(POLL_SECONDS)
+    return f"no leader was elected within {format_duration(LEADER_WAIT_SECONDS)}"
 
 
 def _check_cluster(info: SnapshotInfo, status: Status, force: bool) -> None:

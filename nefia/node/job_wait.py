@@ -20,6 +20,8 @@ from enum import Enum, auto
 import structlog
 import trio
 
+from nefia.api.remarks import Cause
+
 _log = structlog.get_logger("nefia.services")
 
 
@@ -29,7 +31,7 @@ class State(Enum):
     AWAITING_JOBS = auto()
     """The workers take no new task, and the stop may begin once their jobs have ended."""
     CUT_SHORT = auto()
-    """The workers take no new task, and the stop may begin now, because of a failure."""
+    """The workers take no new task, and the stop may begin now: after a failure or a restore."""
 
 
 class Workers:
@@ -65,6 +67,8 @@ class JobWait:
         self.askers: set[object] = set()
         self.timed_out: set[str] = set()
         """The workers whose jobs have outlasted their `stop_timeout` since the wait began."""
+        self.cause: Cause | None = None
+        """What has cut the wait short, unless that was a failure of this node."""
         self._workers = workers
 
     def begin(self, asker: object, reason: str) -> None:
@@ -72,15 +76,17 @@ class JobWait:
         if self.state is State.WORKING:
             self.state = State.AWAITING_JOBS
             self.timed_out.clear()
+            self.cause = None
             if self._workers.may_have_jobs:
                 _log.info("jobs_awaited", reason=reason)
             self._workers.pause(reason)
 
-    def cut_short(self, reason: str) -> None:
+    def cut_short(self, reason: Cause | str) -> None:
         """Wait no longer, even if the failure should be over before the stop begins."""
         if self.state is State.AWAITING_JOBS and self._workers.may_have_jobs:
             self.state = State.CUT_SHORT
-            _log.warning("jobs_not_awaited", reason=reason)
+            self.cause = reason if isinstance(reason, Cause) else None
+            _log.warning("jobs_not_awaited", reason=str(reason))
             self._workers.notify()
 
     def end(self, asker: object) -> None:

@@ -8,6 +8,7 @@ from functools import cached_property
 
 import trio
 
+from nefia.api.remarks import Cause
 from nefia.api.remarks.causes import TransferFailed
 from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock
@@ -50,8 +51,11 @@ class LeaderServices:
         """
         return False
 
-    def resign_when_stopped(self) -> None:
-        """Give up the leadership once this term's `stand_down` has finished, if there was one."""
+    def resign_when_stopped(self, successor: str | None = None) -> None:
+        """Give up the leadership once this term's `stand_down` has finished, if there was one.
+
+        `successor` follows if it still answers, and otherwise the best voter.
+        """
 
     @property
     def is_serving(self) -> bool:
@@ -136,14 +140,22 @@ async def await_jobs(replica: Replica, services: LeaderServices) -> None:
         raise
 
 
+async def stand_down_without_jobs(services: LeaderServices, cause: Cause) -> bool:
+    """Like `LeaderServices.stand_down`, but interrupt the workers' jobs."""
+    with services.job_wait.begun(str(cause)):
+        services.job_wait.cut_short(cause)
+        return await services.stand_down(str(cause))
+
+
 @asynccontextmanager
 async def services_stopped(
-    replica: Replica, services: LeaderServices, reason: str
+    replica: Replica, services: LeaderServices, reason: str, successor: str | None = None
 ) -> AsyncIterator[None]:
     """Stop the services gracefully for the block, and resign if it fails or is cancelled.
 
     After `released` a successor does not wait, so the services need an election to start again.
-    After the block, it raises like `require_fenced`.
+    A cancelled call resigns in favour of `successor`. After the block, it raises like
+    `require_fenced`.
     """
     were_stopped = False
     raft = replica.raft
@@ -157,7 +169,7 @@ async def services_stopped(
         yield
     except trio.Cancelled:  # For example, the client has gone.
         if not has_successor():
-            services.resign_when_stopped()
+            services.resign_when_stopped(successor)
         raise
     except NefiaError as error:
         if were_stopped:

@@ -521,7 +521,7 @@ class Supervisor:
 
     def want(self, stopped: Container[str]) -> None:
         """Keep exactly the services in `stopped` stopped, as operators have asked."""
-        for each in (*self._outgoing, *self.all):
+        for each in (*self._removed, *self.all):
             main = each.companion_of or each
             is_wanted = each.name not in stopped and main.name not in stopped
             if each.is_wanted != is_wanted:
@@ -761,17 +761,27 @@ class Supervisor:
         )
 
     def status(self) -> list[ServiceStatus]:
-        names = {each.name for each in self.all}
-        removed = [it for it in self._removed if it.state is not ServiceState.STOPPED]
-        shown = {each.name: each for each in (*self.all, *self._outgoing)}
-        shown |= {each.name: each for each in removed if each.name not in names}
-        return [self._status_of(each) for each in shown.values()]
+        return [self._status_of(each) for each in self._shown().values()]
+
+    def shown(self, name: str) -> Supervised:
+        """Return the service that status shows under this name. Raises NotFound."""
+        return self._shown()[self.find(name).name]
+
+    def _shown(self) -> dict[str, Supervised]:
+        """Return the services by name. One that a reload has replaced counts until it is gone."""
+        shown = {each.name: each for each in self.all}
+        for each in self._removed:
+            if each.state is not ServiceState.STOPPED or each in self._outgoing:
+                shown[each.name] = each
+        return shown
+
+    def stop_seconds(self, name: str) -> float:
+        """Return how long a planned stop may take. A replaced worker has its old `stop_timeout`."""
+        namesakes = (it for it in (*self.all, *self._removed) if it.name == name)
+        return max(planned_stop_seconds(it.service.config) for it in namesakes)
 
     def _status_of(self, each: Supervised) -> ServiceStatus:
         hold = self._hold() if each.phase is Phase.BLOCKED else ""
-        # A replaced worker's jobs still have the old `stop_timeout`, which may be longer.
-        namesakes = (it for it in (each, *self._removed) if it.name == each.name)
-        stop_seconds = max(planned_stop_seconds(it.service.config) for it in namesakes)
         return ServiceStatus(
             name=each.name,
             kind=each.service.config.kind,
@@ -781,7 +791,7 @@ class Supervisor:
             term=each.term or None,
             error=hold or each.error or self.why_not_launched(each) or None,
             failures=each.failures,
-            stop_timeout_ms=round(stop_seconds * 1000),
+            stop_timeout_ms=round(self.stop_seconds(each.name) * 1000),
             awaits_jobs=each.awaits_jobs,
             detail=each.service.status() if each.state is ServiceState.RUNNING else None,
         )

@@ -44,9 +44,9 @@ from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import planned_stop_seconds
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import extension_of
+from nefia.node.cluster import followers
 from nefia.node.job_wait import JobWait, State
 from nefia.node.leader_services import LeaderServices
 from nefia.node.node import Node
@@ -436,10 +436,11 @@ class TenureManager(LeaderServices):
         stop.found_no_services = True
         return False
 
-    def resign_when_stopped(self) -> None:
+    def resign_when_stopped(self, successor: str | None = None) -> None:
         stop = self._state.planned_stop
         if stop is None:
             return
+        stop.successor = successor or stop.successor
         stop.is_abandoned = bool(self.supervisor.all)
         if stop.is_abandoned and not self.is_serving:
             self._resign_after_stop()
@@ -448,7 +449,11 @@ class TenureManager(LeaderServices):
         """Nobody else will pass the leadership on. An exit goes on all the same, so it is named."""
         exiting = causes.DaemonStopping()
         is_exit = self._stop_reason == str(exiting)
-        self._replica.resign(exiting if is_exit else causes.StopCancelled())
+        assert self._state.planned_stop is not None
+        successor = self._state.planned_stop.successor
+        if successor not in followers.answering(self._replica.raft, self._clock.now()):
+            successor = None
+        self._replica.resign(exiting if is_exit else causes.StopCancelled(), successor)
 
     @property
     def resigns_when_stopped(self) -> bool:
@@ -610,11 +615,12 @@ class TenureManager(LeaderServices):
         self._guard_added.set()
 
     async def settle(self, name: str) -> None:
-        each = self.supervisor.find(name)
-        timeout = each.service.config.start_timeout + planned_stop_seconds(each.service.config)
+        supervisor = self.supervisor
+        timeout = supervisor.find(name).service.config.start_timeout + supervisor.stop_seconds(name)
         with self._clock.deadline_scope(self._clock.now() + timeout):
-            while self.is_serving and not each.is_as_wanted:
-                if each.is_wanted and self.supervisor.is_paused(each):
+            # A reload may replace the service meanwhile.
+            while self.is_serving and not (each := supervisor.shown(name)).is_as_wanted:
+                if each.is_wanted and supervisor.is_paused(each):
                     return  # It starts on the next leader.
                 await sleep(self._clock, POLL_SECONDS)
 

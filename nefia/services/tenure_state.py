@@ -95,6 +95,8 @@ class PlannedStop:
     is_abandoned: bool = False
     """Whoever asked for the stop has been cancelled, as when the client of a switchover hangs up.
     Nobody will now pass the leadership on, so the leader resigns once the services are gone."""
+    successor: str | None = None
+    """The node that an abandoned switchover had named. The leader resigns in its favour."""
     found_no_services: bool = False
     """The node had no services, so nobody resigned after the stop. If a reload adds one in this
     term, the leader must resign then, or that service would never start."""

@@ -19,6 +19,7 @@ from nefia.base.errors import (
     NoLeader,
     OutcomeUnknown,
     ServiceFailed,
+    ShuttingDown,
 )
 from nefia.state.codec import RECORDS
 from nefia.state.commands import Change, EndRestore
@@ -257,6 +258,24 @@ class TestRestoring:
         assert result.exit_code == 0, result.stderr
         assert not failures
         assert cluster.machine.get_task(str(TASKS)).number == TASKS
+
+    def test_a_daemon_that_stops_before_the_election_does_not_undo_the_restore(
+        self, tmp_path: Path, directory: SnapshotDirectory
+    ) -> None:
+        save(tmp_path)
+        cluster = Cluster()
+
+        def status(request: AdminRequest) -> Any:
+            if cluster.forwarded:
+                return ShuttingDown("the daemon is stopping")
+            return cluster.status(request) | {"cluster_id": "cluster-a"}
+
+        (tmp_path / "admin.sock").unlink(missing_ok=True)
+        with FakeDaemon(tmp_path, status=status, snapshot_restore=cluster.restore):
+            result = run("snapshot", "restore", str(tmp_path / "f"))
+        assert result.exit_code == 0, result.stderr
+        assert result.stdout.startswith("Restored ")
+        assert "may not have restarted yet: the daemon is stopping" in result.stderr
 
     def test_a_snapshot_of_an_embedding_program_is_refused(self, tmp_path: Path) -> None:
         """The state of the program's machine would be missing."""

@@ -19,7 +19,7 @@ RUNS = ("running", None)
 STOPPED = ("stopped", None)
 PLEDGE = PledgeTenure(TERM, COMMITMENT)
 EXPIRED = "the guard's lease has expired"
-CANCELLED = [(causes.StopCancelled(),)]
+CANCELLED = [(causes.StopCancelled(), None)]
 
 
 # A planned stop.
@@ -86,7 +86,7 @@ async def test_a_leader_that_resumes_during_its_exit_names_the_exit(nursery, sto
     await trio.sleep(1)
     node.services.leadership_begins()
     await trio.sleep(1)
-    assert node.replica.resignations == [(causes.DaemonStopping(),)]
+    assert node.replica.resignations == [(causes.DaemonStopping(), None)]
 
 
 async def test_a_leader_that_had_nothing_to_stop_resigns_only_when_it_gets_a_service(nursery):

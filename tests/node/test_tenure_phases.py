@@ -63,7 +63,7 @@ def test_the_guard_has_to_accept_each_tenure_anew(end):
 def test_a_second_request_for_a_stop_changes_only_its_reason():
     state = TenureState()
     state.plan_stop(7, "switchover").is_abandoned = True
-    assert state.plan_stop(7, "exit") == PlannedStop(7, "exit", True, False)
+    assert state.plan_stop(7, "exit") == PlannedStop(7, "exit", is_abandoned=True)
     assert state.plan_stop(8, "drain") == PlannedStop(8, "drain", False, False)
 
 

@@ -32,7 +32,8 @@ LOOK_SECONDS = 1.0
 def transfer_leader(setup: Setup, to: str | None, cancel: bool, reason: str) -> None:
     """Switch over: move leadership and the services to another node.
 
-    Running jobs finish first, and ending this command meanwhile does not call the move off.
+    Running jobs finish first. Ending this command while they run, or while the services stop, does
+    not call the move off.
     """
     if cancel and to is not None:
         raise click.UsageError("--cancel takes no --to, since only one switchover runs at a time.")

@@ -39,7 +39,7 @@ from nefia.node.cluster.discovery import (
     clustered_peers,
     join_instructions,
 )
-from nefia.node.leader_services import LeaderServices
+from nefia.node.leader_services import LeaderServices, stand_down_without_jobs
 from nefia.node.replication.replica import Replica
 from nefia.state.commands import Remember
 from nefia.state.records import Refusal
@@ -179,11 +179,7 @@ class DuplicateClusterResolver:
 
     async def _stop_services(self) -> bool:
         """Stop without waiting for jobs, since the other cluster runs the same services."""
-        services = self._services()
-        reason = str(YieldsToDuplicate())
-        with services.job_wait.begun(reason):
-            services.job_wait.cut_short(reason)
-            return await services.stand_down(reason)
+        return await stand_down_without_jobs(self._services(), YieldsToDuplicate())
 
     def _verdict(self, other: ClusteredPeer) -> str:
         """Return the verdict to store for another cluster: AHEAD, SETTLED or ""."""

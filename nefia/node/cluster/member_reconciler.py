@@ -16,6 +16,7 @@ from contextlib import suppress
 import structlog
 from attrs import evolve, field, frozen
 
+from nefia.api.remarks.workers import StateRestored
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError, NotLeader
 from nefia.base.streams import PeerCertificate
@@ -23,7 +24,7 @@ from nefia.base.text import format_duration
 from nefia.net.handshake import Welcome
 from nefia.node.cluster import followers
 from nefia.node.cluster.membership import require_quorum_without
-from nefia.node.leader_services import LeaderServices
+from nefia.node.leader_services import LeaderServices, stand_down_without_jobs
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import MET, MOVED, REMOVED, Configuration, Member, Note
 from nefia.raft.core import Raft
@@ -72,7 +73,8 @@ class MemberReconciler:
                 self.replica.post(self._remove_dead)
             await tick(self.clock, CHECK_SECONDS)
             if self._epoch_is_due:
-                await self.services().stand_down("another state was restored")
+                # The restore has ended the jobs' leases, and the store refuses their term.
+                await stand_down_without_jobs(self.services(), StateRestored())
                 self.replica.post(self._begin_epoch)
 
     @property

@@ -140,7 +140,9 @@ class LeadershipTransfer:
                     check_began = self.clock.now()
                     phases["jobs_ms"] = _milliseconds(check_began - wait_began)
                     target, enough = await check()
-                failure = self.own_failure() if job_wait.state is State.CUT_SHORT else None
+                failure = None
+                if job_wait.state is State.CUT_SHORT:
+                    failure = job_wait.cause or self.own_failure()
                 if failure and isinstance(cause, causes.PLANNED):
                     cause = failure
                 if on_chosen:
@@ -157,7 +159,7 @@ class LeadershipTransfer:
             recorded = self.clock.now()
             phases["record_ms"] = _milliseconds(recorded - asked)
             self.note_reason(cause)
-            async with services_stopped(self.replica, self.services(), str(cause)):
+            async with services_stopped(self.replica, self.services(), str(cause), to):
                 phases["stop_ms"] = _milliseconds(self.clock.now() - recorded)
                 to = to or self._successor(enough) or target
                 # The time for the last check stands for the target's sync, which is not known here.
