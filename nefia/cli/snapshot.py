@@ -238,8 +238,8 @@ def restore(
         for sentence in others:
             tell(f"  {sentence}")
     tell("The services would restart, which interrupts the VPN for a moment.")
-    if any(each.kind in ("command", "systemd") for each in status.services):
-        tell("Running jobs would be interrupted, also those of a service with finishes_jobs.")
+    if status.services:
+        tell("Any running jobs would be interrupted, also those of a service with finishes_jobs.")
     result = {"changed": not dry_run, "snapshot": described(summary), "differences": others}
     if dry_run:
         replaced = "all sessions, tasks, kv keys and tunnel peers"

@@ -14,7 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.config.queue_worker import undeclared_workers, workers_behind_shells
+from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
@@ -28,6 +28,7 @@ from nefia.config.schema.services import (
 )
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
+from nefia.config.shell_wrappers import workers_behind_shells
 from nefia.config.validation import portal, reactor, services, virtual_ips, wireguard
 from nefia.config.validation.findings import Check
 

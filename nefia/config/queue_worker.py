@@ -14,7 +14,6 @@ from nefia.base.text import format_duration
 from nefia.config.schema.keys import settings_of
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import CommandConfig, ServiceConfig
-from nefia.config.shell_wrappers import is_shell_without_exec
 
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
@@ -80,15 +79,9 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
             )
 
 
-def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
-    """Yield a note for each command that is a worker, and is started by a shell without `exec`."""
-    for each in services:
-        if isinstance(each, CommandConfig) and each.is_worker and is_shell_without_exec(each.run):
-            yield (
-                f"{each.name} runs its worker through a shell without exec. The worker gets its "
-                "stop signal only once that shell has ended, and a shell outlives SIGINT. Put exec "
-                "before the worker's command."
-            )
+def worker_commands(services: Sequence[ServiceConfig]) -> list[CommandConfig]:
+    """Return the workers that are commands, and not units."""
+    return [each for each in services if isinstance(each, CommandConfig) and each.is_worker]
 
 
 def launcher_of_worker(service: object) -> str | None:

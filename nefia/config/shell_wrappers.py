@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+
+from nefia.base.search_path import SearchPath
+from nefia.config.environment import search_path
+from nefia.config.queue_worker import worker_commands
+from nefia.config.schema.services import ServiceConfig
 
 SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 MAX_SCRIPT_BYTES = 64 * 1024
@@ -15,12 +20,23 @@ _EXEC = re.compile(r"\bexec\b(?!\s*\d*[<>])")
 """The `exec` of a program. `exec 2>&1` only redirects."""
 
 
-def is_shell_without_exec(argv: Sequence[str], *, reads_scripts: bool = True) -> bool:
+def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
+    """Yield a note for each command that is a worker behind a shell without `exec`. Blocks."""
+    for each in worker_commands(services):
+        if is_shell_without_exec(each.run, search_path(each, "run")):
+            yield (
+                f"{each.name} runs its worker through a shell without exec. The worker gets its "
+                "stop signal only once that shell has ended, and a shell outlives SIGINT. Put exec "
+                "before the worker's command."
+            )
+
+
+def is_shell_without_exec(argv: Sequence[str], scripts: SearchPath | None) -> bool:
     """Return whether `argv` runs shell code that has no `exec`.
 
-    With `reads_scripts` it may wait for a disk. The answer is False for a script that is not read.
+    `scripts` says where a script is found. With None, none is read, so no disk is needed.
     """
-    code = _inline_code(argv) or (_script_code(argv) if reads_scripts else "")
+    code = _inline_code(argv) or (_script_code(argv, scripts) if scripts else "")
     return bool(code) and not _EXEC.search(_COMMENT.sub("", code))
 
 
@@ -30,15 +46,15 @@ def _inline_code(argv: Sequence[str]) -> str:
     return "\n".join(argv[1:]) if Path(argv[0]).name in SHELLS and has_option else ""
 
 
-def _script_code(argv: Sequence[str]) -> str:
+def _script_code(argv: Sequence[str], scripts: SearchPath) -> str:
     """Return the shell script of `sh SCRIPT` or `SCRIPT`, or "" for any other command."""
     if Path(argv[0]).name not in SHELLS:
-        script = _text_of(argv[0])
+        script = _text_of(scripts.find(argv[0]) or "")
         interpreter = script.partition("\n")[0].removeprefix("#!").split()
         is_shell = script.startswith("#!") and any(Path(it).name in SHELLS for it in interpreter)
         return script if is_shell else ""
     operands = [word for word in argv[1:] if not word.startswith("-")]
-    return _text_of(operands[0]) if operands else ""
+    return _text_of(scripts.located(operands[0])) if operands else ""
 
 
 def _text_of(file: str) -> str:

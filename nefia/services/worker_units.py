@@ -14,6 +14,7 @@ import math
 import re
 from collections.abc import Iterable, Mapping
 
+from nefia.base.search_path import SearchPath
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.shell_wrappers import is_shell_without_exec
@@ -77,4 +78,5 @@ def has_shell_as_main(shown: Mapping[str, str], *, reads_scripts: bool) -> bool:
     found = re.search(r"\{ path=(\S+) ; argv\[\]=\S+(.*?) ; ignore_errors=", shown["ExecStart"])
     if found is None or shown["Type"] in ("forking", "oneshot"):  # Their shell ends in the start.
         return False
-    return is_shell_without_exec([found[1], *found[2].split()], reads_scripts=reads_scripts)
+    scripts = SearchPath(()) if reads_scripts else None  # systemd shows the program's whole path.
+    return is_shell_without_exec([found[1], *found[2].split()], scripts)

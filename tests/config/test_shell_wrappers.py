@@ -2,12 +2,13 @@
 
 import pytest
 
-from nefia.config.queue_worker import workers_behind_shells
 from nefia.config.schema.services import CommandConfig
+from nefia.config.shell_wrappers import workers_behind_shells
 
 
-def is_named(*run, finishes_jobs=True):
-    service = CommandConfig(name="jobs", run=tuple(map(str, run)), finishes_jobs=finishes_jobs)
+def is_named(*run, finishes_jobs=True, **keys):
+    argv = tuple(map(str, run))
+    service = CommandConfig(name="jobs", run=argv, finishes_jobs=finishes_jobs, **keys)
     return bool([*workers_behind_shells([service])])
 
 
@@ -24,6 +25,9 @@ def is_named(*run, finishes_jobs=True):
 def test_the_code_is_found_in_an_argument_and_in_a_script(tmp_path, code, lacks_exec):
     script = tmp_path / "start"
     script.write_text(f"#!/usr/bin/env bash\n{code}\n")
+    script.chmod(0o755)
+    assert is_named("./start", directory=tmp_path) == lacks_exec
+    assert is_named("sh", "start", directory=tmp_path) == lacks_exec
     assert is_named("sh", "-c", code) == lacks_exec
     assert is_named("/bin/bash", "-elc", code) == lacks_exec
     assert is_named("sh", "-e", script) == lacks_exec
@@ -33,6 +37,7 @@ def test_the_code_is_found_in_an_argument_and_in_a_script(tmp_path, code, lacks_
 def test_other_commands_are_not_named(tmp_path):
     program = tmp_path / "celery"
     program.write_text("#!/usr/bin/python3\nimport celery\n")
+    program.chmod(0o755)
     assert not is_named(program, "worker", "-c", "2")
     assert not is_named("sh", tmp_path / "missing")
     assert not is_named("sh", "-c", "celery worker", finishes_jobs=False)

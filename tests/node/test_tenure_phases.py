@@ -64,7 +64,7 @@ def test_a_second_request_for_a_stop_changes_only_its_reason():
     state = TenureState()
     state.plan_stop(7, "switchover").is_abandoned = True
     assert state.plan_stop(7, "exit") == PlannedStop(7, "exit", is_abandoned=True)
-    assert state.plan_stop(8, "drain") == PlannedStop(8, "drain", False, False)
+    assert state.plan_stop(8, "drain") == PlannedStop(8, "drain")
 
 
 @pytest.mark.parametrize(("term", "holds"), [(7, True), (8, False)])
