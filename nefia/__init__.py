@@ -12,7 +12,7 @@ from importlib import import_module
 __version__ = "0.8.0"
 
 _EXPORTS = {
-    "nefia.admin.kv_client": ("KeyValue",),
+    "nefia.admin.kv_client": ("KeyValue", "KvClient"),
     "nefia.admin.typed_client": ("Client", "Session", "Task"),
     "nefia.admin.worker": ("Lease", "Worker"),
     "nefia.base.clock": ("BootClock",),

@@ -1,6 +1,7 @@
 from nefia import errors as errors
 from nefia import logs as logs
 from nefia.admin.kv_client import KeyValue as KeyValue
+from nefia.admin.kv_client import KvClient as KvClient
 from nefia.admin.typed_client import Client as Client
 from nefia.admin.typed_client import Session as Session
 from nefia.admin.typed_client import Task as Task

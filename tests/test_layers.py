@@ -42,6 +42,7 @@ LAYERS = {
     "nefia.portal": 10,
     "nefia.errors": 11,  # public module paths, which nefia itself does not import
     "nefia.logs": 11,
+    "nefia.testing": 11,
     "nefia.cli": 11,
     "nefia.__main__": 11,
 }
@@ -316,8 +317,15 @@ def test_every_top_level_package_has_a_layer() -> None:
     packages = {path.name for path in (ROOT / "nefia").iterdir() if (path / "__init__.py").exists()}
     modules = {path.name for path in (ROOT / "nefia").glob("*.py")}
     layers = {name.removeprefix("nefia.") for name in LAYERS if name.startswith("nefia.")}
-    assert packages == layers - {"__main__", "errors", "features", "logs"}
-    assert modules == {"__init__.py", "__main__.py", "errors.py", "features.py", "logs.py"}
+    assert packages == layers - {"__main__", "errors", "features", "logs", "testing"}
+    assert modules == {
+        "__init__.py",
+        "__main__.py",
+        "errors.py",
+        "features.py",
+        "logs.py",
+        "testing.py",
+    }
 
 
 @pytest.mark.release

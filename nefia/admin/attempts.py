@@ -1,10 +1,21 @@
-"""Decides which errors a client waits out, and what it may claim once it gives up."""
+"""Decides which errors a client waits out, and what it may claim once it gives up.
+
+A write to the store also borrows a *slot* of its process, so that the state need not keep its
+request id for an hour (`state.slots`).
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Generic, Self, TypeVar
 
+from msgspec.structs import replace
+
+from nefia.admin.client import new_request_id
 from nefia.api.action import Request
+from nefia.api.kv import KvDelete, KvPut
 from nefia.base.errors import (
     AddressUnavailable,
     DataDamaged,
@@ -21,6 +32,8 @@ from nefia.base.errors import (
     ShuttingDown,
 )
 
+R = TypeVar("R")
+
 RETRY_SECONDS = 0.2
 TRANSIENT = (NoDaemon, NoLeader, NoQuorum, NotLeader, OutcomeUnknown, ShuttingDown, DiskFailed)
 """The errors of a failover or of a daemon's restart."""
@@ -29,23 +42,23 @@ UNAVAILABLE = (Overloaded, NotInitialized, AddressUnavailable, DataDamaged, Data
 the request id, so they say nothing about an earlier attempt."""
 
 
-class Attempts:
+class Attempts(Generic[R]):
     """The attempts at one request, all under the same request id.
 
     Suppose that the first attempt times out, and the last finds no leader. The last has changed
     nothing, but the first may have. So the caller gets OutcomeUnknown instead of NoLeader.
     """
 
-    def __init__(self, request: Request[Any], request_id: str | None) -> None:
-        self._request = request
-        self._request_id = request_id
+    def __init__(self, request: Request[R], request_id: str | None) -> None:
+        self.request = request
+        self.request_id = request_id
         self._may_have_happened = False
 
     def raise_if_final(self, error: NefiaError, *, is_last: bool) -> None:
         """Take note of a failed attempt, and return only if another one should follow."""
         if not isinstance(error, TRANSIENT + UNAVAILABLE):
             raise error
-        if error.changed is not False and not self._request.reads_only:  # True or "unknown"
+        if error.changed is not False and not self.request.reads_only:  # True or "unknown"
             self._may_have_happened = True
         if isinstance(error, TRANSIENT) and not is_last:
             return
@@ -54,10 +67,87 @@ class Attempts:
         raise error
 
     def _unknown_outcome(self, last: NefiaError) -> OutcomeUnknown:
-        request_id = self._request_id
+        request_id = self.request_id
         return OutcomeUnknown(
-            f"{self._request.action} may or may not have happened; the last attempt ended with: "
+            f"{self.request.action} may or may not have happened; the last attempt ended with: "
             f"{last.message}",
             hint="repeat the call" + (f" with request_id={request_id!r}" if request_id else ""),
             request_id=request_id,
         )
+
+
+@dataclass
+class Slot:
+    """A sequence of writes, of which each begins only once the one before has its answer."""
+
+    name: str
+    pid: int
+    """The process that has made the slot. A forked child must not count on under the same name."""
+    counter: int = 0
+
+
+class IdleSlots:
+    """The slots of a process that no write is using, as many as it has had writes at once.
+
+    The list takes no lock, since a fork could copy the lock while it is held.
+    """
+
+    def __init__(
+        self, new_name: Callable[[], str] = new_request_id, pid: Callable[[], int] = os.getpid
+    ) -> None:
+        self.new_name = new_name
+        self._pid = pid
+        self._idle: list[Slot] = []
+
+    def borrow(self) -> Slot:
+        """Take a slot, and advance its counter. A slot that is not given back is retired."""
+        pid = self._pid()
+        try:
+            slot = self._idle.pop()
+            while slot.pid != pid:  # uWSGI forks without running Python's hooks.
+                slot = self._idle.pop()
+        except IndexError:
+            slot = Slot(self.new_name(), pid)
+        slot.counter += 1
+        return slot
+
+    def give_back(self, slot: Slot) -> None:
+        self._idle.append(slot)
+
+    def retire_all(self) -> None:
+        self._idle.clear()
+
+
+SLOTS = IdleSlots()
+os.register_at_fork(after_in_child=SLOTS.retire_all)
+
+
+class StoreAttempts(Attempts[R]):
+    """The attempts at one call to the store, as a context manager.
+
+    A write gets a request id and a slot, unless its caller has chosen an id. The slot's next write
+    makes the state forget that id. So the slot is retired if any attempt's outcome was unknown:
+    that attempt may still arrive, or the caller may repeat the write under its id.
+    """
+
+    def __init__(
+        self, request: Request[R], request_id: str | None, slots: IdleSlots = SLOTS
+    ) -> None:
+        self._slots = slots
+        self._slot: Slot | None = None
+        self.request_in_slot = request
+        """The request for a daemon that knows slots."""
+        if isinstance(request, KvPut | KvDelete) and not request_id:
+            request_id = slots.new_name()
+            self._slot = slot = slots.borrow()
+            in_slot: Any = replace(request, slot=slot.name, slot_counter=slot.counter)
+            self.request_in_slot = in_slot
+        super().__init__(request, request_id)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        is_answered = error is None or (isinstance(error, NefiaError) and error.changed is False)
+        if self._slot and is_answered and not self._may_have_happened:
+            self._slots.give_back(self._slot)

@@ -97,13 +97,21 @@ class AdminClient:
     """A connection to the admin socket at `path`. It can be used as a context manager.
 
     Raises NoDaemon if no daemon listens there, and Permission if this user may not connect.
+    `connection` is one that exists already.
     """
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
+    is_kept = False
+    """The daemon may close this connection while it is idle (`kept_connections`)."""
+
+    def __init__(
+        self, path: str | os.PathLike[str], connection: socket.socket | None = None
+    ) -> None:
         self.path = os.fspath(path)
         self._seq = 0
         self._received = bytearray()
-        self._socket = connect(self.path)
+        self._socket = connection or connect(self.path)
+        self.is_idle = False
+        """The last call has read its answer, and nothing else has arrived."""
 
     def __enter__(self) -> Self:
         return self
@@ -182,21 +190,27 @@ class AdminClient:
         self, line: bytes, action: str, params: dict[str, Any], timeout: float
     ) -> dict[str, Any]:
         deadline = time.monotonic() + timeout
+        self.is_idle = False
+        is_sent = False
         try:
             self._wait_until(deadline)
             with suppress(BrokenPipeError):  # A daemon that rejects us may have said why.
                 self._socket.sendall(line)
+                is_sent = True
             if is_abandoned := _is_abandoned.get():
                 self._await_answer(deadline, is_abandoned)
             while True:
                 answer = json.loads(self._line(deadline))
                 # `seq` is None if the daemon could not parse the request or rejects the connection.
                 if answer.get("seq") in (self._seq, None):
+                    self.is_idle = answer.get("seq") is not None and not self._received
                     return dict(answer)
         except TimeoutError:
             raise _unanswered(action, params, f"no answer within {timeout:g} s") from None
-        except (OSError, EOFError, ValueError):
-            if _reads_only(action):
+        except (OSError, EOFError, ValueError) as error:
+            # A Unix socket is reset only if the other end has closed it with unread data.
+            is_unread = not is_sent or isinstance(error, ConnectionResetError)
+            if (self.is_kept and is_unread) or _reads_only(action):
                 raise self._connection_lost() from None
             raise _unanswered(action, params, "the daemon broke off without an answer") from None
 

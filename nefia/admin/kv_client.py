@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from nefia.admin import SOCKET_VARIABLE
-from nefia.admin.client import new_request_id
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
 from nefia.api.kv import KeyValue as KeyValue
@@ -24,7 +23,10 @@ MAX_TERM_DIGITS = 19
 
 
 class Ask(Protocol):
-    """Returns the result of a request, which it repeats through failovers."""
+    """Returns the result of a request, which it repeats through failovers.
+
+    A write without a `request_id` gets one (`attempts.StoreAttempts`).
+    """
 
     def __call__(
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
@@ -40,8 +42,9 @@ class KvClient:
     may be stale.
     """
 
-    def __init__(self, ask: Ask) -> None:
+    def __init__(self, ask: Ask, environ: Mapping[str, str] | None = None) -> None:
         self._ask = ask
+        self._environ = environ
 
     def get(self, key: str, *, default: str | None = None, local: bool = False) -> KeyValue:
         """Return a key with its value and version.
@@ -70,8 +73,8 @@ class KvClient:
     ) -> KeyValue:
         """Store `value`, and return it with its new version."""
         require_text("value", value)
-        put = api.KvPut(key, value, if_version, term_of_write(term, fenced, os.environ))
-        return KeyValue(key, value, self._ask(put, request_id or new_request_id(), None).version)
+        put = api.KvPut(key, value, if_version, self._term_of_write(term, fenced))
+        return KeyValue(key, value, self._ask(put, request_id, None).version)
 
     def delete(
         self,
@@ -84,9 +87,9 @@ class KvClient:
         request_id: str | None = None,
     ) -> None:
         """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
-        delete = api.KvDelete(key, if_version, term_of_write(term, fenced, os.environ))
+        delete = api.KvDelete(key, if_version, self._term_of_write(term, fenced))
         try:
-            self._ask(delete, request_id or new_request_id(), None)
+            self._ask(delete, request_id, None)
         except NotFound:
             if not missing_ok:
                 raise
@@ -98,6 +101,9 @@ class KvClient:
             page = self._ask(api.KvList(prefix, cursor=cursor), None, consistency_of(local))
             yield from page.entries
             cursor = page.cursor
+
+    def _term_of_write(self, term: int | None, fenced: bool) -> int | None:
+        return term_of_write(term, fenced, os.environ if self._environ is None else self._environ)
 
 
 def require_text(name: str, value: object) -> None:

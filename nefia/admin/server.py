@@ -11,6 +11,8 @@ which serve only their actions: see `serve_portal` and `serve_workers`.
 The cost of a client is bounded. While too many of its requests are unanswered or its answers
 unread, the server stops reading from it. A client that does not read at all is disconnected.
 
+At the limit of connections, a new client takes the place of an idle one that has sent `kv_connect`.
+
 A *claim* is a worker's request for queued tasks. If the worker leaves without reading the answer,
 the server reports the claim as *unread*, so that its tasks are given back (`actions.requeue`).
 
@@ -54,6 +56,7 @@ from nefia.admin.protocol import (
 from nefia.admin.socket_file import listening
 from nefia.api.action import Access
 from nefia.api.hub import portal
+from nefia.api.kv import KvConnect
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
 from nefia.base.fairness import YieldBudget, turn
@@ -176,10 +179,13 @@ async def serve_workers(
 async def _admit(
     handler: Handler, propose: Proposer | None, clients: _Clients, stream: trio.SocketStream
 ) -> None:
+    why_full = ""
     if len(clients.all) >= clients.max_connections:
-        await _reject(stream, f"has reached its limit of {clients.max_connections} clients")
+        why_full = f"has reached its limit of {clients.max_connections} clients"
     elif not clients.may_use_reserve and is_in_reserve(stream.socket.fileno()):
-        await _reject(stream, "is near its limit on open files")
+        why_full = "is near its limit on open files"
+    if why_full and not clients.close_longest_idle():
+        await _reject(stream, why_full)
     else:
         await serve_connection(stream, handler, propose, clients)
 
@@ -205,6 +211,8 @@ class _Clients:
     ) -> None:
         self._state_limit = state_limit
         self.all: set[_Connection] = set()
+        self.closable: dict[_Connection, None] = {}
+        """The connections that have sent `kv_connect`, in the order of their last requests."""
         self.unread = unread
         self.request_bytes = 0
         self.max_request_bytes = MAX_ASKED_BYTES_OF_ALL
@@ -220,6 +228,24 @@ class _Clients:
         """Scale a limit for all clients by the state limit, since their buffers take memory too."""
         limit_bytes = min(self._state_limit() or FULL_BUFFERS_LIMIT_BYTES, FULL_BUFFERS_LIMIT_BYTES)
         return bound_bytes * max(limit_bytes, LEAST_BUFFERS_LIMIT_BYTES) // FULL_BUFFERS_LIMIT_BYTES
+
+    def close_longest_idle(self) -> bool:
+        """Close the `closable` connection that is idle for longest, or return False."""
+        idle = next((each for each in self.closable if each.is_idle), None)
+        if idle is None:
+            return False
+        self.forget(idle)
+        idle.disconnect()
+        return True
+
+    def forget(self, connection: _Connection) -> None:
+        self.all.discard(connection)
+        self.closable.pop(connection, None)
+
+    def note_use(self, connection: _Connection) -> None:
+        """Make `connection` the last of the `closable` ones."""
+        self.closable.pop(connection, None)
+        self.closable[connection] = None
 
     def evict_largest(self) -> None:
         """Disconnect the client with the largest buffers if all together exceed their limit."""
@@ -302,8 +328,12 @@ class _Connection:
                 self._nursery.start_soon(self._forward)
         finally:
             self._discard(unread=self._sending_bytes > 0)
-            self._clients.all.remove(self)
+            self._clients.forget(self)
             self._clients.request_bytes -= self._request_bytes
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._in_flight or self._unparsed_bytes)
 
     @property
     def unsent_bytes(self) -> int:
@@ -357,7 +387,7 @@ class _Connection:
         """Disconnect within the shared budget, since many busy clients may leave at once."""
         self._discard(unread=unread)  # First, so that tasks claimed meanwhile are requeued.
         await self._clients.lines.spend(self._in_flight * TASK_COST_BYTES)
-        self._disconnect()
+        self.disconnect()
 
     async def _dispatch_all(self, lines: list[bytes | None]) -> None:
         budget = self._clients.lines
@@ -375,6 +405,8 @@ class _Connection:
                 self._propose_changes()
                 await budget.renewed()
             self._dispatch(line)
+        if self in self._clients.closable:
+            self._clients.note_use(self)
         self._unparsed_bytes = self._lines.begun_bytes
         if self._unparsed_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
             self._clients.evict_largest()
@@ -407,6 +439,8 @@ class _Connection:
             return
         if request.action == CLAIM:
             request = with_delivery(request)
+        elif request.action == KvConnect.action:
+            self._clients.note_use(self)
         if self._propose and is_one_command(request):
             # One that may be forwarded reserves the room for its task.
             self._count(len(request.line) + (TASK_BYTES if request.forward else 0))
@@ -557,9 +591,9 @@ class _Connection:
 
     def evict(self) -> None:
         _log.warning("admin_client_cut_off", buffered_bytes=self.buffered_bytes)
-        self._disconnect()
+        self.disconnect()
 
-    def _disconnect(self) -> None:
+    def disconnect(self) -> None:
         self._discard()
         self._nursery.cancel_scope.cancel()
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts
+from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts, StoreAttempts
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
+from nefia.admin.kept_connections import StoreConnection
 from nefia.admin.kv_client import KvClient, socket_of_service
 from nefia.admin.state_dir import socket_for_client
 from nefia.api import queue as api
@@ -23,23 +25,32 @@ from nefia.api.values import Duration, Json
 from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
+    NoDaemon,
     OutcomeUnknown,
     Overloaded,
 )
+from nefia.guard import OWN_SOCKET
 
 FIRST_POLL_SECONDS = 0.05
 MAX_POLL_SECONDS = 1.0
 """A wait for tasks polls, because that works on any node, through failovers, and over the workers'
 socket. Its pause doubles up to this."""
+QUIET_SECONDS = 1.0
+"""A call that has waited for this long says so. Most failovers are over sooner."""
 
 R = TypeVar("R")
+
+_log = logging.getLogger("nefia.client")
+_awaited: set[str] = set()
+"""The sockets whose outage this process has logged, so that its other calls stay quiet."""
 
 
 class Client:
     """A blocking client of the daemon on this machine. Threads may share it.
 
     `socket` is the path of `admin.sock`; without it, the path is found as the `nefia` command
-    finds it. Each call makes a connection of its own, so there is nothing to close.
+    finds it. There is nothing to close: each call makes a connection of its own, except that the
+    process keeps a few idle connections for `kv`.
 
     The typed methods work on any node, and are retried through failovers and restarts for
     `timeout` seconds. A change keeps its request id meanwhile, so it happens at most once. If its
@@ -262,33 +273,60 @@ class Client:
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
         own = None if self._is_socket_given else socket_of_service(os.environ)
-        client = self if own is None else Client(own, timeout=self.timeout)
-        return client._retried(request, request_id, consistency=consistency)
+        path = os.fspath(own or self.socket)
 
-    def _retried(
-        self,
-        request: Request[R],
-        request_id: str | None = None,
-        wait: float = 0,
-        consistency: Consistency | None = None,
-    ) -> R:
-        seconds = self.timeout + wait
-        deadline = time.monotonic() + seconds
+        def attempt(seconds: float) -> R:
+            deadline = time.monotonic() + seconds
+            with StoreConnection(path) as connection:
+                connection.declare(seconds)
+                return connection.ask(
+                    attempts.request_in_slot if connection.is_kept else request,
+                    timeout=max(deadline - time.monotonic(), min(seconds, RETRY_SECONDS)),
+                    request_id=attempts.request_id,
+                    forward=True,
+                    consistency=consistency,
+                )
+
+        with StoreAttempts(request, request_id) as attempts:
+            return _repeated(attempt, attempts, self.timeout, path)
+
+    def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
+        def attempt(seconds: float) -> R:
+            with AdminClient(self.socket) as client:
+                return client.ask(request, timeout=seconds, request_id=request_id, forward=True)
+
         attempts = Attempts(request, request_id)
-        while True:
-            try:
-                with AdminClient(self.socket) as client:
-                    return client.ask(
-                        request,
-                        timeout=seconds,
-                        request_id=request_id,
-                        forward=True,
-                        consistency=consistency,
-                    )
-            except NefiaError as error:
-                seconds = deadline - time.monotonic() - RETRY_SECONDS
-                attempts.raise_if_final(error, is_last=seconds < RETRY_SECONDS)
-            time.sleep(RETRY_SECONDS)
+        return _repeated(attempt, attempts, self.timeout + wait, str(self.socket))
+
+
+def _repeated(attempt: Callable[[float], R], attempts: Attempts[R], seconds: float, path: str) -> R:
+    """Make attempts for up to `seconds`. Each is given the time that is left."""
+    began = time.monotonic()
+    deadline = began + seconds
+    while True:
+        try:
+            result = attempt(seconds)
+        except NefiaError as error:
+            seconds = deadline - time.monotonic() - RETRY_SECONDS
+            if not isinstance(error, TRANSIENT):
+                _awaited.discard(path)
+            attempts.raise_if_final(error, is_last=seconds < RETRY_SECONDS)
+            if time.monotonic() - began >= QUIET_SECONDS and path not in _awaited:
+                _awaited.add(path)
+                _log.warning("%s", _why_waiting(error, seconds))
+        else:
+            _awaited.discard(path)
+            return result
+        time.sleep(RETRY_SECONDS)
+
+
+def _why_waiting(error: NefiaError, seconds: float) -> str:
+    if not isinstance(error, NoDaemon):
+        return f"nefia waits up to {seconds:.0f} s more for its cluster: {error.message}."
+    said = f"nefia waits up to {seconds:.0f} s more for its daemon: {error.message}."
+    if OWN_SOCKET in os.environ:
+        return said
+    return f"{said} Start the daemon, or try this program with: nefia dev -- COMMAND"
 
 
 def _require_task(task: object) -> None:

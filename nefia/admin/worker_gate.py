@@ -33,6 +33,7 @@ SERVED = frozenset(
         kv.KvPut,
         kv.KvDelete,
         kv.KvList,
+        kv.KvConnect,
     )
 )
 
@@ -94,6 +95,8 @@ class WorkerGate:
                 self._require_prefix(key, f"the key {shown(key)}")
             case kv.KvList(prefix=prefix):
                 self._require_prefix(prefix, f"all keys that begin with {shown(prefix)}")
+            case kv.KvConnect():
+                pass
             case extend_ack_or_fail:
                 await self._require_task(extend_ack_or_fail.id, self.claim)
 

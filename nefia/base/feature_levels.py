@@ -94,5 +94,7 @@ COMMAND_KEYS_LEVEL = 10
 """A member can load a configuration with the keys `directory`, `env_file` and `stop_signal`."""
 OPENINGS_LEVEL = 10
 """A member knows the event for a gain of a guarded address."""
+SLOTS_LEVEL = 10
+"""A leader knows the parameters of a writer's slot, and the state keeps slots."""
 
 NEWEST_LEVEL = 10

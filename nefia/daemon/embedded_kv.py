@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from nefia.admin.attempts import RETRY_SECONDS, Attempts
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, new_request_id
+from nefia.admin.attempts import RETRY_SECONDS, StoreAttempts
+from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
 from nefia.admin.kv_client import require_text, term_of_write
 from nefia.api import kv as api
 from nefia.api.action import Request
@@ -72,7 +72,7 @@ class EmbeddedKv:
         """Store `value`, and return it with its new version."""
         require_text("value", value)
         put = api.KvPut(key, value, if_version, self._term_of_write(term, fenced))
-        written = await self._retried(put, request_id=request_id or new_request_id())
+        written = await self._retried(put, request_id)
         return KeyValue(key, value, written.version)
 
     async def delete(
@@ -88,7 +88,7 @@ class EmbeddedKv:
         """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
         delete = api.KvDelete(key, if_version, self._term_of_write(term, fenced))
         try:
-            await self._retried(delete, request_id=request_id or new_request_id())
+            await self._retried(delete, request_id)
         except NotFound:
             if not missing_ok:
                 raise
@@ -108,17 +108,21 @@ class EmbeddedKv:
         return term_of_write(term, fenced, {})
 
     async def _read(self, request: Request[R], local: bool) -> R:
-        return await self._retried(request, consistency="local" if local else "linearizable")
+        return await self._retried(request, None, consistency="local" if local else "linearizable")
 
-    async def _retried(self, request: Request[R], **options: str) -> R:
+    async def _retried(self, request: Request[R], request_id: str | None, **options: str) -> R:
         """Repeat a request through a failover, as `nefia.Client` does."""
         deadline = trio.current_time() + DEFAULT_TIMEOUT_SECONDS
-        params = request.params() | options
-        attempts = Attempts(request, options.get("request_id"))
-        while True:
-            try:
-                return request.result_of(await self._ask(request.action, forward=True, **params))
-            except NefiaError as error:
-                is_last = self._is_over() or trio.current_time() >= deadline
-                attempts.raise_if_final(error, is_last=is_last)
-            await trio.sleep(RETRY_SECONDS)
+        with StoreAttempts(request, request_id) as attempts:
+            params = attempts.request_in_slot.params() | options
+            if attempts.request_id:
+                params["request_id"] = attempts.request_id
+            while True:
+                try:
+                    return request.result_of(
+                        await self._ask(request.action, forward=True, **params)
+                    )
+                except NefiaError as error:
+                    is_last = self._is_over() or trio.current_time() >= deadline
+                    attempts.raise_if_final(error, is_last=is_last)
+                await trio.sleep(RETRY_SECONDS)

@@ -65,6 +65,11 @@ class Calls:
         link = self._links.get(peer)
         return bool(link and link.channels and link.welcome and link.shared_level >= call.level)
 
+    def shared_level(self, peer: str) -> int:
+        """Return the feature level that both this node and `peer` know, or 0."""
+        link = self._links.get(peer)
+        return link.shared_level if link else 0
+
     def is_standing(self, peer: str) -> bool:
         """Return whether calls to `peer` share a connection, which `start` needs."""
         link = self._links.get(peer)

@@ -19,6 +19,7 @@ from nefia.state.records import (
     Record,
     Request,
     Session,
+    Slot,
     Task,
     TaskState,
     TunnelPeer,
@@ -34,7 +35,9 @@ class Consistency:
         self._last_task = last_task
         self._last_token = last_token
         self._newest_task = 0
+        self._newest_event = 0
         self._last_expiry_ms = 0
+        self._last_slot_expiry_ms = 0
         self._sessions: set[str] = set()
         self._tokens: set[int] = set()
         """The tokens of the leased tasks."""
@@ -72,6 +75,17 @@ class Consistency:
         if request.expires_ms < self._last_expiry_ms:
             raise InvalidArgument(f'Request "{request.id}" comes too late.')
         self._last_expiry_ms = request.expires_ms
+
+    def check_slot(self, slot: Slot) -> None:
+        """Check the next slot. Slots must come in the order of their expiry too."""
+        if slot.last.expires_ms < self._last_slot_expiry_ms:
+            raise InvalidArgument(f'The slot "{slot.name}" comes too late.')
+        self._last_slot_expiry_ms = slot.last.expires_ms
+
+    def check_event(self, event: Event) -> None:
+        if self._newest_event and event.number != self._newest_event + 1:
+            raise InvalidArgument(f"Event {event.number} follows event {self._newest_event}.")
+        self._newest_event = event.number
 
     def _check_task(self, task: Task) -> None:
         number = task.number
@@ -114,7 +128,6 @@ def _checked(
     keys: defaultdict[type[Record], set[object]] = defaultdict(set)
     check_unique(counters, keys[Counters])  # So that a second `Counters` is refused below.
     peers: list[TunnelPeer] = []
-    newest_event = 0
     for kind, record in records:
         record.check()
         # Tasks must come in ascending order, which rules out duplicates without a huge set.
@@ -131,10 +144,10 @@ def _checked(
                 consistency.check_key_value(record)
             case Request():
                 consistency.check_request(record)
+            case Slot():
+                consistency.check_slot(record)
             case Event():
-                if newest_event and record.number != newest_event + 1:
-                    raise InvalidArgument(f"Event {record.number} follows event {newest_event}.")
-                newest_event = record.number
+                consistency.check_event(record)
             case TunnelPeer():
                 peers.append(record)
         yield kind, record

@@ -8,6 +8,8 @@ Refusals are remembered like other outcomes. Three answers are not final and are
 and `lease_lost` from the key-value store, which must not reach the next leader's service if that
 repeats the request.
 
+A request is remembered for an hour, or until its writer's next one if it has a slot (`slots`).
+
 An outcome shares its payloads with the tasks, so it keeps them in memory after the tasks are
 removed. They count against the state limit until the last such outcome expires. Under a state
 limit, the outcome of a push keeps no payloads, because a retry supplies the same ones.
@@ -28,6 +30,7 @@ from nefia.state.commands import (
     PushTasks,
     ReleaseClaim,
     ReleaseDelivery,
+    WriteInSlot,
 )
 from nefia.state.limits import (
     MAX_EXPIRIES_PER_APPLY,
@@ -45,10 +48,12 @@ from nefia.state.records import (
     Outcome,
     Refusal,
     Request,
+    Slot,
     Task,
     TasksOutcome,
     TaskState,
 )
+from nefia.state.slots import Slots
 from nefia.state.tables import NumberedTable, canonical_plain
 
 FINGERPRINT_BYTES = 16
@@ -66,13 +71,17 @@ def fingerprint(command: Command, *, as_format3: bool = False) -> bytes:
 class RequestCache:
     """The remembered requests in order of arrival, which is also their order of expiry.
 
-    Only the records in `table` are replicated. Their numbers and all other attributes are derived.
+    Only the records in `table` and `slots` are replicated. All other attributes are derived.
     `task_of` returns the task with a given number, or None if it was removed.
     """
 
     def __init__(
-        self, requests: Iterable[Request], task_of: Callable[[int], Task | None] = lambda _: None
+        self,
+        requests: Iterable[Request],
+        task_of: Callable[[int], Task | None] = lambda _: None,
+        slots: Iterable[Slot] = (),
     ) -> None:
+        self.slots = Slots(slots)
         self.table: NumberedTable[Request] = NumberedTable(enumerate(requests))
         self._numbers = {request.id: n for n, request in enumerate(self.table.snapshot())}
         """The number in `table` of each request id."""
@@ -82,8 +91,8 @@ class RequestCache:
         """True while an entry of the first release is applied (see `nefia.state.format3`)."""
         self.size_bytes = 0
         """The sum of `Request.size_bytes`, for the fixed bound."""
-        self.footprint_bytes = 0
-        """The bytes that the requests count against the state limit."""
+        self._footprint_bytes = 0
+        """The bytes that the requests in `table` count against the state limit."""
         self._references: dict[int, int] = {}
         """For each task number, how many remembered outcomes hold that task's payload."""
         self._orphans: set[int] = set()
@@ -95,16 +104,30 @@ class RequestCache:
                     self.task_removed(task)
 
     def __contains__(self, request_id: str) -> bool:
-        return request_id in self._numbers
+        return request_id in self._numbers or self.slots.request(request_id) is not None
+
+    @property
+    def count(self) -> int:
+        """The number of remembered requests, for the fixed bound."""
+        return len(self._numbers) + len(self.slots.table.records)
+
+    @property
+    def footprint_bytes(self) -> int:
+        """The bytes that the requests count against the state limit."""
+        return self._footprint_bytes + self.slots.footprint_bytes
+
+    def replaces_one(self, command: Command) -> bool:
+        """Return whether the command's request id would take the place of its slot's last one."""
+        return isinstance(command, WriteInSlot) and command.slot in self.slots.table.records
 
     def refusal(self) -> Refusal | None:
         """Return the refusal of a new request id if the fixed bounds leave no room, else None."""
         has_room = self.size_bytes < MAX_REQUESTS_BYTES or self.format3
-        if has_room and len(self._numbers) < MAX_REQUESTS:
+        if has_room and self.count < MAX_REQUESTS:
             return None
         return Refusal(
             "overloaded",
-            f"{len(self.table)} request ids are remembered, whose answers take "
+            f"{self.count} request ids are remembered, whose answers take "
             f"{self.size_bytes} bytes. At most {MAX_REQUESTS} and {MAX_REQUESTS_BYTES} are "
             "allowed.",
         )
@@ -114,7 +137,9 @@ class RequestCache:
         number = self._numbers.get(request_id)
         first = None if number is None else self.table[number]
         if first is None or first.expires_ms <= now:
-            return None
+            first = self.slots.request(request_id)
+        if first is None or first.expires_ms <= now:
+            return self.slots.refusal(command, now) if isinstance(command, WriteInSlot) else None
         is_same = first.fingerprint == fingerprint(command)
         if is_same or first.fingerprint == fingerprint(command, as_format3=True):
             if isinstance(command, ClaimTasks) and not self.format3 and _is_shared(first, command):
@@ -136,6 +161,9 @@ class RequestCache:
         asked = fingerprint(command, as_format3=self.format3)
         delivery = command.delivery if isinstance(command, ClaimTasksV4) else UNNAMED
         request = Request(request_id, asked, now + REQUEST_MEMORY_MS, outcome, delivery)
+        if isinstance(command, WriteInSlot):
+            self.slots.store(Slot(command.slot, command.counter, request))
+            return
         number = self._next
         self._next += 1
         self.table.put(number, request, None)
@@ -150,7 +178,7 @@ class RequestCache:
         """Count the task's payload here from now on, if an outcome still holds it."""
         if task.number in self._references and task.number not in self._orphans:
             self._orphans.add(task.number)
-            self.footprint_bytes += footprint.of_orphan(task)
+            self._footprint_bytes += footprint.of_orphan(task)
 
     def withdraw(self, release: ReleaseClaim) -> tuple[Task, ...]:
         """Forget a claim whose answer no client can have received, and return its tasks."""
@@ -180,7 +208,9 @@ class RequestCache:
     @property
     def next_expiry_ms(self) -> int | None:
         oldest = self._oldest()
-        return None if oldest is None else oldest.expires_ms
+        slot = self.slots.oldest()
+        candidates = (oldest, slot.last if slot else None)
+        return min((each.expires_ms for each in candidates if each is not None), default=None)
 
     def _oldest(self) -> Request | None:
         while self._first < self._next:
@@ -192,7 +222,7 @@ class RequestCache:
 
     def _count(self, request: Request) -> None:
         self.size_bytes += request.size_bytes
-        self.footprint_bytes += footprint.of_outcome(request.outcome)
+        self._footprint_bytes += footprint.of_outcome(request.outcome)
         if type(request.outcome) is TasksOutcome:
             for task in request.outcome.tasks:
                 if task.payload != AS_PUSHED:
@@ -203,7 +233,7 @@ class RequestCache:
         request = self.table.remove(number)
         size_bytes = request.size_bytes
         self.size_bytes -= size_bytes
-        self.footprint_bytes -= footprint.of_outcome(request.outcome)
+        self._footprint_bytes -= footprint.of_outcome(request.outcome)
         del self._numbers[request.id]
         for task in _sharing(request):
             remaining = self._references.pop(task.number) - 1
@@ -211,7 +241,7 @@ class RequestCache:
                 self._references[task.number] = remaining
             elif task.number in self._orphans:
                 self._orphans.remove(task.number)
-                self.footprint_bytes -= footprint.of_orphan(task)
+                self._footprint_bytes -= footprint.of_orphan(task)
         return size_bytes
 
 

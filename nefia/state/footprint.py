@@ -26,6 +26,7 @@ from nefia.state.records import (
     Refusal,
     Session,
     SessionOutcome,
+    Slot,
     Task,
     TasksOutcome,
     TunnelOutcome,
@@ -53,6 +54,8 @@ GRANT_BYTES = 2048
 IDENTITY_BYTES = 1024
 LOGGED_CONNECTION_BYTES = 1536
 REQUEST_BYTES = 768
+SLOT_BYTES = 768
+"""A writer's slot, without its last request."""
 ANSWERED_TASK_BYTES = 512
 """Each task in the remembered outcome of a request."""
 
@@ -60,7 +63,7 @@ MAX_NEW_TASK_BYTES = 40 * 1024
 """The most that a pushed task counts besides its payload: with three new buckets, the longest names
 and a request id."""
 MAX_NEW_KEY_BYTES = 8 * 1024
-"""The most that a put counts besides its value: with the longest key and a request id."""
+"""The most that a put counts besides its value: with the longest key, a request id and a slot."""
 MAX_CHARACTER_BYTES = 12
 """The most that one character of a text counts."""
 
@@ -163,6 +166,10 @@ def of_outcome(outcome: Outcome) -> int:
         case Refusal(_, message):
             return REQUEST_BYTES + LABEL_BYTES + weighted(of_text(message))
     return REQUEST_BYTES
+
+
+def of_slot(slot: Slot) -> int:
+    return SLOT_BYTES + of_outcome(slot.last.outcome)
 
 
 def of_pushed_outcome(tasks: Iterable[NewTask]) -> int:

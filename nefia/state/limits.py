@@ -93,6 +93,7 @@ RESERVED_MEMORIES = 1_024
 MAX_SESSIONS = 100_000
 MAX_SESSIONS_BYTES = 1024**3
 """The sum of `Session.size_bytes`: 100,000 sessions with a kilobyte of text each."""
+MAX_SLOT_BYTES = 64
 MAX_KV_KEYS = 250_000
 MAX_KV_BYTES = 1024**3
 """What the key-value store may count (`footprint.of_key_value`)."""

@@ -55,6 +55,7 @@ from nefia.state.records import (
     Request,
     Restore,
     Session,
+    Slot,
     StateLimit,
     Statement,
     Task,
@@ -84,7 +85,7 @@ _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
     Restore.REPLACE: (Session, Task, Period, KeyValue),
     Restore.KEEP: (Counters, StateLimit, Event, Memory, ApplicationState, ApplicationPart),
     Restore.LOCAL: (Statement,),
-    Restore.VOID: (Request,),
+    Restore.VOID: (Request, Slot),
 }
 """The records that `Machine` loads, saves and restores by name, since each has its own part."""
 for _kind in KINDS.values():
@@ -136,7 +137,7 @@ class Machine:
         self._sessions = Sessions(of[Session])
         self._queue = Queue(of[Task], counters, of[Period])
         self.kv = KvStore(of[KeyValue], self._queue)
-        self._requests = RequestCache(of[Request], self._queue.table.get)
+        self._requests = RequestCache(of[Request], self._queue.table.get, of[Slot])
         self._history = History(of[Event])
         self.service_lease = ServiceLease(counters, of[Memory])
         self.tunnels = Tunnels(
@@ -175,6 +176,8 @@ class Machine:
             **self._handlers_of_tasks(),
             commands.PutValue: self.kv.put,
             commands.DeleteValue: self.kv.delete,
+            commands.PutValueInSlot: self.kv.put,
+            commands.DeleteValueInSlot: self.kv.delete,
             commands.AdvanceTime: _weakly(self._advance_time),
             commands.RecordEvent: _weakly(self._record_event),
             commands.SetRetention: _weakly(self._set_retention),
@@ -345,7 +348,8 @@ class Machine:
             refusal = self.budget.refusal(command, False, now)
             return refusal or self._handlers[type(command)](command, now)
         outcome = self._requests.first_outcome(request_id, command, now)
-        outcome = outcome or self.budget.refusal(command, True, now)
+        adds_id = not self._requests.replaces_one(command)
+        outcome = outcome or self.budget.refusal(command, adds_id, now)
         if outcome is None:
             outcome = self._handlers[type(command)](command, now)
             self.budget.remember(request_id, command, outcome, now)
@@ -366,6 +370,7 @@ class Machine:
             self._sessions.expire(now - now % self._session_gc_ms),
             self._queue.expire(now),
             self._requests.expire(now),
+            self._requests.slots.expire(now),
             self.tunnels.grants.expire(now),
             self.tunnels.connection_log.expire(now),
         )
@@ -516,6 +521,7 @@ class Machine:
             + self._queue.index.periods.digest()
             + self.kv.table.digest()
             + self._requests.table.digest()
+            + self._requests.slots.table.digest()
             + self._history.table.digest()
             + self.tunnels.digest()
             + self.service_lease.table.digest()
@@ -702,6 +708,7 @@ class Machine:
             tasks,
             self.kv.table.snapshot(),
             (without_texts(request, tasks.get) for request in requests),
+            self._requests.slots.in_order(),
             map(events.__getitem__, event_numbers),
             [memory for _, memory in self.service_lease.in_order()],
         )

@@ -66,6 +66,7 @@ _REMOVE_TASKS = (
 )
 _DELETE_KEYS = "put values less often, remove keys with nefia kv delete"
 
+_PUTS = frozenset({PutValue, commands.PutValueInSlot})
 _LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
 _ONGOING_WORK = frozenset(
     {
@@ -91,7 +92,7 @@ _NEW_WORK = frozenset(
         commands.OpenSession,
         commands.UpdateSession,
         commands.ApplicationCommand,
-        PutValue,
+        *_PUTS,
     }
 )
 
@@ -172,7 +173,7 @@ class Budget:
             self._sessions.size_bytes / limits.MAX_SESSIONS_BYTES,
             len(self._sessions.ids) / limits.MAX_SESSIONS,
             self._requests.size_bytes / limits.MAX_REQUESTS_BYTES,
-            len(self._requests.table) / limits.MAX_REQUESTS,
+            self._requests.count / limits.MAX_REQUESTS,
             self._kv.footprint_bytes / limits.MAX_KV_BYTES,
             len(self._kv.table.records) / limits.MAX_KV_KEYS,
         )
@@ -223,7 +224,7 @@ class Budget:
             return self._requests.refusal() if has_id else None
         if type(command) is PushTasks:
             most_bytes = _most_bytes(command.tasks)
-        elif type(command) is PutValue:
+        elif isinstance(command, PutValue):
             most_bytes = MAX_NEW_KEY_BYTES + MAX_CHARACTER_BYTES * len(command.value)
         elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
             most_bytes = 0
@@ -253,8 +254,10 @@ class Budget:
             requests.remember(request_id, command, outcome, now)
         elif type(command) is PushTasks:
             requests.remember(request_id, command, without_payloads(outcome), now)
-        elif _must_be_remembered(command, outcome) or (
-            self.used_bytes < _essential_ceiling(limit) and requests.refusal() is None
+        elif (
+            _must_be_remembered(command, outcome)
+            or requests.replaces_one(command)
+            or (self.used_bytes < _essential_ceiling(limit) and requests.refusal() is None)
         ):
             requests.remember(request_id, command, outcome, now)
         if requests.footprint_bytes > before_bytes:
@@ -305,7 +308,7 @@ class Budget:
         if type(command) is PushTasks:
             self.was_full = not fits
         # Other commands may add more than estimated.
-        if is_ongoing or type(command) in (PushTasks, PutValue):
+        if is_ongoing or type(command) in (PushTasks, *_PUTS):
             self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
         if fits:
             return None
@@ -341,10 +344,8 @@ class Budget:
             if growth_bytes and type(command) is commands.PushPeriod:
                 growth_bytes += footprint.PERIOD_BYTES * len(tasks)
             return id_bytes + growth_bytes
-        if type(command) is PutValue:
-            if self._kv.refusal(command):  # A deposed writer must learn that, even in a full state.
-                return 0
-            return (footprint.REQUEST_BYTES if has_id else 0) + self._kv.growth_bytes(command)
+        if isinstance(command, PutValue):
+            return self._growth_of_put(command, has_id)
         if type(command) is commands.OpenSession:
             return id_bytes + copies * footprint.of_session(command)
         if type(command) is commands.UpdateSession:
@@ -355,6 +356,16 @@ class Budget:
         if type(command) is commands.RetryTask or type(command) is commands.SweepTasks:
             return id_bytes + footprint.UNFINISHED_BYTES
         return id_bytes
+
+    def _growth_of_put(self, put: PutValue, has_id: bool) -> int:
+        if self._kv.refusal(put):  # A deposed writer must learn that, even in a full state.
+            return 0
+        growth_bytes = self._kv.growth_bytes(put)
+        if has_id:
+            growth_bytes += footprint.REQUEST_BYTES
+        if has_id and type(put) is commands.PutValueInSlot:
+            growth_bytes += footprint.SLOT_BYTES
+        return growth_bytes
 
 
 def _most_bytes(tasks: Iterable[NewTask]) -> int:

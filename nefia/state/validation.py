@@ -39,6 +39,7 @@ from nefia.state.limits import (
     MAX_PRIORITY,
     MAX_REASON_CHARACTERS,
     MAX_SESSION_ID_DIGITS,
+    MAX_SLOT_BYTES,
     MAX_STATE_LIMIT_BYTES,
     MAX_TASK_ID_DIGITS,
     MAX_TIME_MS,
@@ -204,6 +205,12 @@ def remembered_value(service: str, key: str, value: str) -> None:
     not_empty("service", service)
     text_bytes("key", key, MAX_KEY_BYTES)
     text_bytes("value", value, MAX_MEMORY_BYTES)
+
+
+def slot(name: str, counter: int) -> None:
+    """Check the name and the counter of a writer's slot."""
+    not_empty("slot", name, MAX_SLOT_BYTES)
+    between("slot_counter", counter, 1, MAX_COUNTED)
 
 
 def kv_key(key: str) -> None:

@@ -16,7 +16,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from nefia.admin.client import connect
+from nefia.admin.client import AdminClient, connect
 from nefia.storage.io_thread import Job
 from tests.net.net_memory import MemoryNetwork
 from tests.node.simulated import at_once
@@ -66,6 +66,8 @@ def simulated_machine():
             lambda _: datetime.fromtimestamp(unix_time(), UTC)
         ),
         "nefia.admin.client.connect": _connect_to_daemon,
+        # A simulated connection has no descriptor that could be kept.
+        "nefia.admin.kept_connections.StoreConnection.close": AdminClient.close,
         "nefia.cli.cluster.join_client._connect": partial(blocking.connect_to_join, loopback.dial),
     }
     with pytest.MonkeyPatch.context() as patch:

@@ -6,6 +6,8 @@ from tests.mutants.mistakes import Mutant
 
 STORE = "nefia/state/kv.py"
 TESTS = "tests/state/test_kv.py"
+SLOT_TESTS = "tests/state/test_slots.py"
+CLIENT_TESTS = "tests/admin/test_store_client.py"
 NUMBER = 31
 
 
@@ -51,6 +53,38 @@ KV_MUTANTS = (
         'if isinstance(outcome, KvRefusal) and outcome.code == "lease_lost":',
         "if False:",
         f"{TESTS}::test_a_refusal_of_the_old_term_does_not_reach_the_successor",
+    ),
+    _mutant(
+        "a slot's last id is forgotten at once",
+        "nefia/state/slots.py",
+        "return slot.last if slot else None",
+        "return None",
+        f"{SLOT_TESTS}::test_the_last_write_gets_its_first_answer_with_or_without_its_slot",
+        simulated=True,
+    ),
+    _mutant(
+        "a slot takes a lower counter",
+        "nefia/state/slots.py",
+        "write.counter > slot.counter:",
+        "write.counter != slot.counter:",
+        f"{SLOT_TESTS}::test_a_delayed_copy_of_an_earlier_write_is_refused",
+        simulated=True,
+    ),
+    _mutant(
+        "a slot goes on after an unknown attempt, so its id is forgotten too early",
+        "nefia/admin/attempts.py",
+        "if self._slot and is_answered and not self._may_have_happened:",
+        "if self._slot and is_answered:",
+        f"{CLIENT_TESTS}::test_an_unknown_outcome_retires_the_slot_even_if_a_retry_succeeds",
+        simulated=True,
+    ),
+    _mutant(
+        "a child that was forked without Python's hooks keeps its parent's slot",
+        "nefia/admin/attempts.py",
+        "while slot.pid != pid:",
+        "while False:",
+        f"{CLIENT_TESTS}::test_a_fork_without_hooks_retires_the_slots",
+        simulated=True,
     ),
     _mutant(
         "the term 0 of a leftover's command is no term",

@@ -188,6 +188,7 @@ class Cluster:
                 settings=evolve(
                     self.settings,
                     address=address,
+                    features=self.level_of(name),
                     options=evolve(self.options_of(name), may_lead=name not in self.witnesses),
                     peers=self.settings.peers
                     + tuple(PeerConfig(id=peer, address=f"{peer}:9700") for peer in peers),
@@ -219,6 +220,10 @@ class Cluster:
 
     def options_of(self, name: str) -> Options:
         return self.settings.options
+
+    def level_of(self, name: str) -> int:
+        """Return the feature level that a node knows when it starts."""
+        return self.settings.features
 
     def new_clock(self, name: str) -> PausableClock:
         return PausableClock()

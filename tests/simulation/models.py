@@ -31,7 +31,7 @@ REFUSALS = ("not_found", "conflict", "lease_lost")
 READS = ("session_get", "queue_get", "kv_get")
 NOT_MODELLED = ("queue_cancel", "queue_retry")
 SEVERAL = frozenset({"tasks", "limit"})
-NOT_CONTENT = ("request_id", "forward", "consistency", "wait")
+NOT_CONTENT = ("request_id", "forward", "consistency", "wait", "slot", "slot_counter")
 
 Answer: TypeAlias = object
 """The model's form of an answer: an error code, or hashable values."""

@@ -109,3 +109,6 @@ def test_the_store_is_linearizable_through_faults():
         assert counts[f"{action}: ok"] > 0
     assert counts["kv_put with a version: conflict"] > 0
     assert counts["kv_put: lease_lost"] > 0
+    for fault in ("clients forked", "attempts delayed", "writes duplicated", "nodes upgraded"):
+        assert counts[fault] > 0
+    assert counts["writes repeated under their id"] > 0

@@ -181,6 +181,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.SetTunnelDns("wg0", wire_records.DNS),
     c.PutValue("a/b", "1042", 7, 3),
     c.DeleteValue("a/b", 7, 3),
+    c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
+    c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -38,6 +38,8 @@ ID = NEW_SESSION.id
 GOOD: list[Command] = [
     commands.PutValue("a/b", ""),
     commands.DeleteValue("a/b", 7, 3),
+    commands.PutValueInSlot("a/b", "", slot="5e", counter=1),
+    commands.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     commands.RecordEvent("elected", "node-1", 1, "by 2 of 3", "", 0),
     commands.BeginRestore("restore", 0, 0, 0, 0, 0),
     commands.RestorePart("restore", 0, b"\x90", b"\x90"),

@@ -81,6 +81,7 @@ SHAPES = {
     "paths": lambda n: session(n, cwd=long(n, 4096)),
     "keys": lambda n: [c.PutValue(f"key-{n}", "1")],
     "values": lambda n: [c.PutValue(long(n, 256), long(n, 4000))],
+    "slots": lambda n: [c.PutValueInSlot("key", "1", slot=f"{n:064}", counter=2**40)],
     "peers": peer,
     "profiles": lambda n: peer_with_profile(n, 0),
     "routes": lambda n: peer_with_profile(n, 100),

@@ -128,7 +128,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.StoreSecret("a", b"s"))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     driver.do(commands.PushPeriod((NewTask(b"1", key="k"),), "k", 1))
-    driver.do(commands.PutValue("cursor", "1"))
+    driver.do(commands.PutValueInSlot("cursor", "1", slot="5e", counter=1), "in a slot")
     for record in RECORDS:
         if isinstance(record, TunnelRecord) and record.stored.level >= 5:
             driver.machine.tunnels.of(type(record)).store(record)
@@ -306,6 +306,8 @@ STRANGE: list[Command] = [
     commands.PutValue(NO_TEXT, NO_TEXT),
     commands.PutValue(NO_TEXT, NO_TEXT, HUGE, -HUGE),
     commands.DeleteValue(NO_TEXT, HUGE, HUGE),
+    commands.PutValueInSlot(NO_TEXT, NO_TEXT, slot=NO_TEXT, counter=HUGE),
+    commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),

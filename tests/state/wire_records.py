@@ -42,6 +42,7 @@ from nefia.state.records import (
     SealedSecret,
     Session,
     SessionOutcome,
+    Slot,
     StateLimit,
     Statement,
     SweepOutcome,
@@ -174,4 +175,5 @@ RECORDS: tuple[Record, ...] = (
     DNS,
     KeyValue("a/b", "1042", 7),
     IssuedFile("wg1", "A" * 43 + "=", b"1234", "", ("10.77.0.1",)),
+    Slot("5e", 2, Request("r-s", b"\x01" * 16, 3_680_000, KvOutcome(7))),
 )

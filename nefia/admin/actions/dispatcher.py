@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 from nefia.admin.actions import backups, cluster, kv, queue, service, session
 from nefia.admin.actions.action import Action, actions_of
 from nefia.admin.actions.context import Context, to_forward
-from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
+from nefia.admin.actions.relay import for_leader, forward_all, new_request_id, perform_all
 from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.protocol import (
     AdminRequest,
@@ -253,4 +253,6 @@ class Dispatcher:
         if ACTIONS[request.action].is_slow:
             # The leader's services are those of every server, so this node's own will do.
             timeout_seconds = SLOW_ACTION_SECONDS + stop_seconds(self._node.services.status())
-        return await self._node.forwarder.forward(to_forward(request, **added), timeout_seconds)
+        forwarder = self._node.forwarder
+        forwarded = to_forward(for_leader(request, forwarder), **added)
+        return await forwarder.forward(forwarded, timeout_seconds)

@@ -63,6 +63,8 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     ),
     commands.PutValue: lambda _, task_effort: 1,
     commands.DeleteValue: lambda _, task_effort: 1,
+    commands.PutValueInSlot: lambda _, task_effort: 1,
+    commands.DeleteValueInSlot: lambda _, task_effort: 1,
     commands.TouchSession: lambda _, task_effort: SESSION_EFFORT,
     commands.UpdateSession: lambda _, task_effort: SESSION_EFFORT,
     commands.CloseSession: lambda _, task_effort: SESSION_EFFORT,

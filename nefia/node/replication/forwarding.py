@@ -176,6 +176,11 @@ class Forwarder:
         # Batches need the standing connection that all calls share from feature level 4 on.
         return leader_id is not None and self._calls.is_standing(leader_id)
 
+    @property
+    def level_of_leader(self) -> int:
+        """The feature level that both this node and the other leader know, or 0."""
+        return self._calls.shared_level(self._other_leader or "")
+
     def forward_changes(
         self,
         changes: Forwarded,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
 from nefia.state import limits, validation
 from nefia.state.commands.command import Command
 from nefia.state.validation import between
@@ -47,6 +49,39 @@ class DeleteValue(Command, frozen=True, tag=211):
     @property
     def ends_later(self) -> bool:
         return True
+
+
+class PutValueInSlot(PutValue, frozen=True, tag=212):
+    """A put whose answer is kept only until the next write of its slot (`state.slots`)."""
+
+    level = 10
+    may_differ = frozenset({"term", "slot", "counter"})  # Its request id repeats it, with no slot.
+
+    slot: str = ""
+    """The name that the writer has given its slot."""
+    counter: int = 0
+    """The number of this write within the slot."""
+
+    def check(self) -> None:
+        super().check()
+        validation.slot(self.slot, self.counter)
+
+
+class DeleteValueInSlot(DeleteValue, frozen=True, tag=213):
+    """A delete within a slot. The added fields are those of `PutValueInSlot`."""
+
+    level = 10
+    may_differ = PutValueInSlot.may_differ
+
+    slot: str = ""
+    counter: int = 0
+
+    def check(self) -> None:
+        super().check()
+        validation.slot(self.slot, self.counter)
+
+
+WriteInSlot: TypeAlias = PutValueInSlot | DeleteValueInSlot
 
 
 def _check_write(write: PutValue | DeleteValue) -> None:

@@ -196,3 +196,20 @@ class Request(Value, Record, frozen=True):
             case ApplicationOutcome(result):
                 return OUTCOME_OVERHEAD_BYTES + len(result)
         return OUTCOME_OVERHEAD_BYTES
+
+
+class Slot(Value, Record, frozen=True):
+    """A slot of a writer of the key-value store, with its last write (`state.slots`)."""
+
+    stored = Stored("slot", type_byte=211, level=10, key=("name",), restore=Restore.VOID)
+
+    name: str
+    counter: int
+    """The number of the last write within the slot."""
+    last: Request
+
+    def check(self) -> None:
+        validation.slot(self.name, self.counter)
+        self.last.check()
+        if not isinstance(self.last.outcome, KvOutcome | Refusal):
+            raise InvalidArgument(f'The slot "{self.name}" has no answer of the store.')

@@ -1,0 +1,139 @@
+"""The idle connections that a process keeps for its calls to the key-value store.
+
+Connecting costs half as much again as a put. So a call to the store borrows an idle connection, and
+gives it back once it has read its answer. Other calls do not: a claim relies on its connection's
+end to give back a task that was not read.
+
+A connection is kept only after `kv_connect`, which lets the daemon close it while it is idle.
+Otherwise some hundred processes would take all of the daemon's connections.
+
+An idle connection is a bare file descriptor, because a socket object of gevent belongs to one
+thread. The list of them takes no lock, since a fork could copy the lock while it is held.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+
+from nefia.admin.client import AdminClient
+from nefia.api.kv import KvConnect
+from nefia.base.errors import NoDaemon, OutcomeUnknown, UnknownAction
+
+MAX_IDLE = 8
+"""The most idle connections of one process, to all sockets together."""
+OLDER_DAEMON_SECONDS = 60.0
+"""For this long, a daemon that did not know `kv_connect` is not asked again."""
+
+
+@dataclass(frozen=True, eq=False)
+class _Idle:
+    """An idle connection."""
+
+    path: str
+    descriptor: int
+    inode: int
+    """It tells this connection from another file that has got the descriptor's number, in a
+    program that has closed all its files to become a daemon."""
+    pid: int
+    """The process that has made the connection. uWSGI forks without running Python's hooks."""
+
+    def reopened(self) -> socket.socket | None:
+        """Return the connection, or None if the program has closed its descriptor."""
+        with suppress(OSError):
+            if os.fstat(self.descriptor).st_ino == self.inode:
+                return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, self.descriptor)
+        return None
+
+    def close(self) -> None:
+        if connection := self.reopened():
+            connection.close()
+
+
+_idle: list[_Idle] = []
+"""The idle connections, the most recently used one last."""
+_older_until: dict[str, float] = {}
+"""For the socket of each older daemon, the monotonic time at which it is asked again."""
+
+
+class StoreConnection(AdminClient):
+    """A connection for one call to the store. At the end of its `with` block, it is kept."""
+
+    def __init__(self, path: str) -> None:
+        self._pid = os.getpid()
+        # A relative path may fit into a socket's address where the absolute one would not.
+        self._place = os.path.abspath(path)
+        borrowed = _borrow(self._place, self._pid)
+        super().__init__(path, borrowed)
+        self.is_kept = borrowed is not None
+
+    def declare(self, timeout: float) -> None:
+        """Make a new connection one that `is_kept`, unless the daemon is of 0.8.0 or older."""
+        if self.is_kept or time.monotonic() < _older_until.get(self.path, -math.inf):
+            return
+        try:
+            self.call(KvConnect.action, timeout=timeout)
+        except UnknownAction:
+            _older_until[self.path] = time.monotonic() + OLDER_DAEMON_SECONDS
+        except OutcomeUnknown:  # The caller's own request was not sent yet.
+            raise NoDaemon(
+                f"the daemon at {self.path} has not answered within {timeout:.3g} s",
+                hint="retry; if it persists, check the daemon's log",
+                socket=self.path,
+            ) from None
+        else:
+            self.is_kept = True
+
+    def close(self) -> None:
+        if not (self.is_kept and self.is_idle):
+            super().close()
+            return
+        descriptor = self._socket.detach()
+        _idle.append(_Idle(self._place, descriptor, os.fstat(descriptor).st_ino, self._pid))
+        _close(_idle[:-MAX_IDLE])
+
+
+def _borrow(path: str, pid: int) -> socket.socket | None:
+    """Take an idle connection that still works. Those that do not are closed."""
+    for idle in reversed(_idle.copy()):
+        if idle.path == path and _take(idle) and (connection := idle.reopened()):
+            if idle.pid == pid and _is_open(connection):
+                return connection
+            connection.close()
+    return None
+
+
+def _take(idle: _Idle) -> bool:
+    """Remove a connection from the list. Returns False if another thread has taken it first."""
+    try:
+        _idle.remove(idle)
+    except ValueError:
+        return False
+    return True
+
+
+def _is_open(connection: socket.socket) -> bool:
+    """An idle connection has nothing to read, until the daemon closes it."""
+    connection.setblocking(False)
+    try:
+        connection.recv(1)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def _close(connections: list[_Idle]) -> None:
+    for idle in connections:
+        if _take(idle):
+            idle.close()
+
+
+def close_idle() -> None:
+    _close(_idle.copy())
+
+
+os.register_at_fork(after_in_child=close_idle)
