@@ -12,9 +12,9 @@ from tools.debian_package import NETWORK
 VENV = "/opt/venv"
 """A virtual environment with all of `FROM_PYPI`."""
 FROM_DEBIAN = "curl nginx-light nodejs npm python3-venv redis-server"
-FROM_PYPI = "celery django fastapi gunicorn huey redis rq uvicorn"
+FROM_PYPI = "celery[redis] django fastapi gunicorn huey redis rq uvicorn"
 FROM_NPM = "express"
-INSTALL = f"""set -e
+INSTALL = f"""set -ef
 printf '#!/bin/sh\\nexit 101' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
 apt-get install --yes --no-install-recommends {FROM_DEBIAN}
 rm /usr/sbin/policy-rc.d
