@@ -85,7 +85,7 @@ def lock(session: nox.Session) -> None:
 def deb(session: nox.Session) -> None:
     """The Debian packages, in dist/: one for each release, or `nox -s deb -- trixie`. As root, with
     mmdebstrap."""
-    session.install("hatchling")
+    session.install("--constraint", LOCK, "hatchling")
     session.run("python", "-m", "tools.debian_package", *session.posargs)
 
 

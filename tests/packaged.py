@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import tomllib
+
 from tests import ROOT
 
 PACKAGING = ROOT / "packaging"
 LOCK = PACKAGING / "requirements.txt"
+[BUILD_TOOL] = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
+"""The requirement that pip installs in order to build nefia."""
 INSTALLED = {
     "share/man/man1/nefia.1": "nefia.1",
     "share/bash-completion/completions/nefia": "completions/nefia.bash",

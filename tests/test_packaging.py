@@ -20,7 +20,7 @@ from packaging.utils import canonicalize_name
 
 from nefia import __version__
 from tests import DEVELOPMENT_LOCK, PLAIN_FILES, ROOT
-from tests.packaged import INSTALLED, LOCK, PACKAGING
+from tests.packaged import BUILD_TOOL, INSTALLED, LOCK, PACKAGING
 from tools import manual
 
 pytestmark = pytest.mark.release
@@ -153,6 +153,11 @@ def test_developers_get_locked_tools_and_the_versions_that_users_get() -> None:
     for line in (line for group in groups.values() for line in group if isinstance(line, str)):
         wanted = Requirement(line)
         assert wanted.specifier.contains(locked[canonicalize_name(wanted.name)]), line
+
+
+def test_every_installation_builds_with_the_locked_hatchling() -> None:
+    """`scripts/install`, the `Containerfile` and `nox -s build` take it from pyproject.toml."""
+    assert f"hatchling=={pins(DEVELOPMENT_LOCK)['hatchling']}" == BUILD_TOOL
 
 
 def test_no_lock_names_an_index() -> None:

@@ -56,7 +56,7 @@ jobs:
           sudo apt-get update -qq
           sudo apt-get install --yes debian-archive-keyring mmdebstrap
           python3 -m venv "$RUNNER_TEMP/venv"
-          "$RUNNER_TEMP/venv/bin/pip" install hatchling
+          "$RUNNER_TEMP/venv/bin/pip" install --constraint packaging/development.txt hatchling
           sudo "$RUNNER_TEMP/venv/bin/python" -m tools.debian_package
       - uses: actions/upload-artifact@v4
         with:

@@ -31,7 +31,7 @@ from tests.lab.procedures import (
 from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import on_one_host
 from tests.manual.pages import blocks, commands
-from tests.packaged import INSTALLED, LOCK
+from tests.packaged import BUILD_TOOL, INSTALLED, LOCK
 from tests.release_check.other_python import find
 from tests.trials.package_steps import EXEMPTION, invocations
 from tests.waiting import at_leisure
@@ -43,9 +43,9 @@ pytestmark = needs("pebble", "curl")
 PREREQUISITES, _SCRIPT = (command for command, _ in commands(blocks("docs/start/install.md")[0]))
 CHECKOUT = "root/my nefia"
 SCRIPT = f"cd '/{CHECKOUT}' && umask 077 && PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels {_SCRIPT}"
-DOWNLOAD = """
+DOWNLOAD = f"""
 python3 -m venv /root/tools
-for wanted in '--no-deps -r /root/requirements.txt' hatchling; do
+for wanted in '--no-deps -r /root/requirements.txt' {BUILD_TOOL}; do
     env -u TMPDIR -u PIP_FIND_LINKS /root/tools/bin/pip download -q -d /root/wheels $wanted
 done
 """
@@ -136,7 +136,7 @@ def with_newest_python(debian: str, disks: Path) -> Iterator[Site]:
     subprocess.run(["chmod", "-R", "go-w", files / "opt/python"], check=True)
     download = (python, "-m", "pip", "download", "--quiet", "--dest", files / "root/wheels")
     subprocess.run([*download, "--no-deps", "--requirement", LOCK], check=True)
-    subprocess.run([*download, "hatchling"], check=True)
+    subprocess.run([*download, BUILD_TOOL], check=True)
     copy_checkout(files)
     with Site(
         disks, nspawn(Path(f"{files}:{base_image(debian)}")), count=1, network=MANUAL

@@ -31,6 +31,7 @@ from tests.lab.machines.nspawn import (
     own_group,
 )
 from tests.lab.machines.podman import CA_BUNDLE, NOT_IN_BASE, debian_for_images
+from tests.packaged import BUILD_TOOL
 from tests.waiting import at_leisure
 from tools.debian_system import layer, system
 
@@ -181,12 +182,12 @@ def _import_base(builder: DockerMachine) -> None:
         (root / "tmp/locked.txt").write_bytes(locked)
         shutil.copy(CA_BUNDLE, root / "tmp/ca.pem")
         pip = "/tmp/venv/bin/pip download --no-cache-dir --cert /tmp/ca.pem --dest /wheels"
-        downloads = f"{pip} --no-deps -r /tmp/locked.txt && {pip} hatchling"
+        downloads = f"{pip} --no-deps -r /tmp/locked.txt && {pip} {BUILD_TOOL}"
         run_in(root, f"python3 -m venv /tmp/venv && {downloads}")
 
     debian = debian_for_images()
     installed = cached_layer(debian, "image", " ".join(packages).encode(), install)
-    wheels = cached_layer(installed, "wheels", locked, download, below=debian)
+    wheels = cached_layer(installed, "wheels", locked + BUILD_TOOL.encode(), download, below=debian)
     name = f"localhost/{wheels.name}"
     if not builder.succeeds(f"docker image inspect {name}"):
         merged = builder.root.with_name("base")
