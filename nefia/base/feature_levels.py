@@ -92,6 +92,8 @@ STARVATION_LEVEL = 9
 
 COMMAND_KEYS_LEVEL = 10
 """A member can load a configuration with the keys `directory`, `env_file` and `stop_signal`."""
+SERVICE_LOGS_LEVEL = 10
+"""A member tells another what its services have printed."""
 OPENINGS_LEVEL = 10
 """A member knows the event for a gain of a guarded address."""
 SLOTS_LEVEL = 10

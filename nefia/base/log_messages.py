@@ -171,6 +171,7 @@ MESSAGES = {
     "services_changed": "The list of services changed; stopping the old and starting the new.",
     "services_wait": "The services cannot start yet.",
     "output": "Output of a service.",
+    "output_dropped": "Some lines of a service were not logged, since they came too fast.",
     "step_failed": "A step of starting or stopping a service failed.",
     "stop_took_too_long": "A service did not stop within its timeout.",
     "clean_up_took_too_long": "Cleaning up after a service timed out.",

@@ -12,6 +12,7 @@ from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
+from nefia.cli.service_logs import logs
 
 _NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
@@ -19,6 +20,9 @@ _NAME = argument_or_option("name", "The service's name.", complete=service_names
 @click.group(cls=Group)
 def service() -> None:
     """List and control the services that the leader runs."""
+
+
+service.add_command(logs)
 
 
 @service.command("list")

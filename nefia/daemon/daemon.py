@@ -28,6 +28,7 @@ from attrs import evolve
 from nefia.admin import SOCKET_NAME
 from nefia.admin.actions.dispatcher import Dispatcher, MakeOwners
 from nefia.admin.actions.requeue import ClaimRequeuer
+from nefia.admin.actions.service import LogActions
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
@@ -107,6 +108,7 @@ from nefia.node.settings import Settings
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
 from nefia.services.guarded import promotion_file
+from nefia.services.logs import LogCollector
 from nefia.services.systemd_units import remove_gates
 from nefia.storage.file_store import FileStore, open_store
 
@@ -521,12 +523,16 @@ class Daemon:
             first_run = self._node is None
             self._node = node
             provisioner = self._provisioner
+            logs = LogCollector(
+                node, self._clock, lambda: self._config.services, lambda: self._guard
+            )
             dispatcher = make_dispatcher(
                 node,
                 self._lifetimes,
                 self._requeuer,
                 provisioner,
                 alert_actions,
+                LogActions(logs),
                 features=self._features,
             )
             async with trio.open_nursery() as nursery:

@@ -41,6 +41,7 @@ from nefia.guard.kinds import systemd
 from nefia.guard.kinds.factory import from_section
 from nefia.guard.logger import GuardLog
 from nefia.guard.loop import GuardLoop
+from nefia.guard.output.reader import OutputReader
 from nefia.guard.processes import (
     Children,
     guard_mark,
@@ -93,7 +94,10 @@ def main(arguments: Sequence[str]) -> int:
     support = FencingSupport(no_cgroup, systemd.own_unit())
     children = Children(mark, groups)
     watchdog = Watchdog(mark, groups.directory if groups else None, lock, log)
-    guard = GuardLoop(children, watchdog, support, log, listener=listener, connection=connection)
+    output = OutputReader(log)
+    guard = GuardLoop(
+        children, watchdog, support, log, output, listener=listener, connection=connection
+    )
     guard.clean(services)
     log.info("guard_ready", pid=os.getpid())
     if listener is not None:
@@ -102,6 +106,7 @@ def main(arguments: Sequence[str]) -> int:
     note_clean_exit(state_dir)
     watchdog.dismiss()
     os.close(lock)
+    output.finish()
     return 0
 
 

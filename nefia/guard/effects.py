@@ -143,6 +143,21 @@ class SendToDaemon:
 
 
 @frozen
+class NoteStart:
+    """Mark in a service's output that a run begins, with these variables."""
+
+    service: str
+    environment: Mapping[str, str]
+
+
+@frozen
+class NoteEnd:
+    """Mark in a service's output that nothing is left of its run, not even its clean-up."""
+
+    service: str
+
+
+@frozen
 class LogEvent:
     """Write an event to the log."""
 
@@ -163,6 +178,8 @@ Effect: TypeAlias = (
     | TakeCensus
     | SendProof
     | SendToDaemon
+    | NoteStart
+    | NoteEnd
     | LogEvent
 )
 

@@ -12,7 +12,7 @@ a machine share.
 
 from __future__ import annotations
 
-from typing import TypeAlias, TypedDict
+from typing import Literal, TypeAlias, TypedDict
 
 import msgspec
 from msgspec import Struct
@@ -30,6 +30,9 @@ only afterwards."""
 MAX_MESSAGE_BYTES = 128 * 1024
 """This is less than a Unix socket takes at once by default (net.core.wmem_default), and more than
 any service needs. The largest part is a tunnel's hooks, at most `MAX_HOOK_BYTES`."""
+MAX_TAIL_ENTRIES = 1_000
+MAX_TAIL_BYTES = MAX_MESSAGE_BYTES - 16 * 1024
+"""The limits of a `TailPart`."""
 MAX_LEASE_SECONDS = 120.0
 """A lease that ends further ahead is a bug, since `leader_lease` is at most a minute."""
 
@@ -159,8 +162,28 @@ class Ask(_Message, frozen=True, tag="ask"):
     """Empty for all services."""
 
 
+class AskTail(_Message, frozen=True, tag="ask_tail"):
+    """Ask for the last `count` entries of a service's output, after the entry numbered `after`."""
+
+    seq: int
+    name: str
+    after: int
+    count: int
+
+
 ToGuard: TypeAlias = (
-    Configure | Recipients | Begin | Renew | End | Start | Finish | Stop | Interrupt | Fence | Ask
+    Configure
+    | Recipients
+    | Begin
+    | Renew
+    | End
+    | Start
+    | Finish
+    | Stop
+    | Interrupt
+    | Fence
+    | Ask
+    | AskTail
 )
 
 
@@ -176,12 +199,37 @@ class GuardHello(_Message, frozen=True, tag="hello"):
     """The reason why the guard closes the connection; empty if it accepts the daemon."""
 
 
+TailKind: TypeAlias = Literal["line", "start", "end"]
+
+
+class TailEntry(Struct, frozen=True, array_like=True, gc=False):
+    """A masked line of a service's output, or the mark of its start or end."""
+
+    number: int
+    kind: TailKind
+    term: int
+    """0 if it is unknown."""
+    time: float
+    """By the wall clock."""
+    text: str
+
+
+class TailPart(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The entries that `AskTail` has asked for."""
+
+    entries: list[TailEntry]
+    has_gap: bool
+    """Entries between `after` and these are left out."""
+
+
 class Answered(_Message, frozen=True, tag="answered"):
     """The answer to the request with the same `seq`."""
 
     seq: int
     error: str
     """Empty on success."""
+    tail: TailPart | None = None
+    """The answer to `AskTail`, unless this guard has never run the service."""
 
 
 class Pledged(_Message, frozen=True, tag="pledged"):

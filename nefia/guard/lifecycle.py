@@ -33,6 +33,8 @@ from nefia.guard.effects import (
     FenceResources,
     Hurry,
     Kill,
+    NoteEnd,
+    NoteStart,
     RenewLease,
     Spawn,
     Terminate,
@@ -199,6 +201,7 @@ class Lifecycles:
             self._out.answer(seq, refusal)
             return
         service = self._add(spec, Phase.STARTING)
+        self._out.add(NoteStart(spec.name, spec.environment))
         self._begin(service, seq, (*spec.plan.leftovers, *spec.plan.start))
 
     def finish(self, seq: int, name: str) -> None:
@@ -501,6 +504,7 @@ class Lifecycles:
         self._out.census_soon()
         for seq in service.stop_seqs:
             self._out.answer(seq)
+        self._out.add(NoteEnd(service.name))
 
 
 def _describe(step: Step) -> str:

@@ -7,11 +7,14 @@ counted and dropped.
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import signal
 import stat
+import termios
 import time
+from array import array
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -19,7 +22,11 @@ from nefia.base.log_format import LogFormat, choose_log_format, journal_head, wi
 from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
 
-MAX_LINE_BYTES = 2048
+MAX_LINE_BYTES = 4096
+"""PIPE_BUF: a write of up to this size is atomic."""
+MAX_UNREAD_OUTPUT_BYTES = 16 * 1024
+"""The services' output waits while the pipe holds this much. The rest of its 64 KiB is kept for the
+guard's own events."""
 _READ_BYTES = 64 * 1024
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
 _COPY = ("dd", f"bs={_READ_BYTES}")
@@ -28,21 +35,19 @@ _COPY_TO_FILE = ("sh", "-c", 'while IFS= read -r line; do printf "%s\\n" "$line"
 """dd would end at a full disk, and that of uutils truncates the file when it exits."""
 
 
-class GuardLog:
-    """Writes lines in the same format as the daemon's log."""
+class _Encoder:
+    """Encodes events in the same format as the daemon's log."""
 
-    def __init__(self, environ: Mapping[str, str]) -> None:
-        self._form = choose_log_format(environ)
-        self._dropped = 0
-        self.fd = _start_writer()
+    def __init__(self, form: LogFormat) -> None:
+        self._form = form
 
-    def info(self, event: str, **details: object) -> None:
-        self._write("info", event, details)
+    def info(self, event: str, **details: object) -> bytes:
+        return self._encode("info", event, details)
 
-    def warning(self, event: str, **details: object) -> None:
-        self._write("warning", event, details)
+    def warning(self, event: str, **details: object) -> bytes:
+        return self._encode("warning", event, details)
 
-    def _write(self, level: str, event: str, details: Mapping[str, object]) -> None:
+    def _encode(self, level: str, event: str, details: Mapping[str, object]) -> bytes:
         fields: dict[str, object] = {
             "timestamp": _utc_now(),
             "level": level,
@@ -51,17 +56,7 @@ class GuardLog:
             **{name: _shown(value) for name, value in details.items()},
             **message_field(event),
         }
-        if self._dropped:
-            fields["lines_lost_before"] = self._dropped
-        try:
-            # A write of up to PIPE_BUF bytes is atomic.
-            os.write(
-                self.fd,
-                self._line(fields).encode(errors="replace")[: MAX_LINE_BYTES - 1] + b"\n",
-            )
-            self._dropped = 0
-        except OSError:
-            self._dropped += 1
+        return self._line(fields).encode(errors="replace") + b"\n"
 
     def _line(self, fields: Mapping[str, object]) -> str:
         if self._form is LogFormat.JSON:
@@ -69,6 +64,61 @@ class GuardLog:
         if self._form is LogFormat.JOURNAL:
             return journal_head(fields) + _logfmt(without_head(fields))
         return _logfmt(fields)
+
+
+class GuardLog:
+    """Writes the guard's own events at once, and the services' output as the pipe has room."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._encoder = _Encoder(choose_log_format(environ))
+        self._dropped = 0
+        self.fd = _start_writer()
+
+    def info(self, event: str, **details: object) -> None:
+        self._write_or_count(self._encoder.info(event, **self._lost(), **details))
+
+    def warning(self, event: str, **details: object) -> None:
+        self._write_or_count(self._encoder.warning(event, **self._lost(), **details))
+
+    def _lost(self) -> dict[str, int]:
+        return {"lines_lost_before": self._dropped} if self._dropped else {}
+
+    def _write_or_count(self, line: bytes) -> None:
+        if len(line) > MAX_LINE_BYTES:
+            line = line[: MAX_LINE_BYTES - 1] + b"\n"
+        self._dropped = 0 if self.write(line) else self._dropped + 1
+
+    def write(self, line: bytes) -> bool:
+        """Write an encoded line, and return False if the pipe has no room for it."""
+        try:
+            os.write(self.fd, line)
+        except OSError:
+            return False
+        return True
+
+    def unread_bytes(self) -> int:
+        """Return how much the copying process has yet to take from the pipe."""
+        count = array("i", [0])
+        fcntl.ioctl(self.fd, termios.FIONREAD, count)
+        return count[0]
+
+    # The output of services, which `output.reader` writes.
+
+    def takes_output(self) -> bool:
+        return self.unread_bytes() < MAX_UNREAD_OUTPUT_BYTES
+
+    def encode_output(self, service: str, line: str, *, continues: bool = False) -> list[bytes]:
+        """Return the events for a line. A long one takes several, which say that it `continues`."""
+        more = {"continues": True} if continues else {}
+        encoded = self._encoder.info("output", service=service, line=line, **more)
+        if len(encoded) <= MAX_LINE_BYTES:
+            return [encoded]
+        half = len(line) // 2
+        first = self.encode_output(service, line[:half], continues=True)
+        return first + self.encode_output(service, line[half:], continues=continues)
+
+    def encode_dropped(self, service: str, lines: int) -> bytes:
+        return self._encoder.warning("output_dropped", service=service, lines=lines)
 
 
 def _shown(value: object) -> object:

@@ -35,6 +35,8 @@ from nefia.guard.effects import (
     Kill,
     KillAll,
     LogEvent,
+    NoteEnd,
+    NoteStart,
     RenewLease,
     SendProof,
     SendToDaemon,
@@ -48,6 +50,7 @@ from nefia.guard.ipc import (
     VERSION,
     Answered,
     Ask,
+    AskTail,
     Begin,
     Configure,
     End,
@@ -76,7 +79,8 @@ from nefia.guard.kinds.factory import (
     with_abandoned,
 )
 from nefia.guard.lifecycle import ServiceSpec
-from nefia.guard.logger import MAX_LINE_BYTES, GuardLog
+from nefia.guard.logger import GuardLog
+from nefia.guard.output.reader import OutputReader
 from nefia.guard.plan import Plan
 from nefia.guard.processes import CLOSED, Child, Children
 from nefia.guard.state_machine import TenureMachine
@@ -89,10 +93,6 @@ MAX_ROUNDS = 64
 MAX_EFFECTS_SECONDS = 0.02
 """The same limit in time: adding a thousand addresses must not delay a renewal."""
 MAX_SIGNALS_AT_ONCE = 4096
-MAX_LINES_AT_ONCE = 50
-"""Only the last lines of each read from a command are logged, because logging takes time."""
-MAX_CHARACTERS_AT_ONCE = 16 * 1024
-"""The same for their length, because masking takes time."""
 SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 
@@ -109,6 +109,7 @@ class GuardLoop:
         watchdog: Watchdog,
         support: FencingSupport,
         log: GuardLog,
+        output: OutputReader,
         *,
         listener: socket.socket | None,
         connection: socket.socket | None,
@@ -131,6 +132,8 @@ class GuardLoop:
         self._watch(self._timer.fd, self._timer.clear)
         self._calls = workers.PendingCalls()
         self._watch(self._calls.fd, self._calls.collect)
+        self._output = output
+        self._watch(output.fd, output.work)
         self._signals = _signal_pipe()
         self._watch(self._signals, self._handle_signals)
         if listener is not None:
@@ -262,7 +265,7 @@ class GuardLoop:
         if self._listener is None:
             self._machine.shut_down(now, "the daemon has gone")
 
-    def _handle(self, message: ToGuard) -> None:
+    def _handle(self, message: ToGuard) -> None:  # noqa: C901 - one case for each message
         """Raises GuardMessageMalformed."""
         machine, now = self._machine, boottime()
         match message:
@@ -293,6 +296,9 @@ class GuardLoop:
                 self._watchdog.check()
                 support = replace(self._support, no_watchdog=self._watchdog.why_missing)
                 self._send(Statuses(shown, support, no_nftables))
+            case AskTail(seq, name, after, count):
+                tail = self._output.tail_of(name)
+                self._send(Answered(seq, "", tail.newest(after, count) if tail else None))
             case _:
                 assert_never(message)
         self._perform_effects()
@@ -381,6 +387,10 @@ class GuardLoop:
                 self._notifier.send(secret)
             case SendToDaemon(message):
                 self._send(message)
+            case NoteStart(service, environment):
+                self._output.service_starts(service, environment)
+            case NoteEnd(service):
+                self._output.service_has_ended(service)
             case LogEvent(event, details):
                 self._log.info(event, **details)
             case _:
@@ -408,7 +418,7 @@ class GuardLoop:
         except OSError as error:
             self._machine.done(boottime(), spawn.number, failed=True, detail=str(error))
             return
-        self._watch(child.output, lambda: self._read(child))
+        self._output.command_starts(child)
         self._watch(child.execed, lambda: self._executed(child))
 
     def _executed(self, child: Child) -> None:
@@ -419,22 +429,8 @@ class GuardLoop:
             if has_executed and child.spawn.is_main:
                 self._machine.executed(boottime(), child.spawn.number)
 
-    def _read(self, child: Child) -> None:
-        data = child.read_output()
-        if data is None:
-            return
-        lines = data.decode(errors="replace").splitlines()[-MAX_LINES_AT_ONCE:]
-        text = "".join(f"{line[:MAX_LINE_BYTES]}\n" for line in lines)[-MAX_CHARACTERS_AT_ONCE:]
-        for line in child.mask.output(text).splitlines():
-            self._log.info("output", service=child.spawn.service, line=line)
-        if not data:
-            self._close(child.output)
-            child.output = CLOSED
-
     def _ended(self, child: Child, code: int) -> None:
-        if child.output != CLOSED:
-            # The pipe stays open until its end, or SIGPIPE would kill the background processes.
-            self._read(child)
+        self._output.command_has_ended(child, code)
         self._close(child.execed)
         detail = describe_exit(code, child.mask.output(child.tail).encode())
         if code != 0:

@@ -16,7 +16,7 @@ import os
 import signal
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -29,6 +29,7 @@ from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.search_path import SearchPath
 from nefia.config.schema.service_base import SET_BY_NEFIA
+from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
@@ -79,7 +80,7 @@ class Child:
     def mask(self) -> Mask:
         """Masks the service's `env` in the output."""
         variables = self.spawn.environment.items()
-        return Mask(each for each in variables if each[0] not in OWN_VARIABLES)
+        return _mask_of(tuple(each for each in variables if each[0] not in OWN_VARIABLES))
 
     def read_output(self) -> bytes | None:
         """Return the available output: None if there is none yet, and empty at the end."""
@@ -92,6 +93,12 @@ class Child:
         """Return True if the exec has succeeded, False if it has failed, and None before either."""
         data = _read(self.execed, 1)
         return None if data is None else not data
+
+
+@lru_cache(MAX_SERVICES)
+def _mask_of(variables: tuple[tuple[str, str], ...]) -> Mask:
+    """A service's tail keeps the mask of each line, so the runs of a crash loop share one."""
+    return Mask(variables)
 
 
 class Children:

@@ -20,6 +20,7 @@ from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
+from nefia.guard.ipc import TailPart
 from nefia.node.outages.attendance import Attendance
 
 
@@ -262,6 +263,9 @@ class Guard(Protocol):
 
     def service(self, config: ServiceConfig) -> GuardedService:
         """Return the service object for an external kind, which this guard runs."""
+
+    async def tail(self, name: str, after: int, count: int) -> TailPart | None:
+        """Return a service's recent output, as `AskTail` describes. Raises GuardLost."""
 
     def remarks(self) -> list[Remark]:
         """Return the warnings about services that may not be running."""

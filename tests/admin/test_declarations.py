@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from nefia.admin.actions.service import LogActions
 from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.client import AdminClient
 from nefia.admin.parser import parse_request
@@ -39,7 +40,7 @@ def test_every_declared_action_has_a_handler():
     tls = Mock(
         statements=blank(Statements), certificates=blank(CertificateManager), sender=blank(Sender)
     )
-    actions = make_dispatcher(Mock(), Mock(), Mock(), tls, blank(Probe)).actions
+    actions = make_dispatcher(Mock(), Mock(), Mock(), tls, blank(Probe), blank(LogActions)).actions
     assert actions.keys() == ACTIONS.keys()
     assert {name for name, each in actions.items() if each.perform is None} == COMMANDS.keys()
 

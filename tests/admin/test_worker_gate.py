@@ -19,6 +19,7 @@ REFUSED_MODULES = {
     "conditions",
     "hub",
     "pushes",
+    "service_logs",
     "sessions",
 }
 """The modules of `nefia.api` that have no action for a worker."""

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.config.schema.services import HookConfig, WireguardConfig
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import (
@@ -27,7 +28,7 @@ from nefia.guard.ipc import (
     Over,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.processes import EXIT_TOO_LATE, MAX_OUTPUT_BYTES, Children
+from nefia.guard.processes import EXIT_TOO_LATE, Children
 from nefia.linux.syscalls import boottime
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell

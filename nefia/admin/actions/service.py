@@ -10,8 +10,10 @@ from nefia.admin.protocol import AdminRequest
 from nefia.api import cluster as api
 from nefia.api.action import Done
 from nefia.api.history import ServiceRefreshed
+from nefia.api.service_logs import ServiceLog, ServiceLogs
 from nefia.base.caller import caller_key
 from nefia.base.errors import NoLeader, NotInitialized, NotLeader
+from nefia.services.logs import LogCollector
 
 
 class ServiceActions:
@@ -68,3 +70,14 @@ def _asks_for_the_leader(request: AdminRequest) -> bool:
     """Return whether the client explicitly wants the leader's answer rather than this node's."""
     was_forwarded = isinstance(caller_key(), str)
     return request.forward or was_forwarded or "consistency" in request.raw
+
+
+class LogActions:
+    """The handler of `service_logs`, whose lines come from the members' guards and journals."""
+
+    def __init__(self, collector: LogCollector) -> None:
+        self._collector = collector
+
+    @performs(ServiceLogs)
+    async def logs(self, request: ServiceLogs) -> ServiceLog:
+        return await self._collector.collect(request)

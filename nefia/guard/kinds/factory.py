@@ -30,6 +30,10 @@ from nefia.guard.kinds import systemd, wireguard
 from nefia.guard.kinds.virtual_ip import service as virtual_ip
 from nefia.guard.plan import Plan, Run
 
+UNBUFFERED = {"PYTHONUNBUFFERED": "1"}
+"""Python would otherwise keep what it prints into a pipe, and lose it when it is killed. The
+service's own `env` wins."""
+
 
 @frozen(kw_only=True)
 class GuardKind:
@@ -51,7 +55,11 @@ def kind_of(config: ServiceConfig) -> GuardKind:
         case CommandConfig():
             return GuardKind(plan=lambda start: _command_plan(config, start))
         case HookConfig():
-            hook = Plan(start=_runs(config.on_promote), after=_runs(config.on_demote))
+            hook = Plan(
+                start=_runs(config.on_promote),
+                after=_runs(config.on_demote),
+                environment=UNBUFFERED,
+            )
             return GuardKind(plan=lambda start: evolve(hook, account=start.account))
         case WireguardConfig():
             return GuardKind(
@@ -90,7 +98,7 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
         stops_its_children=config.is_worker,
         stop_signal=config.stop_signal,
         directory=config.directory,
-        environment=_told_to_worker(config),
+        environment=UNBUFFERED | _told_to_worker(config),
     )
 
 

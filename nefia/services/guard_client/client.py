@@ -41,6 +41,7 @@ from nefia.config import ServiceConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
     Ask,
+    AskTail,
     Begin,
     Configure,
     End,
@@ -57,6 +58,7 @@ from nefia.guard.ipc import (
     Renew,
     Section,
     Statuses,
+    TailPart,
     ToGuard,
 )
 from nefia.guard.kinds.factory import to_section
@@ -215,6 +217,10 @@ class GuardClient:
         make = kind_of(config).guarded
         assert make is not None, "this kind runs inside the daemon"
         return make(self)
+
+    async def tail(self, name: str, after: int, count: int) -> TailPart | None:
+        answer = await self._connected().answer_to(lambda seq: AskTail(seq, name, after, count))
+        return answer.tail
 
     def remarks(self) -> list[Remark]:
         return [*self.promotions.remarks(), *self.units.remarks()]

@@ -104,6 +104,10 @@ class GuardConnection:
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
         """Send a request, and return the error of its answer, or "". Raises GuardLost."""
+        return (await self.answer_to(make)).error
+
+    async def answer_to(self, make: Callable[[int], ToGuard]) -> Answered:
+        """Send a request, and return its answer. Raises GuardLost."""
         seq = self.next_seq()
         answer = self._answers[seq] = _Answer()
         try:
@@ -114,7 +118,8 @@ class GuardConnection:
             del self._answers[seq]
         if self.lost_because:
             raise GuardLost(self.lost_because)
-        return answer.error
+        assert answer.message is not None
+        return answer.message
 
     def _flush(self) -> None:
         try:
@@ -187,7 +192,7 @@ class GuardConnection:
     def _answered(self, message: Answered) -> None:
         # The caller may have been cancelled meanwhile.
         if answer := self._answers.get(message.seq):
-            answer.error = message.error
+            answer.message = message
             answer.arrived.set()
 
     def close(self, reason: str) -> None:
@@ -204,7 +209,7 @@ class GuardConnection:
 class _Answer:
     def __init__(self) -> None:
         self.arrived = trio.Event()
-        self.error = ""
+        self.message: Answered | None = None
 
 
 def connect_guard(state_dir: Path) -> GuardConnection | None:

@@ -1,0 +1,65 @@
+"""Reads what a systemd unit has printed, from this machine's journal."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import NamedTuple
+
+import msgspec
+
+from nefia.base.execute import execute
+from nefia.base.mask import Mask
+from nefia.base.text import without_controls
+
+TOO_LONG = "[a line of more than 4 KiB, which journalctl --all shows]"
+CURSOR = re.compile(r"[0-9a-z=;]*")
+"""The form of the journal's cursors. One comes back from a client, and goes into a command line."""
+
+
+class _Record(msgspec.Struct):
+    """An entry of `journalctl --output=json`."""
+
+    cursor: str = msgspec.field(name="__CURSOR")
+    microseconds: str = msgspec.field(name="__REALTIME_TIMESTAMP")
+    message: str | list[object] | None = msgspec.field(name="MESSAGE", default="")
+    """Text with control characters comes as a list of bytes, and a long one as null."""
+
+
+class JournalLine(NamedTuple):
+    time: float
+    text: str
+
+
+async def read_journal(unit: str, after: str, count: int) -> str:
+    """Return the last `count` records of a unit, or the first after a cursor. Raises OSError.
+
+    They include what systemd says about the unit, such as how its main process has ended.
+    """
+    command = ["journalctl", "--quiet", "--output=json", "--output-fields=MESSAGE"]
+    command += [f"--unit={unit}", f"--lines={count}"]
+    if after and CURSOR.fullmatch(after):
+        command.append(f"--after-cursor={after}")
+    return await execute(command)
+
+
+def lines_of(records: str, mask: Mask) -> tuple[list[JournalLine], str]:
+    """Return the masked lines of `read_journal`, and the last cursor or "". It may take long."""
+    lines: list[JournalLine] = []
+    cursor = ""
+    time = -math.inf
+    for record in msgspec.json.Decoder(_Record).decode_lines(records):
+        cursor = record.cursor
+        # The clock may have been set back, and the lines must stay in their order.
+        time = max(time, int(record.microseconds) / 1e6)
+        texts = _text_of(record).splitlines() or [""]
+        lines += [JournalLine(time, without_controls(mask.line(text))) for text in texts]
+    return lines, cursor
+
+
+def _text_of(record: _Record) -> str:
+    if record.message is None:
+        return TOO_LONG
+    if isinstance(record.message, str):
+        return record.message
+    return bytes(each for each in record.message if isinstance(each, int)).decode(errors="replace")
