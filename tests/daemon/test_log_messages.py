@@ -11,7 +11,7 @@ from nefia.services.interface import ServiceState
 from tests import ROOT
 
 LOG_CALL = re.compile(
-    r"log\.(debug|info|warning|error|exception|critical)$|_out\.log$|^getattr\(_log"
+    r"log\.(debug|info|warning|error|exception|critical)$|_out\.log$|_encoder\.(info|warning)$|^getattr\(_log"
 )
 """Calls whose first argument is the event."""
 FORWARDING_CALL = re.compile(r"(events|findings)\.report$|self\._(report|failed)$")
