@@ -1,0 +1,110 @@
+"""The slots of the store's writers on real daemons: a fast importer, and a rolling upgrade."""
+
+from __future__ import annotations
+
+import sys
+import time
+from itertools import cycle
+
+import nefia
+from nefia.admin import kept_connections
+from nefia.base.feature_levels import SLOTS_LEVEL
+from tests.lab import faults
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
+from tests.lab.observer import Check
+from tests.lab.services import command
+from tests.waiting import LIMIT_SECONDS, until
+
+KEY = "importer/cursor"
+LAST_WITHOUT_SLOTS = "1c2f50d"
+LIMIT_BYTES = 16 << 20
+FAILOVERS = 10
+IMPORTER = f"""
+import nefia
+
+kv = nefia.Client().kv
+cursor = kv.get("{KEY}", default="0")
+while True:
+    cursor = kv.put(cursor.key, str(int(cursor.value) + 1), if_version=cursor.version)
+"""
+
+
+def store_of(node):
+    return nefia.Client(node.socket, timeout=LIMIT_SECONDS).kv
+
+
+def request_ids_bytes(node):
+    return node.status()["state_size"]["request_ids_bytes"]
+
+
+def test_an_importer_without_a_pause_leaves_the_state_small(workdir, sized):
+    rows = sized(30_000, 100_000, 1_000_000)
+    script = workdir / "importer.py"
+    script.write_text(IMPORTER)
+    with new_cluster(workdir, raft=PATIENT) as cluster:
+        cluster.observer.waive(Check.TRACEBACK, because="a deposed importer ends with LeaseLost")
+        for daemon in cluster.daemons:
+            daemon.configure(
+                state_limit=f"{LIMIT_BYTES >> 20}MiB",
+                services=[command("importer", sys.executable, script)],
+            )
+        cluster.form()
+        began = time.monotonic()
+        cursors = [0]
+        largest_bytes = 0
+        kinds = cycle((faults.kill, faults.switchover))
+        for part in range(1, FAILOVERS + 2):
+            leader = cluster.wait_healthy()
+            progressed = time.monotonic()
+            while cursors[-1] < rows * part // (FAILOVERS + 1):
+                time.sleep(0.2)
+                cursors.append(int(store_of(leader).get(KEY, default="0").value))
+                largest_bytes = max(largest_bytes, leader.status()["state_size"]["used_bytes"])
+                if cursors[-1] > cursors[-2]:
+                    progressed = time.monotonic()
+                assert time.monotonic() < progressed + LIMIT_SECONDS, "the importer is stuck"
+            if part <= FAILOVERS:
+                with next(kinds)(leader):
+                    until(lambda old=leader: cluster.leader() not in (None, old), "another leads")
+                leader.wait_ready()
+    seconds = time.monotonic() - began
+    print(f"{cursors[-1]} cursors in {seconds:.0f} s; the state had at most {largest_bytes} bytes")
+    assert cursors == sorted(cursors)
+    assert largest_bytes < LIMIT_BYTES // 100
+
+
+def test_the_client_works_at_each_step_of_an_upgrade(workdir):
+    def upgrade(daemon):
+        assert daemon.stop() == 0
+        daemon.release = None
+        daemon.start()
+        daemon.wait_ready()
+        cluster.wait_healthy()
+
+    def growth_by_writes():
+        """Write through each node, and return by how much the request ids have grown."""
+        before = request_ids_bytes(cluster.wait_leader())
+        for daemon in cluster.daemons:
+            kv = store_of(daemon)
+            for _ in range(10):
+                stored = kv.put(KEY, daemon.node_id)
+                assert kv.get(KEY) == stored
+                kv.delete(KEY, if_version=stored.version)
+        return request_ids_bytes(cluster.wait_leader()) - before
+
+    with new_cluster(workdir, raft=PATIENT) as cluster:
+        for daemon in cluster.daemons:
+            daemon.release = LAST_WITHOUT_SLOTS
+        one, two, three = cluster.form().daemons
+        each_id_kept = growth_by_writes()
+        for upgraded, leader in ((two, one), (three, two)):
+            upgrade(upgraded)
+            cluster.lead_with(leader)
+            kept_connections._older_until.clear()
+            assert growth_by_writes() >= each_id_kept
+        upgrade(one)
+        until(lambda: cluster.wait_leader().status()["feature_level"] >= SLOTS_LEVEL, "it rises")
+        kept_connections._older_until.clear()
+        assert growth_by_writes() < each_id_kept / 10
+        cluster.wait_equal()
