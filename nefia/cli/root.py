@@ -106,16 +106,22 @@ def _choose_log_format() -> None:
 )
 @click.option("--tls", is_flag=True, help="Use mTLS between the nodes of a new cluster.")
 @click.option("--portal", is_flag=True, help="Also run the VPN portal, without a real tunnel.")
+@click.argument("command", nargs=-1)
 @streaming
-def dev(nodes: int, directory: str | None, tls: bool, portal: bool) -> int:
+def dev(
+    nodes: int, directory: str | None, tls: bool, portal: bool, command: tuple[str, ...]
+) -> int:
     """Run a demo cluster on this machine and watch a failover.
 
     The leader runs a small web service. Kill the leader to see the service move, and how long it
     was down. Root is not needed.
+
+    With a COMMAND after --, the leader runs that instead, in this directory and with your
+    environment: nefia dev -- python importer.py
     """
     from nefia.cli.dev import main
 
-    return main(nodes, directory, tls=tls, portal=portal)
+    return main(nodes, directory, tls=tls, portal=portal, command=command)
 
 
 @root.command()

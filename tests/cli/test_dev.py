@@ -16,6 +16,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -168,6 +169,70 @@ def test_enter_kills_the_leader(start: Start) -> None:
         elected = r"node-1 is the leader after \d+\.\d{3} s"
         dev.until(rf"(?s)(?=.*{elected}).*the web service restarted on node-1; it was down for")
         assert dev.end(signal.SIGINT) == 0
+
+
+COUNTER = """
+import os, time, nefia
+print("has", os.environ["DB_PASSWORD"], "in", os.getcwd(), "for", os.environ.get("NEFIA_SOCKET"))
+nefia.Client().push("a task")
+kv = nefia.Client().kv
+cursor = kv.get("cursor", default="0")
+while True:
+    print("row", int(cursor.value) + 1)
+    cursor = kv.put("cursor", str(int(cursor.value) + 1), if_version=cursor.version)
+    time.sleep(0.02)
+"""
+
+
+@pytest.mark.end_to_end
+def test_a_program_goes_on_after_a_failover(start: Start, temporary, tmp_path, monkeypatch) -> None:
+    (tmp_path / "counter.py").write_text(COUNTER)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DB_PASSWORD", "swordfish")
+    monkeypatch.setenv("NEFIA_SOCKET", "/of/another/daemon.sock")
+    keyboard, terminal = os.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal) as stdin:
+        dev = start("--", sys.executable, "counter.py", terminal=stdin)
+        [kv_list] = re.findall(r"(?m)^  (.* kv list).*", dev.until(SCREEN)[0])
+        first = dev.until(rf"(node-\d) \| has swordfish in {tmp_path} for None\n")[1]
+        dev.until(rf"{first} \| row 3\n")
+        keys.write(b"\n")
+        seen = dev.until(rf"(?s).*?(?!{first})node-\d \| row \d+\n")[0]
+
+        rows = [3, *map(int, re.findall(r"\| row (\d+)\n", seen))]
+        assert all(later - earlier in (0, 1) for earlier, later in pairwise(rows))
+        assert "cursor" in subprocess.check_output(kv_list, shell=True, text=True)
+        files = [path for path in dev_state(temporary).rglob("*") if not path.is_symlink()]
+        stored = [
+            path.name for path in files if path.is_file() and b"swordfish" in path.read_bytes()
+        ]
+        assert set(stored) == {"daemon.log"}, "only what the program has printed"
+        assert dev.end(signal.SIGINT) == 0
+    assert list(temporary.iterdir()) == []
+
+
+@pytest.mark.end_to_end
+def test_a_program_that_ends_is_explained_and_a_kept_cluster_takes_another(start, tmp_path) -> None:
+    kept = "--nodes", "1", "--directory", str(tmp_path / "kept")
+    for word in ("first", "second"):
+        dev = start(*kept, "--", "sh", "-c", f"echo {word} -o json; exit 3")
+        dev.until(SCREEN)
+        assert dev.until(r"node-1 \| (.*)\n")[1] == f"{word} -o json"
+        dev.until(r"the program has failed on node-1: .* 3.*\n.*is started again")
+        assert dev.end(signal.SIGINT) == 0
+    with pytest.raises(InvalidArgument, match="made to run your program"):
+        main(1, kept[-1])
+
+
+@pytest.mark.parametrize(
+    ("word", "said"),
+    [("no-such-program", "is not found"), ("a.py", "is not a program in the PATH")],
+)
+def test_a_command_that_cannot_be_run(tmp_path, monkeypatch, word, said) -> None:
+    (tmp_path / "a.py").touch()
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(InvalidArgument, match=said):
+        main(1, None, command=[word])
 
 
 def dev_state(temporary: Path) -> Path:

@@ -2,6 +2,7 @@
 
 `nodes` writes the configurations, `process` runs one daemon, and `supervisor` watches them all.
 The leader runs `web_service`, and `web_client` measures its downtime. `portal` adds the portal.
+If the user gives a `program`, the leader runs that instead, through `launcher`.
 
 Nothing is left behind. Each daemon has its own process group, so Ctrl-C reaches only this process,
 which then stops them. If this process is killed, the kernel kills the daemons through
@@ -14,13 +15,14 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nefia.base.errors import InvalidArgument
 from nefia.cli.dev.nodes import cluster_directory, lay_out
 from nefia.cli.dev.portal import TUNNEL, DemoPortal, provide_programs, start_portal
+from nefia.cli.dev.program import Program
 from nefia.cli.dev.supervisor import Supervisor, has_keyboard
 from nefia.cli.dev.web_client import WebClient
 from nefia.cli.output import show_event
@@ -29,20 +31,30 @@ MAX_NODES = 9
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def main(nodes: int, directory: str | None, *, tls: bool = False, portal: bool = False) -> int:
+def main(
+    nodes: int,
+    directory: str | None,
+    *,
+    tls: bool = False,
+    portal: bool = False,
+    command: Sequence[str] = (),
+) -> int:
     """Run a cluster of at least `nodes` nodes until SIGINT, SIGTERM or SIGHUP, then return 0.
 
     The cluster is kept in `directory`, and one that is already there is restarted. Without a
-    directory it is temporary. `tls` applies to a new cluster only. Raises NefiaError if the cluster
-    cannot start.
+    directory it is temporary. `tls` applies to a new cluster only. The leader runs `command`, or
+    else the web service. Raises NefiaError if the cluster cannot start.
     """
     if not 1 <= nodes <= MAX_NODES:
         raise InvalidArgument(f"--nodes must be 1 to {MAX_NODES}, not {nodes}")
+    program = Program(command) if command else None
     with _stop_signals() as is_stopping, cluster_directory(directory) as root:
         provide_programs(root)  # A kept cluster may have the portal's tunnel.
-        members = lay_out(root, nodes, tls=tls)
+        members = lay_out(root, nodes, tls=tls, has_program=bool(program))
+        if program:
+            program.prepare(root, members)
         port = members[0].web_port
-        cluster = Supervisor(members, WebClient(port) if port else None, is_stopping)
+        cluster = Supervisor(members, WebClient(port) if port else None, is_stopping, program)
         with suppress(KeyboardInterrupt):
             try:
                 cluster.start()
@@ -50,6 +62,8 @@ def main(nodes: int, directory: str | None, *, tls: bool = False, portal: bool =
                 screen = "\n".join(_introduction(cluster, shown, root, directory is not None))
                 links = {"portal_url": shown.url, "sign_in_url": shown.sign_in_url} if shown else {}
                 show_event(_started(cluster) | links, screen)
+                if program:
+                    program.release(root)
                 cluster.run()
             finally:
                 cluster.stop()
@@ -105,6 +119,8 @@ def _introduction(
     yield ""
     if cluster.web:
         yield f"Web service:  {cluster.web.url}  (only the leader runs it)"
+    if cluster.program:
+        yield f"Program:      {shlex.join(cluster.program.command)}  (only the leader runs it)"
     if follower.page_address:
         yield f"Status page:  http://{follower.page_address}/  (served by {follower.id})"
     if portal:
@@ -118,10 +134,13 @@ def _introduction(
     yield f"  kill -9 {leader.pid}\n"
     yield "More to try:\n"
     nefia = f"{_nefia()} --state-dir {shlex.quote(str(follower.directory))}"
+    if cluster.program:
+        yield f"  {nefia} kv list  # what your program has stored"
     yield f"  {nefia} cluster members"
-    yield f"  {nefia} cluster why"
-    yield f'  {nefia} queue push \'{{"say": "hello"}}\''
-    yield f"  {nefia} queue list"
+    if not cluster.program:
+        yield f"  {nefia} cluster why"
+        yield f'  {nefia} queue push \'{{"say": "hello"}}\''
+        yield f"  {nefia} queue list"
     if count > 1:
         yield f"  {nefia} cluster transfer-leader  # a planned switchover"
     yield "\nCtrl-C stops the cluster. Events appear below."

@@ -15,8 +15,9 @@ from pathlib import Path
 from random import Random
 
 from nefia.base.atomic_files import write_atomically
-from nefia.base.errors import InvalidConfiguration, NoDaemon, Permission
+from nefia.base.errors import InvalidArgument, InvalidConfiguration, NoDaemon, Permission
 from nefia.cli.dev.process import DevNode
+from nefia.cli.dev.program import LINK, SERVICE
 from nefia.cli.output import note
 from nefia.config import load
 from nefia.config.schema.services import CommandConfig
@@ -30,6 +31,7 @@ PORT_TRIES = 200
 CERTIFICATE_LIFETIME = timedelta(days=365)
 TLS_FILES = {"cert": CERT, "key": KEY, "ca": CA}
 WEB_SCRIPT = "web_service.py"
+LAUNCHER = "launcher.py"
 
 
 @contextmanager
@@ -49,28 +51,35 @@ def cluster_directory(directory: str | None) -> Iterator[Path]:
         yield root
 
 
-def lay_out(root: Path, nodes: int, *, tls: bool = False) -> list[DevNode]:
+def lay_out(
+    root: Path, nodes: int, *, tls: bool = False, has_program: bool = False
+) -> list[DevNode]:
     """Return the nodes in `root`, after writing new ones until there are `nodes`.
 
     Existing files stay as they are. A new node of an existing cluster uses TLS and has the web
-    service only if the others do. Raises NefiaError.
+    service only if the others do. With `has_program`, the user's program runs in place of the web
+    service. Raises NefiaError.
     """
     existing: list[DevNode] = []
-    web: list[str] = []
+    run: list[str] = []
     while (path := root / f"node-{len(existing) + 1}" / "nefia.yaml").exists():
-        node, tls, web = _read_node(path)
+        node, tls, run = _read_node(path)
         existing.append(node)
     count = max(nodes - len(existing), 0)
     ports = free_ports(2 * count + 1)
-    if not existing:
-        web = _install_web_service(root, ports.pop())
+    if existing:
+        _require_same_use(root, _is_launcher(run), has_program)
+    elif has_program:
+        run = _install_launcher(root)
+    else:
+        run = _install_web_service(root, ports.pop())
     new = [
         DevNode(
             f"node-{number}",
             root / f"node-{number}",
             address=f"127.0.0.1:{ports.pop()}",
             page_address=f"127.0.0.1:{ports.pop()}",
-            web_port=_port_of(web),
+            web_port=_port_of(run),
         )
         for number in range(len(existing) + 1, nodes + 1)
     ]
@@ -78,12 +87,12 @@ def lay_out(root: Path, nodes: int, *, tls: bool = False) -> list[DevNode]:
         node.directory.mkdir(mode=0o700, exist_ok=True)
         if tls:
             _issue_certificate(root, node)
-        write_private(node.directory / "nefia.yaml", _config_text(node, existing + new, tls, web))
+        write_private(node.directory / "nefia.yaml", _config_text(node, existing + new, tls, run))
     return existing + new
 
 
 def _read_node(path: Path) -> tuple[DevNode, bool, list[str]]:
-    """Return the node, whether it uses TLS, and the command line of its web service, if any."""
+    """Return the node, whether it uses TLS, and the command line of the demo's service, if any."""
     directory = path.parent
     config = load(path, state_dir=str(directory), environ={}, is_root=False)
     if not config.cluster.enabled or config.cluster.node_id != directory.name:
@@ -91,10 +100,10 @@ def _read_node(path: Path) -> tuple[DevNode, bool, list[str]]:
             f"{path} was not written by nefia dev", hint="choose another --directory"
         )
     commands = (list(each.run) for each in config.services if isinstance(each, CommandConfig))
-    web = next((command for command in commands if _port_of(command)), [])
+    run = next((each for each in commands if _port_of(each) or _is_launcher(each)), [])
     address = config.cluster.advertise_addr
-    node = DevNode(directory.name, directory, address, config.http.listen, _port_of(web))
-    return node, config.cluster.tls_enabled, web
+    node = DevNode(directory.name, directory, address, config.http.listen, _port_of(run))
+    return node, config.cluster.tls_enabled, run
 
 
 def _port_of(command: list[str]) -> int | None:
@@ -105,8 +114,45 @@ def _port_of(command: list[str]) -> int | None:
     return None
 
 
+def _is_launcher(command: list[str]) -> bool:
+    return [Path(word).name for word in command[-2:]] == [LAUNCHER, LINK]
+
+
+def _require_same_use(root: Path, had_program: bool, has_program: bool) -> None:
+    if had_program and not has_program:
+        raise InvalidArgument(
+            f"the cluster in {root} was made to run your program",
+            hint="add its command after --, or choose another --directory",
+        )
+    if has_program and not had_program:
+        raise InvalidArgument(
+            f"the cluster in {root} was made without a program of yours",
+            hint="choose another --directory",
+        )
+
+
 def _install_web_service(root: Path, port: int) -> list[str]:
-    """Copy the web service into `root`, and return its command line.
+    if run := _install_script(root, WEB_SCRIPT, str(port)):
+        return run
+    note(
+        f"The web service is left out, because {_why_no_python()}. Run nefia dev as that user to "
+        "see it."
+    )
+    return []
+
+
+def _install_launcher(root: Path) -> list[str]:
+    if run := _install_script(root, LAUNCHER, str(root / LINK)):
+        return run
+    raise Permission(_why_no_python(), hint="run nefia dev as that user")
+
+
+def _why_no_python() -> str:
+    return f"root does not run {os.path.realpath(sys.executable)}, which another user can change"
+
+
+def _install_script(root: Path, name: str, argument: str) -> list[str]:
+    """Copy one of the demo's scripts into `root`, and return its command line, or none.
 
     Root's daemon refuses programs that another user can change, as they can in that user's
     checkout. That is why the script is copied, and why the system's Python is the fallback.
@@ -114,12 +160,8 @@ def _install_web_service(root: Path, port: int) -> list[str]:
     pythons = [os.path.realpath(sys.executable), shutil.which("python3", path=os.defpath)]
     for python in filter(None, pythons):
         if os.geteuid() != 0 or not why_not_root_only(Path(python)):
-            write_private(root / WEB_SCRIPT, Path(__file__).with_name(WEB_SCRIPT).read_text())
-            return [python, "-I", "-S", str(root / WEB_SCRIPT), str(port)]
-    note(
-        f"The web service is left out, because root does not run {pythons[0]}, which another user "
-        "can change. Run nefia dev as that user to see it."
-    )
+            write_private(root / name, Path(__file__).with_name(name).read_text())
+            return [python, "-I", "-S", str(root / name), argument]
     return []
 
 
@@ -141,7 +183,7 @@ def _issue_certificate(root: Path, node: DevNode) -> None:
     write_files(node.directory, files, replace=True)
 
 
-def _config_text(node: DevNode, peers: list[DevNode], tls: bool, web: list[str]) -> str:
+def _config_text(node: DevNode, peers: list[DevNode], tls: bool, run: list[str]) -> str:
     lines = [
         "# Written by nefia dev, which keeps your changes.",
         'state_dir: "."  # A path is relative to this file.',
@@ -157,9 +199,10 @@ def _config_text(node: DevNode, peers: list[DevNode], tls: bool, web: list[str])
     for peer in peers:
         lines += [f'    - id: "{peer.id}"', f'      address: "{peer.address}"']
     lines += ["http:", f'  listen: "{node.page_address}"']
-    if web:
-        run = json.dumps(web, ensure_ascii=False)
-        lines += ["services:", "  - name: web", "    kind: command", f"    run: {run}"]
+    if run:
+        name = SERVICE if _is_launcher(run) else "web"
+        words = json.dumps(run, ensure_ascii=False)
+        lines += ["services:", f"  - name: {name}", "    kind: command", f"    run: {words}"]
     return "\n".join(lines) + "\n"
 
 

@@ -41,6 +41,8 @@ class DevNode:
     """The port of the web service, if its configuration has that service."""
     pidfd: int = -1
     """Becomes readable when the daemon exits. It is -1 while no daemon runs."""
+    logs_json: bool = False
+    """The daemon writes its log as JSON, from which a program's output is read."""
     port_error: AddressUnavailable | None = None
     """The daemon's answer while it waits for a port that is in use."""
     _process: subprocess.Popen[bytes] | None = None
@@ -65,7 +67,7 @@ class DevNode:
         node = ["--config", str(config), "--state-dir", str(self.directory)]
         return subprocess.Popen(
             [*module_command("nefia"), *node, *arguments],
-            env=_environment(),
+            env=_environment() | ({"NEFIA_LOG": "json"} if self.logs_json else {}),
             stdin=subprocess.DEVNULL,
             process_group=0,
             preexec_fn=partial(die_with, os.getpid()),

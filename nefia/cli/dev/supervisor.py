@@ -21,9 +21,10 @@ from nefia.api.cluster import AddPeer, GetMembers
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, NoDaemon, NoLeader, ServiceFailed
 from nefia.base.system import signal_name
+from nefia.cli.dev.events import say
 from nefia.cli.dev.process import DevNode
+from nefia.cli.dev.program import Program
 from nefia.cli.dev.web_client import WebClient
-from nefia.cli.output import show_event
 
 INIT_SECONDS = 20.0
 START_SECONDS = 30.0
@@ -34,6 +35,8 @@ START_POLL_SECONDS = 0.05
 """Polling faster would take CPU time from the daemons that are starting."""
 FAST_POLL_SECONDS = 0.01
 SLOW_POLL_SECONDS = 0.5
+OUTPUT_POLL_SECONDS = 0.1
+"""It takes the place of the slow polling if the user's program runs."""
 FAILOVER_SECONDS = 10.0
 """How long the fast polling lasts after the leader or the web service has gone."""
 RESTART_SECONDS = 1.0
@@ -63,6 +66,7 @@ class Supervisor:
     nodes: Sequence[DevNode]
     web: WebClient | None
     _is_stopping: Callable[[], bool]
+    program: Program | None = None
     leader: DevNode | None = None
     """The last node that was confirmed as the leader."""
     term: int = 0
@@ -140,10 +144,13 @@ class Supervisor:
 
     def run(self) -> None:
         """Report events and restart dead daemons until a signal raises KeyboardInterrupt."""
+        calm_seconds = OUTPUT_POLL_SECONDS if self.program else SLOW_POLL_SECONDS
         while True:
-            seconds = FAST_POLL_SECONDS if self._is_unsettled() else SLOW_POLL_SECONDS
+            seconds = FAST_POLL_SECONDS if self._is_unsettled() else calm_seconds
             if self._wait(seconds, keyboard=has_keyboard()) and self.leader:
                 self.leader.signal(signal.SIGKILL)
+            if self.program:
+                self.program.show_output()
             if self.web:
                 self.web.notice_outage(self._leader_died_at)
             for node in self.nodes:
@@ -175,7 +182,7 @@ class Supervisor:
         name = f"{node.id} (leader)" if was_leader else node.id
         log = f", see {node.log}" if code >= 0 or failures else ""
         sentence = f"{name} died ({_cause(code)}{log}); restarting it in {delay:g} s"
-        _say("died", sentence, node_id=node.id, was_leader=was_leader)
+        say("died", sentence, node_id=node.id, was_leader=was_leader)
 
     def _report_new_leader(self, statuses: Statuses) -> None:
         term, leader = self._find_leader(statuses)
@@ -184,7 +191,7 @@ class Supervisor:
         died_at = self._leader_died_at
         after = "" if died_at is None else f" after {time.monotonic() - died_at:.3f} s"
         sentence = f"{leader.id} is the leader{after} (term {term}, pid {leader.pid})"
-        _say("leader", sentence, node_id=leader.id, term=term, pid=leader.pid)
+        say("leader", sentence, node_id=leader.id, term=term, pid=leader.pid)
         self.term = term
         self.leader = leader
         self._leader_died_at = None
@@ -198,7 +205,7 @@ class Supervisor:
             seconds = time.monotonic() - web.down_since
             moved = f"moved from {before} to" if web.node_id != before else "restarted on"
             sentence = f"the web service {moved} {web.node_id}; it was down for {seconds:.3f} s"
-            _say("web_service", sentence, node_id=web.node_id, downtime_ms=round(seconds * 1000))
+            say("web_service", sentence, node_id=web.node_id, downtime_ms=round(seconds * 1000))
 
     def _report_rejoined(self, statuses: Statuses) -> None:
         leader_id = self.leader.id if self.leader else None
@@ -208,7 +215,7 @@ class Supervisor:
             if restart and follows_leader and status.applied_index >= restart.index:
                 del self._restarts[node]
                 sentence = f"{node.id} has rejoined as {status.state} (pid {node.pid})"
-                _say("rejoined", sentence, node_id=node.id, pid=node.pid)
+                say("rejoined", sentence, node_id=node.id, pid=node.pid)
 
     def _statuses(self) -> Statuses:
         return {node: status for node in self.nodes if (status := node.status()) is not None}
@@ -239,7 +246,7 @@ class Supervisor:
     def stop(self) -> None:
         """Stop all daemons, frozen ones too, and wait for them."""
         with suppress(OSError):  # The reader of our output may be gone.
-            _say("stopping", "stopping")
+            say("stopping", "stopping")
         if self.web:
             self.web.close()
         for node in self.nodes:
@@ -250,6 +257,9 @@ class Supervisor:
                 for node in running:
                     node.signal(signal.SIGKILL)
             select.select([node.pidfd for node in running], [], [], SLOW_POLL_SECONDS)
+        if self.program:
+            with suppress(OSError):
+                self.program.show_output()
 
 
 def has_keyboard() -> bool:
@@ -258,11 +268,6 @@ def has_keyboard() -> bool:
         return os.tcgetpgrp(STDIN) == os.getpgrp()
     except OSError:
         return False
-
-
-def _say(event: str, sentence: str, **data: object) -> None:
-    text = f"{time.strftime('%H:%M:%S')}  {sentence}"
-    show_event({"event": event, **data, "message": sentence}, text)
 
 
 def _cause(code: int) -> str:
