@@ -71,6 +71,17 @@ def test_each_peer_reaches_what_its_group_may(network: AccessNetwork) -> None:
     assert [each for each in allowed + denied if network.passes(*each)] == allowed
 
 
+@pytest.mark.parametrize(
+    ("blocked", "source"), [("10.50.7.0/24", "10.50.7.1"), ("10.50.9.9/32", "10.50.9.9")]
+)
+def test_a_blocked_network_does_not_get_the_rights_of_the_router_around_it(
+    network: AccessNetwork, blocked: str, source: str
+) -> None:
+    network.put(restriction({**GROUPS, blocked: None}, "staff 10.1.0.0/16"))
+    assert network.passes("10.50.8.1", SERVER)
+    assert not network.passes(source, SERVER)
+
+
 def test_each_of_many_groups_reaches_only_its_own_port(network: AccessNetwork) -> None:
     """Forty groups need five chains in a row. Their addresses lie inside a router's network."""
     numbers = range(1, 41)

@@ -4,6 +4,7 @@ import pytest
 
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.source_chains import SourceChains
+from nefia.linux.netlink import packed
 from tests.hub.access.access_network import restriction
 
 
@@ -28,3 +29,12 @@ def test_the_lookups_for_a_packet_grow_with_the_logarithm_of_the_groups(groups, 
         return max((number + most_lookups(f"{name}/{number}") for number in rules), default=0)
 
     assert most_lookups("from/v4/32") == lookups
+
+
+def test_a_blocked_network_is_caught_at_its_own_prefix_length_and_leads_to_no_group():
+    """Otherwise its packets would go on to the shorter prefix of the router around it."""
+    chains = SourceChains({"10.50.0.0/16": "staff", "10.50.7.0/24": None, "10.9.9.0/24": "staff"})
+    sets = {each.name: addresses for each, addresses in chains.sets.items()}
+
+    assert packed("10.50.7.0") in sets["from/v4/24"]
+    assert sets["from/v4/24/staff"] == {packed("10.9.9.0")}
