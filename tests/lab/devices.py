@@ -184,11 +184,38 @@ class Devices:
 class IdleDevices(Devices):
     """One program plays them all. They answer the hub's calls, and carry no packets."""
 
+    packet_seconds = 0.0
+
     def bring_up(self, hub: dict[str, str], directory: Path) -> None:
         program = self.host.start(sys.executable, "-P", idle_devices.__file__)
-        keys = [(each.private_key, each.preshared_key, each.port) for each in self.all]
-        print(json.dumps([hub, keys]), file=program.stdin, flush=True)
+        keys = [
+            (
+                each.private_key,
+                each.preshared_key,
+                each.port,
+                _ping_packet(each, self._server).hex(),
+            )
+            for each in self.all
+        ]
+        print(json.dumps([hub, keys, self.packet_seconds]), file=program.stdin, flush=True)
         assert program.stdout.readline() == "connected\n"
+
+
+class UnattendedDevices(IdleDevices):
+    """Nobody works with them, but each pings the server every 5 s.
+
+    They renew no session by themselves, so the hub has to call them within three minutes.
+    """
+
+    packet_seconds = 5.0
+
+
+def _ping_packet(device: Device, server: str) -> bytes:
+    """Return an IPv4 packet with an echo request, padded as WireGuard does."""
+    addresses = socket.inet_aton(device.address) + socket.inet_aton(server)
+    start = struct.pack("!BBH4xBB", 0x45, 0, 20 + len(ECHO_REQUEST), 64, socket.IPPROTO_ICMP)
+    checksum = -sum(struct.unpack("!9H", start + addresses)) % 0xFFFF
+    return (start + checksum.to_bytes(2) + addresses + ECHO_REQUEST).ljust(32, b"\0")
 
 
 def _file(device: Device, hub: dict[str, str], directory: Path) -> Path:

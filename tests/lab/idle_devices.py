@@ -1,8 +1,9 @@
-"""A program that plays idle devices: it makes WireGuard's handshakes for many keys, and no more.
+"""A program that plays idle devices: it makes WireGuard's handshakes for many keys.
 
 A thousand processes of wireguard-go would keep a core busy by themselves. The handshake is that of
 the WireGuard paper, section 5.4, without cookies. The program reads one line of JSON, connects each
-device, prints a line, and from then on answers the hub's calls.
+device, prints a line, and from then on answers the hub's calls. If it is told to, each device also
+sends one small packet at an interval, as the background programs of a real laptop do.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import time
 from base64 import b64decode
 from contextlib import suppress
 from hashlib import blake2s
+from itertools import cycle
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -30,6 +32,7 @@ RESPONSE_FIELDS = struct.Struct("<I4s4s32s16s")
 FIRST_NONCE = bytes(12)
 TAI64_EPOCH = 2**62 + 10
 REPEAT_SECONDS = 1.0
+TICK_SECONDS = 0.05
 
 
 def public(key: X25519PrivateKey) -> bytes:
@@ -81,7 +84,10 @@ class Transcript:
 
 
 class IdleDevice:
-    def __init__(self, hub: dict[str, str], private_key: str, preshared: str, port: int) -> None:
+    def __init__(
+        self, hub: dict[str, str], private_key: str, preshared: str, port: int, packet: str
+    ) -> None:
+        self._packet = bytes.fromhex(packet)
         self._hub = b64decode(hub["PublicKey"])
         self._key = X25519PrivateKey.from_private_bytes(b64decode(private_key))
         self._preshared = b64decode(preshared)
@@ -95,7 +101,11 @@ class IdleDevice:
     def _send(self, fields: bytes) -> None:
         key = blake2s(b"mac1----" + self._hub).digest()
         macs = blake2s(fields, key=key, digest_size=16).digest() + bytes(16)
-        self.socket.sendto(fields + macs, self._endpoint)
+        self._transmit(fields + macs)
+
+    def _transmit(self, message: bytes) -> None:
+        with suppress(OSError):  # The link is taken away before this program is ended.
+            self.socket.sendto(message, self._endpoint)
 
     def connect(self) -> None:
         while True:
@@ -122,8 +132,22 @@ class IdleDevice:
         transcript.add_preshared(self._preshared)
         transcript.open(empty)
         sending, _ = transcript.derive(b"", 2)
-        keepalive = ChaCha20Poly1305(sending).encrypt(FIRST_NONCE, b"", None)
-        self.socket.sendto(struct.pack("<I4s8x", TRANSPORT, hubs_index) + keepalive, self._endpoint)
+        self._begin_session(sending, hubs_index)
+        self._send_data(b"")
+
+    def _begin_session(self, sending: bytes, hubs_index: bytes) -> None:
+        self._cipher = ChaCha20Poly1305(sending)
+        self._hubs_index = hubs_index
+        self._counter = 0
+
+    def _send_data(self, packet: bytes) -> None:
+        sealed = self._cipher.encrypt(struct.pack("<4xQ", self._counter), packet, None)
+        header = struct.pack("<I4sQ", TRANSPORT, self._hubs_index, self._counter)
+        self._counter += 1
+        self._transmit(header + sealed)
+
+    def send_packet(self) -> None:
+        self._send_data(self._packet)
 
     def answer(self) -> None:
         message = self.socket.recv(256)
@@ -144,21 +168,28 @@ class IdleDevice:
         transcript.add_preshared(self._preshared)
         fields = os.urandom(4), hubs_index, public(ephemeral), transcript.seal(b"")
         self._send(RESPONSE_FIELDS.pack(RESPONSE, *fields))
+        _, sending = transcript.derive(b"", 2)
+        self._begin_session(sending, hubs_index)
 
 
 def main() -> None:
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    hub, devices = json.loads(input())
+    hub, devices, packet_seconds = json.loads(input())
     selector = selectors.DefaultSelector()
     for each in devices:
         device = IdleDevice(hub, *each)
         device.connect()
         selector.register(device.socket, selectors.EVENT_READ, device)
     print("connected", flush=True)
+    in_turn = cycle([each.data for each in selector.get_map().values()])
+    due = time.monotonic()
     while True:
-        for called, _ in selector.select():
+        for called, _ in selector.select(TICK_SECONDS if packet_seconds else None):
             called.data.answer()
+        while packet_seconds and due <= time.monotonic():
+            next(in_turn).send_packet()
+            due += packet_seconds / len(devices)
 
 
 if __name__ == "__main__":
