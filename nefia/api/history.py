@@ -21,7 +21,7 @@ from nefia.api.remarks import Coded
 from nefia.api.remarks.causes import AnyCause, Requested
 from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
 from nefia.api.remarks.worded import Seconds, Size, Worded
-from nefia.base.feature_levels import CODED_LEVEL, FINISHES_JOBS_LEVEL
+from nefia.base.feature_levels import CODED_LEVEL, FINISHES_JOBS_LEVEL, OPENINGS_LEVEL
 from nefia.base.text import format_duration, format_size
 
 
@@ -500,7 +500,8 @@ class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
     networks: Public[tuple[str, ...]]
     """The peer's addresses and the networks behind it."""
     settings: tuple[str, ...] = ()
-    """The new value of each of `owner`, `group` and `expires_at` that has changed."""
+    """The new value of each of `owner`, `group` and `expires_at` that has changed, and
+    `key: revoked` if the device needs a new file."""
 
 
 class PeerRenamed(Happening, tag="peer_renamed"):
@@ -667,6 +668,17 @@ class AccessChanged(Happening, tag="access_changed"):
     service: Public[str]
     change: str
     """The change in words."""
+
+
+class AccessOpened(Happening, tag="access_opened"):
+    """A change of the policy, of a group or of a device's holder opens a guarded address."""
+
+    group = "tunnel"
+    coded_from = OPENINGS_LEVEL
+    says = "a change in {service} opens {openings}"
+    service: Public[str]
+    openings: str
+    """Each address that an exception or an expectation guards, and who gains it, in words."""
 
 
 class AccessEnded(Happening, tag="access_ended"):

@@ -26,6 +26,7 @@ from nefia.hub.actions.default_dns import DefaultDns
 from nefia.hub.actions.dns import DnsActions
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
+from nefia.hub.actions.group_admin import GroupAdmin
 from nefia.hub.actions.help_desk import HelpDesk
 from nefia.hub.actions.inviting import Inviting
 from nefia.hub.actions.lost_machine import LostMachine
@@ -86,6 +87,7 @@ def owners(context: Context) -> list[object]:
         grants,
         people := PersonAdmin(gate),
         Inviting(gate, people),
+        GroupAdmin(gate, people),
         Reissuing(gate),
         Assigning(gate),
         PortalActions(gate, rechecks),

@@ -17,11 +17,11 @@ from starlette.responses import JSONResponse, Response
 from nefia.api.hub import portal as api
 from nefia.api.hub.access import described
 from nefia.api.hub.access_answers import Advice
-from nefia.api.hub.people import LOST, Person, PortalAssign, PortalPeople, PortalPerson
+from nefia.api.hub.people import LOST, Person, PortalPerson
 from nefia.api.values import Duration
 from nefia.base.errors import InvalidArgument, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
-from nefia.portal import handout, words
+from nefia.portal import gains, handout, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 RENEWAL_DAYS = ("1", "7", "30", "90", "365")
@@ -66,6 +66,9 @@ async def add(visit: Visit) -> Response:
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
             keys = _keys(visit, name)
             settings = visit.expires(), visit.owner(), visit.form["group"]
+            effects = await gains.of_newcomers(visit, [visit.form["group"]])
+            if question := gains.question(visit, effects, back="/add"):
+                return question
             request = api.PortalAdd(visit.secret, name, keys.public, *settings, keys.retry_secret)
             return await _hand_out(visit, request, keys)
     return visit.seeded_page(
@@ -154,7 +157,9 @@ async def device(visit: Visit) -> Response:
     expires = visit.times.for_input(shown.device.own_expires_at)
     form = visit.editor(owner=peer.owner, group=shown.device.own_group, expires=expires)
     person = await _person_of(visit, shown.device) if visit.me.is_admin else None
-    groups = await visit.groups() if visit.me.is_admin else []
+    known = api.Groups([])
+    if visit.me.is_admin:
+        known = await visit.site.ask(api.PortalGroups(visit.secret))
     return visit.page(
         "device",
         device=shown.device,
@@ -168,7 +173,8 @@ async def device(visit: Visit) -> Response:
         person=person,
         form=form,
         wrong=wrong,
-        groups=groups,
+        groups=known.groups,
+        misspelling=words.similar_group(peer.group, known.with_access),
         renewals=RENEWAL_DAYS,
     )
 
@@ -193,6 +199,10 @@ async def _save(visit: Visit) -> Response:
         renews=renews,
         is_own_group=True,
     )
+    if request.group or "group" in unset:
+        preview = await visit.site.ask(replace(request, dry_run=True))
+        if question := gains.question(visit, preview.regroupings, back=_url(preview.device)):
+            return question
     return _done(visit, await visit.site.ask(request), "saved")
 
 
@@ -214,18 +224,6 @@ async def rename(visit: Visit) -> Response:
             return _done(visit, renamed, "renamed")
     device = (await _shown(visit)).device
     return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)
-
-
-async def assign(visit: Visit) -> Response:
-    with words.mistakes() as wrong:
-        if visit.submitted:
-            request = PortalAssign(visit.secret, _name(visit), visit.form["who"])
-            return _done(visit, await visit.site.ask(request), "saved")
-    asked = PortalPeople(visit.search, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
-    page = await visit.site.ask(asked)
-    device = (await _shown(visit)).device
-    pages = visit.pages(page.cursor)
-    return visit.page("assign", device=device, people=page.people, pages=pages, wrong=wrong)
 
 
 async def disable(visit: Visit) -> Response:
@@ -259,4 +257,5 @@ def _done(visit: Visit, changed: api.Changed, done: str) -> Response:
     else:
         to = _url(changed.device)
     notice = f"{changed.device.label} was {done}."
-    return visit.done(to, notice, in_effect=changed.in_effect, warnings=changed.warnings)
+    warnings = [*gains.warnings(changed.regroupings), *changed.warnings]
+    return visit.done(to, notice, in_effect=changed.in_effect, warnings=warnings)

@@ -7,8 +7,9 @@ from urllib.parse import urlencode
 from starlette.responses import RedirectResponse, Response
 
 from nefia.api.hub import people as api
+from nefia.api.hub.access_answers import Regrouping
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
-from nefia.portal import grants, words
+from nefia.portal import gains, grants, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 MAX_NAME_CHARACTERS = 100
@@ -53,6 +54,10 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
     with words.mistakes() as wrong:
         if visit.submitted:
             asked = _request(visit, person)
+            effects = await _effects(visit, asked, detail)
+            back = f"/invitations/new?{urlencode(visit.request.query_params)}"
+            if question := gains.question(visit, effects, back):
+                return question
             invited = await visit.site.ask(asked)
             changes_person = asked.person_group or asked.person_expires or asked.person_unset
             affected = [each.name for each in devices] if changes_person else []
@@ -77,6 +82,30 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
         valid=grants.VALID_DAYS,
         lasts=grants.ACCESS_DAYS,
     )
+
+
+async def _effects(
+    visit: Visit, asked: api.PortalInvitePerson, detail: api.PersonDetail | None
+) -> list[Regrouping]:
+    """Return what the person would gain, with their present devices and with the invited one."""
+    if detail is None:
+        return [*await gains.of_newcomers(visit, [asked.person_group or asked.group])]
+    if asked.person_group or "group" in asked.person_unset:
+        change = api.PortalSetPerson(
+            detail.person.id,
+            group=asked.person_group,
+            unset=() if asked.person_group else ("group",),
+            dry_run=True,
+            secret=visit.secret,
+        )
+        detail = await visit.site.ask(change)
+    person = detail.person
+    group = person.group or asked.group or person.claimed_group or ""
+    known_groups = {each.group or "" for each in detail.devices}
+    known_groups.update(each.group or "" for each in detail.regroupings)
+    if group in known_groups:
+        return [*detail.regroupings]
+    return [*detail.regroupings, *await gains.of_newcomers(visit, [group])]
 
 
 def _shared_group(detail: api.PersonDetail) -> str:

@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from nefia.api.hub.people import PortalInvitePerson
 from nefia.api.hub.portal import PortalGroups
-from nefia.portal import downloads, grants, guest_list, words
+from nefia.portal import downloads, gains, grants, guest_list, words
 from nefia.portal.guest_list import Guest
 from nefia.portal.visit import Visit
 
@@ -22,9 +22,18 @@ async def invite_many(visit: Visit) -> Response:
             group = visit.form["group"]
             guests = [evolve(each, group=each.group or group) for each in listed.guests]
             visit.expires()  # A wrong day is shown before the preview.
-            if step == "invite":
+            effects = await gains.of_newcomers(visit, [each.group for each in guests])
+            if step == "invite" and not gains.needs_answer(visit, effects):
                 return await _invite(visit, guests)
-            return visit.seeded_page("guests", {}, guests=guests, listed=listed, known=known)
+            return visit.seeded_page(
+                "guests",
+                {},
+                guests=guests,
+                listed=listed,
+                known=known,
+                regroupings=effects,
+                digest=gains.digest_of(effects),
+            )
     return visit.page(
         "invite_many",
         wrong=wrong,

@@ -6,13 +6,14 @@ import re
 from typing import Any
 from urllib.parse import urlencode
 
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api.hub import people as api
 from nefia.api.hub.audit import PortalAccess
-from nefia.api.hub.portal import refusal
+from nefia.api.hub.portal import PortalGroups, refusal
 from nefia.base.text import listed
-from nefia.portal import words
+from nefia.portal import gains, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 
@@ -50,6 +51,7 @@ async def person(visit: Visit) -> Response:
             return await _save(visit)
     detail = await _detail(visit)
     it = detail.person
+    known = await visit.site.ask(PortalGroups(visit.secret))
     limit = "" if it.device_limit is None else str(it.device_limit)
     return visit.page(
         "person",
@@ -59,7 +61,8 @@ async def person(visit: Visit) -> Response:
         form=visit.editor(
             group=it.group, expires=visit.times.for_input(it.expires_at), device_limit=limit
         ),
-        groups=await visit.groups(),
+        groups=known.groups,
+        with_access=known.with_access,
         wrong=wrong,
     )
 
@@ -77,6 +80,10 @@ async def _save(visit: Visit) -> Response:
         unset=unset,
         secret=visit.secret,
     )
+    if request.group or "group" in unset:
+        preview = await visit.site.ask(replace(request, dry_run=True))
+        if question := gains.question(visit, preview.regroupings, back=_url(preview.person)):
+            return question
     return _done(visit, await visit.site.ask(request), "was saved")
 
 
@@ -108,9 +115,13 @@ async def _detail(visit: Visit) -> api.PersonDetail:
     return await visit.site.ask(api.PortalPerson(_who(visit), secret=visit.secret))
 
 
+def _url(person: api.Person) -> str:
+    return f"/person?{urlencode({'id': person.id})}"
+
+
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
-    to = f"/person?{urlencode({'id': detail.person.id})}"
     notice = f"{detail.person.name} {done}."
     if detail.regrouped:
         notice += f" This has changed the group of these devices: {listed(detail.regrouped)}."
-    return visit.done(to, notice, in_effect=detail.in_effect, warnings=detail.warnings)
+    warnings = [*gains.warnings(detail.regroupings), *detail.warnings]
+    return visit.done(_url(detail.person), notice, in_effect=detail.in_effect, warnings=warnings)

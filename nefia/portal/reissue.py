@@ -30,7 +30,9 @@ async def reissue(visit: Visit) -> Response:
         if visit.submitted:
             # By its name, since a retry would not find the key of a lost device.
             invited = await visit.site.ask(_request(visit, device.peer.name, lost=lost))
-            return visit.page("invited", invited=invited, lost=lost or device.is_lost)
+            return visit.page(
+                "invited", invited=invited, lost=lost or device.is_lost or device.needs_file
+            )
     return visit.seeded_page("reissue", wrong, device=device, lost=lost, valid=grants.VALID_DAYS)
 
 

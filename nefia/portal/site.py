@@ -26,7 +26,8 @@ from nefia.portal.times import Times
 
 MAX_FORM_BYTES = 96 << 10
 """The download of a file with 1,000 IPv6 routes has to fit."""
-MAX_FORM_FIELDS = 32
+MAX_FORM_FIELDS = 432
+"""A list of 200 assignments has two checkboxes for each."""
 FORM_TIMEOUT_SECONDS = 10
 
 SIGN_IN = "sign-in"

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from attrs import define
 
 from nefia.api.hub import access
+from nefia.api.hub.access import case_advice
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.machines import Machine
 from nefia.api.hub.people import LOST, Person, PersonDevice
@@ -31,8 +32,8 @@ REACHES_NOTHING = (
     "devices without one."
 )
 LOST_GROUP = (
-    "It had its group from a former person or from a company account, and reaches nothing until "
-    "it or its person gets a group."
+    "It has lost its group, as when it changes hands, and reaches nothing until it or its person "
+    "gets a group."
 )
 _NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
 _OF_FIELDS = {
@@ -138,6 +139,8 @@ def mistakes() -> Iterator[dict[str, str]]:
             text = in_full(error)
         if free_name := error.details.get("free_name"):
             text = f"{text.removesuffix('.')}, such as {free_name}."
+        if person := error.details.get("person"):
+            text = f"Nobody was moved, since a device of {person} cannot be changed here. {text}"
         wrong[field] = text
 
 
@@ -145,7 +148,11 @@ def state(device: Device) -> tuple[str, str]:
     """Return the tone and the name of a device's state."""
     if device.is_lost and device.peer.state == "active":
         return "warn", "Lost"
+    if device.needs_file and device.peer.state == "active":
+        return "warn", "Needs a new file"
     if device.connected and device.peer.state == "active":
+        if device.reaches_nothing:
+            return "warn", "Connected, reaches nothing"
         return "good", "Connected"
     if device.peer.state == "active" and not device.peer.latest_handshake:
         return "new", "Never used"
@@ -159,6 +166,23 @@ def machine_state(machine: Machine) -> tuple[str, str]:
     return ("bad", "Down") if machine.is_down else ("good", "Up")
 
 
+def is_lost(name: str | None) -> bool:
+    return name == LOST
+
+
+def group(name: str) -> str:
+    return {"": "Without a group", LOST: "Lost their group"}.get(name, name)
+
+
+def similar_group(name: str | None, with_access: Iterable[str] | None) -> str:
+    """Return the advice for a group that is probably a misspelling of one with rules, or ""."""
+    with_rules = [*(with_access or ())]
+    if not name or name in with_rules:
+        return ""
+    meant = access.in_other_case(name, with_rules)
+    return meant and case_advice(name, meant)
+
+
 def reach(rules: tuple[access.Rule, ...] | None) -> str:
     return "everything" if rules is None else access.described(rules)
 
@@ -168,8 +192,8 @@ def sentence(clause: str) -> str:
 
 
 def by_default(default: str) -> str:
-    if group := access.named_group(default):
-        return f"the same as {group}"
+    if name := access.named_group(default):
+        return f"the same as {name}"
     return "everything" if default == access.ANY else "nothing"
 
 
@@ -203,6 +227,8 @@ def addresses(networks: tuple[str, ...]) -> list[str]:
 
 
 def count(number: int, noun: str) -> str:
+    if noun == "person" and number != 1:
+        return f"{number:,} people"
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 

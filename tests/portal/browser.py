@@ -16,7 +16,8 @@ class Element:
     attrs: dict[str, str]
     form: Element | None
     text: str = ""
-    fields: dict[str, str] = Factory(dict)
+    fields: dict[str, str | None] = Factory(dict)
+    """A checkbox that is not ticked has None, and is not sent."""
 
 
 class Page(HTMLParser):
@@ -31,7 +32,10 @@ class Page(HTMLParser):
         form = next((each for each in self._open if each.tag == "form"), None)
         element = Element(tag, {name: value or "" for name, value in attrs}, form)
         self.elements.append(element)
-        if tag in ("input", "select", "textarea") and form:
+        if element.attrs.get("type") == "checkbox":
+            is_ticked = "checked" in element.attrs
+            form.fields[element.attrs["name"]] = element.attrs["value"] if is_ticked else None
+        elif tag in ("input", "select", "textarea") and form:
             form.fields[element.attrs["name"]] = element.attrs.get("value", "")
         if tag not in ("input", "meta", "link", "img"):
             self._open.append(element)
@@ -99,7 +103,8 @@ class Browser:
         [pressed] = page.named("button", button)
         form = pressed.form
         assert typed.keys() <= form.fields.keys()
-        return await self.post(urljoin(page.url, form.attrs.get("action", "")), form.fields | typed)
+        sent = {name: it for name, it in (form.fields | typed).items() if it is not None}
+        return await self.post(urljoin(page.url, form.attrs.get("action", "")), sent)
 
     async def is_connected(self, page: Page) -> bool:
         """Ask what the page's script asks."""

@@ -120,6 +120,7 @@ async def test_a_preview_warns_of_what_it_causes_and_offers_the_missing_rule(web
 async def test_the_pages_of_a_device_and_of_the_name_servers_offer_the_missing_rule(web, admin):
     await web.office.tunnel("defaults", client={"dns": ["10.98.0.53"], "routes": ["10.96.0.0/12"]})
     handout = await admin.press(await admin.open("/add"), "Add device", name="pc", group="office")
+    handout = await admin.press(handout, "Confirm")
     assert "nefia tunnel" not in handout.text
     device = await admin.follow(handout, "the device's page")
 

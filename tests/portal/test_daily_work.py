@@ -83,7 +83,9 @@ async def test_a_new_person_is_given_a_device_and_invited_to_another(web):
     for page in (person, chooser, device, form, await admin.open("/history")):
         assert ODD in page.text
         assert len(page.all("script")) == 1
-    await admin.press(await admin.open(chooser.url), "Give it to nobody")
+    question = await admin.press(await admin.open(chooser.url), "Give it to nobody")
+    assert ODD in question.text
+    await admin.press(question, "Give it to nobody")
     assert (await web.office.peer("tablet"))["person"] is None
 
 

@@ -181,7 +181,7 @@ async def test_large_slow_and_broken_requests_are_refused(web, monkeypatch):
 
     assert await status_of(b"x" * (site.MAX_FORM_BYTES + 1), is_whole=False) == 413
     assert await status_of(b"a=", is_whole=False) == 400
-    assert [await status_of(each) for each in (b"\xff", b"a=%ff", b"a=1&" * 100)] == [400] * 3
+    assert [await status_of(each) for each in (b"\xff", b"a=%ff", b"a=1&" * 500)] == [400] * 3
     assert await web.names() == set()
     whole = f"seed_digest={form.one(name='seed_digest').attrs['value']}&".encode()
     assert await status_of(whole.ljust(site.MAX_FORM_BYTES, b"x")) == 200

@@ -8,7 +8,7 @@ without a group. All of this together is the tunnel's *policy* (`access_policy`)
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Annotated, Self, TypeAlias
@@ -108,6 +108,19 @@ def group_in_words(group: str) -> str:
     return group or "devices without a group"
 
 
+def in_other_case(group: str, others: Iterable[str]) -> str:
+    """Return the one of `others` whose name differs from `group` only in case, or ""."""
+    alike = (each for each in others if each != group and each.casefold() == group.casefold())
+    return min(alike, default="")
+
+
+def case_advice(group: str, with_rules: str) -> str:
+    return (
+        f"The groups {group} and {with_rules} differ only in case, and only {with_rules} has "
+        f"rules. If they are meant to be one, move those in {group} to {with_rules}."
+    )
+
+
 def named_group(text: str) -> str:
     """Return the NAME of `group:NAME`, or "" for any other target or default."""
     return text.removeprefix(OF_GROUP) if re.fullmatch(OF_GROUP + PEER_NAME, text) else ""
@@ -197,6 +210,9 @@ class Rule(Struct, frozen=True):
     """Such as `443/tcp`, `8000-8100/udp`, `tcp` or `icmp`. Null means all protocols."""
     excluded: tuple[str, ...] | UnsetType = UNSET
     """The networks that this rule does not open. Present if there are some."""
+    in_names: str | UnsetType = UNSET
+    """The target and its exceptions as they are written, such as `office except payroll`. Present
+    in a `may_reach` if the rule uses a name."""
 
 
 def described(rules: Sequence[Rule]) -> str:
@@ -207,9 +223,9 @@ def described(rules: Sequence[Rule]) -> str:
     for rule in rules:
         excluded = [each for each in rule.excluded or () if each not in whole]
         but = f" except {' and '.join(excluded)}" if excluded else ""
-        ports.setdefault(rule.to + but, []).append(rule.ports)
+        ports.setdefault(rule.in_names or rule.to + but, []).append(rule.ports)
     parts = (
-        to if None in some else f"{to} ({', '.join(filter(None, some))})"
+        to if None in some else f"{to} ({', '.join(dict.fromkeys(filter(None, some)))})"
         for to, some in ports.items()
     )
     return ", ".join(parts) or "nothing"
@@ -436,6 +452,9 @@ class AccessApply(Change[AccessResult]):
     """The new policy."""
     service: Tunnel = ""
     dry_run: DryRun = False
+    keep_guarded_names: bool = False
+    """Refuse a policy that gives other addresses to a name that an exception or an expectation
+    guards, as an outdated file would."""
 
 
 PolicyChange: TypeAlias = (

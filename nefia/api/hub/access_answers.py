@@ -2,20 +2,24 @@
 
 `Reachers` answers "who can reach 10.1.0.5 on port 22?" with the groups, their rules and their
 devices. `Effect` answers "what does this change of the rules do?" with what each group gains and
-loses. The other classes are parts of these two.
+loses. `Regrouping` answers the same for a change of a device's group or person. The other classes
+are parts of these.
 """
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal, TypeAlias
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from nefia.api.action import ReadResult
 from nefia.api.hub.access_policy import WrittenRule
 from nefia.api.values import NextCursor
 
 MAX_DIFFERENCES = 200
+MAX_REGROUPINGS = 20
+MAX_REGROUPED_DIFFERENCES = 20
+MAX_REGROUPED_GUARDED = 30
 MAX_LISTED_PLACES = 12
 MAX_NAMED_MEMBERS = 5
 
@@ -96,9 +100,60 @@ class GuardedGain(Struct, frozen=True):
     """That part."""
     guard: str
     """The exception or the expectation, as a clause."""
+    place: str = ""
+    """The name or the network that it guards, as it is written. Empty from a leader before
+    0.9.0."""
 
     def __str__(self) -> str:
         return f"this opens {self.what.text}, although {self.guard}"
+
+    def told(self, whom: str) -> str:
+        """Return the same clause, with those who gain."""
+        return f"this opens {self.what.text} to {whom}, although {self.guard}"
+
+
+class Regrouping(Struct, frozen=True, kw_only=True):
+    """What some devices gain and lose by going from one group to another. A new device, and a
+    device that changes hands, gain all that their group reaches."""
+
+    service: str
+    """The name of the devices' tunnel."""
+    whom: str
+    """The first 5 devices with their people, in words. A person without a device stands alone."""
+    group: str | None
+    """The group afterwards. Null for no group."""
+    old_group: str | None
+    """The group before. Null for no group, and if `is_newcomer`."""
+    is_newcomer: bool
+    """The devices are new, or have changed hands. Only their `guarded` gains are listed."""
+    differences: tuple[AccessDifference, ...]
+    """The first 20 gains and losses."""
+    guarded: tuple[GuardedGain, ...]
+    """The first 30 guarded addresses within all gains."""
+    is_cut: bool = False
+    """One of the two lists has further items, or further pairs of groups are left out."""
+    similar_group: str | None = None
+    """If `group` has no rules, a group with rules whose name differs from it only in case."""
+
+    def __str__(self) -> str:
+        new = self.group or "no group"
+        if self.is_newcomer:
+            return f"{self.whom}, in {new}"
+        return f"{self.whom}, from {self.old_group or 'no group'} to {new}"
+
+    @property
+    def openings(self) -> list[str]:
+        """A clause for each guarded gain."""
+        return [each.told(self.whom) for each in self.guarded]
+
+
+Regroupings: TypeAlias = Annotated[
+    tuple[Regrouping, ...],
+    Meta(
+        description="Who gains and loses what, for the first 20 pairs of groups. Those with "
+        "guarded gains come first. Empty for a retry, and from a leader before 0.9.0."
+    ),
+]
 
 
 class Advice(Struct, frozen=True):
@@ -139,6 +194,9 @@ class Effect(Struct, kw_only=True):
     0.8.0."""
     advice: tuple[Advice, ...] = ()
     """The `warnings` with their remedies apart. Empty from a leader before 0.8.0."""
+    moved: tuple[str, ...] = ()
+    """Those of the `warnings` that say of a guarded name that it is more open at its new address.
+    Empty from a leader before 0.9.0."""
 
 
 class Openings(ReadResult):

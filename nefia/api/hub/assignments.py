@@ -12,9 +12,11 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Params, Read, ReadResult
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import PersonName
+from nefia.api.hub.people import DropGroup, EndKey
 from nefia.api.hub.portal import WithSecret
-from nefia.api.hub.tunnels import NameOrKey, TunnelName
+from nefia.api.hub.tunnels import Handover, NameOrKey, TunnelName
 
 MAX_ASSIGNMENTS = 200
 
@@ -25,6 +27,8 @@ class Assignment(Params):
     device: NameOrKey
     person: PersonName
     """As in `person_show`. A name that nobody has adds a person without a provider."""
+    drop_group: DropGroup = False
+    end_key: EndKey = False
 
 
 AssignmentList: TypeAlias = Annotated[
@@ -65,6 +69,8 @@ class AssignmentResult(Struct, kw_only=True):
     """The peer before."""
     after: Rights | None = None
     """The peer afterwards."""
+    handover: Handover | None = None
+    """If the assignment `changes` the peer's person, what the peer keeps."""
 
 
 class Assigned(Struct):
@@ -76,11 +82,16 @@ class Assigned(Struct):
     """The request has changed something."""
     in_effect: bool = True
     """If false, the change is committed, but a hub is down or has not applied it yet."""
+    regroupings: Regroupings = ()
+    may_reach: dict[str, str] = {}
+    """What each group that a peer has afterwards may reach, in words. The key `""` stands for no
+    group. Empty if the tunnel has no access rules."""
 
 
 class PersonAssignMany(Change[Assigned]):
     """Give peers to people, and add the people who are missing. If one assignment has a `problem`,
-    none is made. A request that was interrupted can be repeated."""
+    none is made. A request that was interrupted can be repeated: a peer that has its person already
+    keeps its group and its key."""
 
     action = "person_assign_many"
 

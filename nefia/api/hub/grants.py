@@ -13,6 +13,7 @@ from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.hub.access import Rule
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.tunnels import (
     Client,
     ClientParams,
@@ -84,6 +85,7 @@ class Invited(Struct):
     """What the access rules would open to the peer now. Null if the tunnel has none."""
     in_effect: bool = True
     """If false, the key of a `lost` peer is revoked, but the hub has not applied that yet."""
+    regroupings: Regroupings = ()
 
 
 class NewInvitation(Params):

@@ -12,7 +12,8 @@ from typing import Annotated, Literal, Self, TypeAlias
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.hub.access import Rule
+from nefia.api.hub.access import DryRun, Rule
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, PersonName
 from nefia.api.hub.portal import (
     Changed,
@@ -36,6 +37,20 @@ access rule can open anything to it."""
 Standing: TypeAlias = Literal["active", "suspended", "refused", "expired"]
 GroupSource: TypeAlias = Literal["person", "device", "provider"]
 PersonSetting: TypeAlias = Literal["group", "expires", "device_limit"]
+DropGroup: TypeAlias = Annotated[
+    bool,
+    Meta(
+        description="Delete the device's own group. Unless its person gives it one, the device "
+        "is then `(lost)`, and reaches nothing."
+    ),
+]
+EndKey: TypeAlias = Annotated[
+    bool,
+    Meta(
+        description="Revoke the device's key, of which its former holder may have a copy. The "
+        "device then needs a new file, from `tunnel_reissue` or `tunnel_rotate`."
+    ),
+]
 ShortText: TypeAlias = Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)]
 
 
@@ -117,6 +132,7 @@ class PersonDetail(ReadResult, kw_only=True):
     """The names of the devices to which the request has given another group."""
     warnings: tuple[str, ...] = ()
     """The upstreams of the hub's DNS that it loses with the person's devices, as sentences."""
+    regroupings: Regroupings = ()
 
 
 class PersonPage(ReadResult):
@@ -148,6 +164,7 @@ class PersonSettings(Who):
     """The maximum number of devices. Existing devices stay, but none can be added above it."""
     unset: tuple[PersonSetting, ...] = ()
     """Settings to delete."""
+    dry_run: DryRun = False
 
     def check(self) -> Self:
         limit = None if self.device_limit is None else str(self.device_limit)
@@ -205,12 +222,16 @@ class PersonRemove(Who, Change[PersonDetail]):
 
 
 class PersonAssign(OnPeer, kw_only=True):
-    """Give a peer to a person, so that its access ends with theirs."""
+    """Give a peer to a person, so that its access ends with theirs. Unless told otherwise, the peer
+    keeps its key and its own group."""
 
     action = "person_assign"
 
     who: ShortText
     """The person, as in `person_show`. If empty, the peer belongs to nobody."""
+    drop_group: DropGroup = False
+    end_key: EndKey = False
+    dry_run: DryRun = False
 
 
 class PortalPeople(PersonFilter, PortalRequest[PersonPage], kw_only=True):
@@ -302,3 +323,6 @@ class PortalAssign(OnDevice[Changed]):
 
     who: ShortText
     """The person, as in `person_show`. If empty, the peer belongs to nobody."""
+    drop_group: DropGroup = False
+    end_key: EndKey = False
+    dry_run: DryRun = False

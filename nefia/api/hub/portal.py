@@ -15,8 +15,8 @@ from msgspec import Meta, Struct
 
 from nefia.api.action import Access, Done, Request
 from nefia.api.history import LastFailover
-from nefia.api.hub.access import Rule
-from nefia.api.hub.access_answers import Advice
+from nefia.api.hub.access import DryRun, Rule
+from nefia.api.hub.access_answers import Advice, Regroupings
 from nefia.api.hub.grants import (
     MAX_PERSON_CHARACTERS,
     InvitationPage,
@@ -28,7 +28,16 @@ from nefia.api.hub.grants import (
     SignInPage,
     check_valid,
 )
-from nefia.api.hub.tunnels import GroupName, NameOrKey, Order, Owner, Peer, StateName, check_change
+from nefia.api.hub.tunnels import (
+    GroupName,
+    Handover,
+    NameOrKey,
+    Order,
+    Owner,
+    Peer,
+    StateName,
+    check_change,
+)
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor
 from nefia.base import errors
 
@@ -234,7 +243,7 @@ class InvitationStatus(Struct):
     replaces: bool = False
     """While it is open, that it gives an existing peer a new key and file."""
     is_lost: bool = False
-    """While it is open, that the peer was reported lost, so its old file has stopped working."""
+    """While it is open, that the peer's old file has stopped working, as after a loss."""
 
 
 class PortalInvitation(WithSecret[InvitationStatus]):
@@ -369,6 +378,10 @@ class Device(Struct, kw_only=True):
     """It was reported lost, and has got no new key since."""
     person_name: str | None = None
     """The name of its person."""
+    needs_file: bool = False
+    """Its key was ended when it changed hands, and it has got no new one since."""
+    reaches_nothing: bool = False
+    """The access rules open nothing to its group."""
 
 
 class OwnDevices(Struct):
@@ -456,6 +469,12 @@ class Changed(Struct):
     """If false, the change is committed, but the hub is down or has not applied it yet."""
     warnings: tuple[str, ...] = ()
     """The upstreams of the hub's DNS that it no longer reaches through this peer, as sentences."""
+    regroupings: Regroupings = ()
+    handover: Handover | None = None
+    """After `portal_assign`, what the device keeps."""
+    may_reach: tuple[Rule, ...] | None = None
+    """After `portal_set` and `portal_assign`, what the access rules open to the device. Null if
+    the tunnel has none."""
 
 
 class PortalRemove(OnDevice[Changed]):
@@ -602,6 +621,7 @@ class PortalSet(OnDevice[Changed]):
     is_own_group: bool = False
     """Store `group` even if the device has that group from its person or the claims. Otherwise it
     is taken for a form's field that nobody has edited."""
+    dry_run: DryRun = False
 
     def check(self) -> Self:
         check_change(None, self.unset, owner=self.owner, group=self.group, expires=self.expires)

@@ -10,6 +10,8 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nefia.api.action import Change, Read, ReadResult
+from nefia.api.hub.access import DryRun
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import PersonName
 from nefia.api.values import Duration
 
@@ -71,6 +73,7 @@ class Moved(Struct):
     """The person's new id."""
     in_effect: bool
     """If false, the change is committed, but a hub is down or has not applied it yet."""
+    regroupings: Regroupings = ()
 
 
 class PersonMove(Change[Moved]):
@@ -88,3 +91,4 @@ class PersonMove(Change[Moved]):
     """The issuer from now on."""
     new_subject: PersonName
     """The person's subject there."""
+    dry_run: DryRun = False

@@ -16,7 +16,8 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.hub.access import Rule
+from nefia.api.hub.access import DryRun, Rule
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.services import Traffic
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
 from nefia.base.errors import InvalidArgument, NewerFormat
@@ -202,13 +203,29 @@ class Difference(Struct):
     """The value that was asked for."""
 
 
+class Handover(Struct, frozen=True, kw_only=True):
+    """What a device takes along when it goes to another person, or to nobody."""
+
+    former_person: str | None
+    """The name of the person whom the device leaves. Null if it belonged to nobody, or stays in
+    the same hands."""
+    is_former_active: bool
+    """That person still has access."""
+    keeps_key: bool
+    """The device's file goes on working, and so does each copy of it. Otherwise the device needs a
+    new file."""
+    own_group: str | None
+    """The group that an administrator gave the device, if the device keeps one. It applies
+    whenever the device's person has none."""
+
+
 class PeerResult(Struct):
     """A peer after a change."""
 
     peer: Peer
     """The peer as it is now."""
     changed: bool
-    """False if it was so already."""
+    """False if it was so already, and after a dry run."""
     in_effect: bool
     """If false, the change is committed, but the hub is down, has not applied it yet, or has the
     peer `left_out`."""
@@ -220,6 +237,9 @@ class PeerResult(Struct):
     """Present if `allowed_ips` has given it an address of removed peers. It names up to five."""
     warnings: tuple[str, ...] | UnsetType = UNSET
     """Present if the hub's DNS has an upstream that it no longer reaches through this peer."""
+    regroupings: Regroupings | UnsetType = UNSET
+    handover: Handover | UnsetType = UNSET
+    """Present after `person_assign`: what the device keeps."""
 
 
 class TunnelAdd(NewPeer, Change[PeerResult]):
@@ -273,6 +293,7 @@ class Imported(Struct):
     """The reason for each public key that was not."""
     in_effect: bool
     """True once the running hub has the peers."""
+    regroupings: Regroupings = ()
 
 
 class TunnelImport(Change[Imported]):
@@ -319,6 +340,7 @@ class TunnelSet(OnPeer):
     """For the device of a person who signs in at the provider: delete the expiry, or the `never`,
     that an administrator has set. The device then gets the portal's `lifetime`, which each sign-in
     renews."""
+    dry_run: DryRun = False
 
     def check(self) -> Self:
         if self.renews and (self.expires or "expires" in self.unset):

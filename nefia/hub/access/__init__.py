@@ -12,6 +12,7 @@ verdict       says what the rules do to one connection, without asking the kerne
 terrain       says all that a rule opens, as `blocks` of addresses and ports
 questions     finds the rules that lead to a target, and what a change gains and loses
 comparison    finds gains and losses without a hub, for the preview of a restore
+outcome       says what a change of the policy or of a device's group makes whom gain and lose
 guarded       finds the addresses within a gain from which the policy keeps somebody
 wording       puts those blocks into words
 edits         changes a policy as it is written, and `events` tells the history

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from nefia.api.hub import access as api
 from nefia.api.hub.access_answers import GuardedGain
+from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.hub.access.blocks import ALL_PORTS, Block, by_addresses, within, without
 from nefia.hub.access.questions import Difference
@@ -40,13 +41,17 @@ def _guards(policy: AccessPolicy) -> Iterator[Guard]:
             yield Guard(place, f"a rule of {rule.group} leaves out {api.in_short(place)}")
 
 
-def _guards_by_target(before: AccessPolicy, after: AccessPolicy) -> dict[str, str]:
-    """Return a clause for each flat target. What the change itself stops guarding counts too."""
-    found: dict[str, str] = {}
+def has_guards(policy: AccessPolicy) -> bool:
+    return any(_guards(policy))
+
+
+def _guards_by_target(before: AccessPolicy, after: AccessPolicy) -> dict[str, Guard]:
+    """Return a guard for each flat target. What the change itself stops guarding counts too."""
+    found: dict[str, Guard] = {}
     for policy, prefix in ((after, ""), (before, "until now ")):
         for guard in _guards(policy):
             for target in policy.resolved(guard.place):
-                found.setdefault(target, prefix + guard.text)
+                found.setdefault(target, Guard(guard.place, prefix + guard.text))
     return found
 
 
@@ -67,7 +72,8 @@ def guarded_gains(
         for target, guard in guards.items():
             parts = within(gained[group], [Block(terrain.addresses(target), ALL_PORTS)])
             for part in by_addresses(parts):
-                yield GuardedGain(group or None, wording.of(part, [target]), guard)
+                what = wording.of(part, [target])
+                yield GuardedGain(group or None, what, guard.text, api.in_short(guard.place))
 
     waiting = deque(map(of_group, gained))
     while waiting:
@@ -75,6 +81,22 @@ def guarded_gains(
         if gain := next(gains, None):
             yield gain
             waiting.append(gains)
+
+
+def require_unmoved(before: AccessPolicy, after: AccessPolicy) -> None:
+    """Raise Conflict if a name that either policy guards gets other addresses."""
+    guarded = {each.place for policy in (before, after) for each in _guards(policy)}
+    old = before.networks_by_name
+    for each in after.names:
+        if each.name in guarded and old.get(each.name, each.networks) != each.networks:
+            now = listed([*map(api.in_short, old[each.name])])
+            then = listed([*map(api.in_short, each.networks)])
+            raise Conflict(
+                f"this would move the guarded name {each.name} from {now} to {then}",
+                hint="if the file is out of date, correct it; if the server has moved, apply the "
+                "file once without --keep-guarded-names",
+                entry=str(each),
+            )
 
 
 def moved_into_reach(terrain: Terrain, before: AccessPolicy, after: AccessPolicy) -> Iterator[str]:

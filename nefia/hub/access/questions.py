@@ -79,16 +79,23 @@ class Difference(NamedTuple):
         return AccessDifference(self.group or None, self.change, what, self.is_protected)
 
 
+class Shift(NamedTuple):
+    """The group of some devices before a change and after it. A change of the policy keeps it."""
+
+    old_group: str
+    group: str
+
+
 def differences(
-    terrain: Terrain, before: AccessPolicy, after: AccessPolicy, groups: Iterable[str]
+    terrain: Terrain, before: AccessPolicy, after: AccessPolicy, shifts: Iterable[Shift]
 ) -> list[Difference]:
-    """Return the gains of these groups, and then their losses."""
+    """Return the gains of these devices, and then their losses, under their group afterwards."""
     flat_before = flatten(before)
     flat_after = flatten(after)
     gains = []
     losses = []
-    for group in groups:
-        old = flat_before.rules_of(group)
+    for old_group, group in shifts:
+        old = flat_before.rules_of(old_group)
         new = flat_after.rules_of(group)
         if old != new:
             gains += [Difference(group, "gains", *it) for it in _beyond(terrain, new, old)]

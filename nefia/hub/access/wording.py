@@ -15,6 +15,7 @@ from nefia.hub.access.blocks import ALL_PORTS, OTHER_PROTOCOLS, Block, port_text
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.state.records import AccessPolicy, FlatRule
+from nefia.state.tunnels.validation import is_host
 
 
 class Wording:
@@ -30,6 +31,9 @@ class Wording:
         used = {rule.to for rule in (*before.rules, *policy.rules)}
         self._words = [each for each in (api.INTERNET, api.PEERS, api.HUB) if each in used]
         self._words += sorted(each for each in used if each.startswith(api.OF_GROUP))
+        self._written = self._names.keys() | set(filter(api.is_network, used))
+        """The networks that somebody has written, as opposed to what a subtraction leaves."""
+        self._wide = sorted((it for it in self._written if not is_host(it)), key=_prefix_length)
 
     def of(self, block: Block, targets: Sequence[str]) -> Destinations:
         """Describe a block that lies within these flat targets."""
@@ -60,22 +64,38 @@ class Wording:
         """Describe the addresses as places and their exceptions.
 
         The description is either "these targets, except ...", or a plain list of networks if that
-        is shorter.
+        is shorter. A part of `any` that lies within a word such as `hub` is described by that word.
         """
-        missing = Spans.union(map(self._terrain.addresses, targets)) - addresses
-        if not missing:
+        excluded = self._exceptions(addresses, targets)
+        if not excluded:
             return _first(targets), ()
-        words = []
-        for word in self._words:
-            meant = self._terrain.addresses(word)
-            if meant.overlaps(missing) and not meant.overlaps(addresses):
-                words.append(word)
-                missing -= meant
-        excluded = _first([*words, *_first(missing.networks())])
         networks = _first(addresses.networks())
+        if api.ANY in targets and not self._written.issuperset(networks):
+            for word in self._words:
+                if not addresses - self._terrain.addresses(word):
+                    of_word = self._exceptions(addresses, [word])
+                    if self._written.union(self._words).issuperset(of_word):
+                        return (word,), of_word
         if len(networks) < len(targets) + len(excluded) and len(networks) <= MAX_LISTED_PLACES:
             return networks, ()
         return _first(targets), excluded
+
+    def _exceptions(self, addresses: Spans, targets: Sequence[str]) -> tuple[str, ...]:
+        """Return what the targets have beyond these addresses, as far as possible as it is written.
+
+        An exception may reach beyond the targets, or overlap another. So the office stays one
+        network, although `hub` has an address in it.
+        """
+        missing = Spans.union(map(self._terrain.addresses, targets)) - addresses
+        whole = []
+        for place in (*self._words, *self._wide):
+            if not missing:
+                break
+            meant = self._terrain.addresses(place)
+            if meant.overlaps(missing) and not meant.overlaps(addresses):
+                whole.append(place)
+                missing -= meant
+        return _first([*whole, *_first(missing.networks())])
 
     def _joined(self, items: Sequence[str]) -> str:
         shown = ", ".join(map(self._named, items[:MAX_LISTED_PLACES]))
@@ -90,6 +110,10 @@ def _names_in(policy: AccessPolicy) -> dict[str, str]:
     """Map networks to names. Of several, the name with the fewest networks wins."""
     names = sorted(policy.names, key=lambda each: len(each.networks), reverse=True)
     return {network: each.name for each in names for network in each.networks}
+
+
+def _prefix_length(network: str) -> tuple[int, str]:
+    return int(network.partition("/")[2]), network
 
 
 def _first(items: Iterable[str]) -> tuple[str, ...]:

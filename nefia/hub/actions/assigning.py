@@ -1,4 +1,4 @@
-"""The actions that give many peers to people at once.
+"""The actions that give peers to people: one, or many at once.
 
 After an import, a hub has many devices that belong to nobody. The `unassigned` actions suggest a
 person for each device, and the `assign_many` actions apply such a list. Each action exists twice:
@@ -9,24 +9,112 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from nefia.admin.actions.action import performs
-from nefia.api.history import DeviceAssigned, PersonChanged
+from nefia.api.history import DeviceAssigned, PeerChanged, PersonChanged
 from nefia.api.hub import assignments as api
+from nefia.api.hub.access import described
+from nefia.api.hub.people import PersonAssign, PortalAssign
+from nefia.api.hub.portal import Changed, refusal
+from nefia.api.hub.tunnels import PeerResult
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.regrouping import GroupChange, peer_in
+from nefia.hub.hubs import Hubs
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.peers.peer_settings import needs_newer_members
+from nefia.hub.peers.peer_settings import needs_newer_members, require_in_cluster
+from nefia.hub.people import handover
 from nefia.hub.people.assignment_plan import Planner, Step, suggest
-from nefia.hub.people.listing import Roster
+from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice, ChangePerson
+from nefia.state.records import Denial, unless_refused
+from nefia.state.tunnels.people import People
 
 
 class Assigning:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._hubs = gate.hubs
+
+    @performs(PersonAssign)
+    async def person_assign(self, request: PersonAssign) -> PeerResult:
+        return await self._assign_one(request)
+
+    @performs(PortalAssign)
+    async def portal_assign(self, request: PortalAssign) -> Changed:
+        async with self._gate.visit(request, admin=True) as visit:
+            peer = await visit.find(request.name)
+            visit.require_assignable(peer)
+            asked = PersonAssign(
+                peer.public_key,
+                visit.grant.service,
+                who=request.who,
+                drop_group=request.drop_group,
+                end_key=request.end_key,
+                dry_run=request.dry_run,
+            )
+            return visit.changed(await self._assign_one(asked, visit.grant.hash))
+
+    async def _assign_one(self, asked: PersonAssign, by: str = "") -> PeerResult:
+        """Give a device to a person, or to nobody if `asked.who` is empty."""
+        hubs = self._hubs
+        tunnel, directory = await hubs.find_as_leader(asked.service)
+        hubs.require_people()
+        peer = await hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
+        command = await self._command_for(asked, peer, directory)
+        change = _change_by(hubs, [command])
+        in_effect = True
+        if asked.dry_run:
+            state = change.trial(*filter(None, [command.identity]))
+            outcome = unless_refused(People(state).assign(command, hubs.now()))
+            if isinstance(outcome, Denial):
+                raise refusal(outcome.reason)
+        else:
+            await self._gate.grants.commit(replace(command, by=by), asked.request_id)
+            in_effect = await hubs.sync_all()
+            state = hubs.node.machine.tunnels
+        # After a retry, the device has the placeholder of the first attempt.
+        is_key_ended = (command.service, command.placeholder_key) in state.table.records
+        key = command.placeholder_key if is_key_ended else peer.public_key
+        now = peer_in(state, directory, key)
+        result = PeerResult(
+            hubs.view(tunnel, now),
+            changed=False,
+            in_effect=in_effect and not tunnel.is_left_out(key),
+            may_reach=directory.registry.may_reach(command.service, now.group),
+            handover=handover.handover_of(command, peer, directory, hubs.now()),
+        )
+        if asked.dry_run:
+            return replace(result, regroupings=await change.effects(state) or UNSET)
+        old_profile = directory.registry.profiles.get((command.service, peer.public_key))
+        changed = state.profiles.table.records.get((command.service, key)) != old_profile
+        if now.identity != peer.identity:
+            await self._record(command, now.name)
+        elif changed:
+            await self._record_ends(command, now.name)
+        return replace(result, changed=changed, regroupings=await change.announce() or UNSET)
+
+    async def _command_for(
+        self, asked: PersonAssign, peer: KnownPeer, directory: PeerDirectory
+    ) -> AssignDevice:
+        hubs = self._hubs
+        level = hubs.node.replica.feature_level
+        plain = AssignDevice(
+            directory.service,
+            peer.public_key,
+            (await find_person(hubs, asked.who)).identity if asked.who else None,
+            copies_nothing=level >= SOURCES_LEVEL,
+            drops_group=asked.drop_group,
+        )
+        command = plain
+        if asked.end_key:
+            command = await hubs.in_thread(lambda: handover.ending_key(plain, peer, directory))
+        handover.require_known_to_all(command, level)
+        return command
 
     @performs(api.PersonUnassigned)
     async def person_unassigned(self, request: api.PersonUnassigned) -> api.Suggestions:
@@ -71,37 +159,76 @@ class Assigning:
         steps = await self._hubs.in_thread(
             lambda: Planner(directory, roster, require_allowed).plan(request.assignments)
         )
+        commands = [each.command for each in steps if each.command]
+        for command in commands:
+            handover.require_known_to_all(command, self._hubs.node.replica.feature_level)
         results = [each.result for each in steps]
+        answer = api.Assigned(results, may_reach=_reach_by_group(directory, results))
+        change = _change_by(self._hubs, commands)
         if request.dry_run:
-            return api.Assigned(results)
+            trial = change.trial(*{each.identity for each in commands if each.identity})
+            for command in commands:
+                People(trial).assign(command, roster.now)
+            return replace(answer, regroupings=await change.effects(trial))
         if wrong := next((each for each in results if each.problem), None):
             raise Conflict(f"{wrong.device} cannot be assigned: {wrong.problem}", changed=False)
-        due = [each for each in steps if each.result.changes]
-        await self._commit(directory.service, due, by)
-        return api.Assigned(results, bool(due), await self._hubs.sync_all())
+        try:
+            await self._commit([each for each in steps if each.command], by)
+        finally:  # A part of the list may be assigned.
+            regroupings = await change.announce()
+        in_effect = await self._hubs.sync_all()
+        return replace(answer, changed=bool(commands), in_effect=in_effect, regroupings=regroupings)
 
-    async def _commit(self, service: str, steps: Sequence[Step], by: str) -> None:
+    async def _commit(self, steps: Sequence[Step], by: str) -> None:
         grants = self._gate.grants
         added = set()
         for done, step in enumerate(steps):
             person = step.person
             assert person is not None
+            assert step.command is not None
             try:
                 if step.result.is_new_person and person.identity not in added:
                     await grants.commit(ChangePerson(person.identity, person.name, by=by))
                     await self._hubs.record(PersonChanged(person.name, person.id, "added"))
                     added.add(person.identity)
-                command = AssignDevice(
-                    service,
-                    step.public_key,
-                    person.identity,
-                    by,
-                    copies_nothing=True,
-                    is_same_human=step.is_same_human,
-                )
-                await grants.commit(command)
+                await grants.commit(replace(step.command, by=by))
             except NefiaError as error:
                 if not done and not added:
                     raise
                 raise error.with_unknown_outcome() from None
-            await self._hubs.record(DeviceAssigned(service, step.result.device, person.id))
+            await self._record(step.command, step.result.device)
+
+    async def _record(self, command: AssignDevice, device: str) -> None:
+        person = command.identity.id if command.identity else "nobody"
+        await self._hubs.record(DeviceAssigned(command.service, device, person))
+        if command.drops_group or command.placeholder_key:
+            await self._record_ends(command, device)
+
+    async def _record_ends(self, command: AssignDevice, device: str) -> None:
+        """Record that the command has dropped the device's own group, or ended its key."""
+        key = command.placeholder_key or command.public_key
+        peer = self._hubs.node.machine.tunnels.table.records.get((command.service, key))
+        settings = []
+        if command.drops_group:
+            settings.append("group: none")
+        if command.placeholder_key:
+            settings.append("key: revoked")
+        networks = peer.allowed_ips if peer else ()
+        event = PeerChanged(command.service, device, "changed", networks, tuple(settings))
+        await self._hubs.record(event)
+
+
+def _change_by(hubs: Hubs, commands: Sequence[AssignDevice]) -> GroupChange:
+    keys = [(it.service, key) for it in commands for key in (it.public_key, it.placeholder_key)]
+    same = [(each.service, each.public_key) for each in commands if each.is_same_human]
+    return GroupChange(hubs, devices=keys, in_same_hands=same)
+
+
+def _reach_by_group(
+    directory: PeerDirectory, results: Sequence[api.AssignmentResult]
+) -> dict[str, str]:
+    access = directory.registry.access.get(directory.service)
+    if access is None:
+        return {}
+    groups = {each.after.group or "" for each in results if each.after}
+    return {group: described(access.may_reach(group)) for group in sorted(groups)}

@@ -13,17 +13,19 @@ from msgspec.structs import asdict, replace
 from nefia.admin.actions.action import performs
 from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
 from nefia.api.hub import grants as api
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
 from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
-from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Overloaded, TooLarge
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.hub.actions import name_servers
+from nefia.hub.actions.regrouping import Move, effects_of
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
@@ -266,8 +268,16 @@ class GrantActions:
             portal_runs=self._runs(portal),
             warnings=warnings + dropped,
             excesses=tuple(excesses),
-            may_reach=access.shown_for(shown.group_in_force or "") if access else None,
+            may_reach=access.may_reach(shown.group_in_force or "") if access else None,
+            regroupings=() if grant.replaces else await self._effects_of_use(shown, service),
         )
+
+    async def _effects_of_use(self, invitation: api.Invitation, service: str) -> Regroupings:
+        newcomer = Move(service, invitation.name, None, invitation.group_in_force or "")
+        try:
+            return await effects_of(self._hubs, [newcomer])
+        except Overloaded:  # The link is made, and cannot be shown again.
+            return ()
 
     async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
         if who:

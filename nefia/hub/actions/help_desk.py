@@ -133,6 +133,7 @@ class HelpDesk:
                 group="" if is_unedited else request.group,
                 unset=request.unset,
                 renews=request.renews,
+                dry_run=request.dry_run,
             ).check()
             is_of_guest = peer.identity is not None and peer.identity.is_local
             can_forget = visit.hubs.node.replica.feature_level >= SOURCES_LEVEL

@@ -43,6 +43,7 @@ from nefia.api.services import Traffic
 from nefia.base.errors import NefiaError
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS
+from nefia.hub.actions.regrouping import GroupChange, peer_in
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
@@ -61,7 +62,7 @@ from nefia.state.commands import (
     RotateTunnelKey,
     SetKeyDisabled,
 )
-from nefia.state.records import Outcome, TunnelOutcome
+from nefia.state.records import Outcome, TunnelOutcome, unless_refused
 from nefia.state.tunnels import rule
 
 Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
@@ -90,7 +91,8 @@ class PeerAdmin:
             )
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
                 return found
-            return await self._add(tunnel, directory, asked, request.request_id)
+            command = await self._addition(tunnel, directory, asked)
+            return await self._add(tunnel, directory, asked, command, request.request_id)
 
     @performs(TunnelSet)
     async def set(self, request: TunnelSet) -> PeerResult:
@@ -102,24 +104,19 @@ class PeerAdmin:
                     directory, peer_settings.as_addition(directory, request)
                 )
             )
-            result = await self._add(
-                tunnel, directory, asked, request.request_id, renews=request.renews
-            )
+            command = await self._addition(tunnel, directory, asked, renews=request.renews)
+            if request.dry_run:
+                return await self._try(tunnel, directory, command)
+            result = await self._add(tunnel, directory, asked, command, request.request_id)
             if request.file_updated and result.peer.outdated:
                 await self._hubs.record_files(tunnel, directory, asked.public_key, again=True)
                 result.peer.outdated = ()
                 result.changed = True
             return result
 
-    async def _add(
-        self,
-        tunnel: Tunnel,
-        directory: PeerDirectory,
-        asked: TunnelAdd,
-        request_id: str,
-        *,
-        renews: bool = False,
-    ) -> PeerResult:
+    async def _addition(
+        self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, *, renews: bool = False
+    ) -> AddTunnelPeer:
         level = self._node.replica.feature_level
         members = self._hubs.member_ips()
         now = self._hubs.now()
@@ -138,13 +135,40 @@ class PeerAdmin:
             protected = protected_networks(interface, members) if asked.allowed_ips else {}
             return directory.addition(command, asked.preshared_key, protected)
 
-        command = await self._hubs.in_thread(complete)
+        return await self._hubs.in_thread(complete)
+
+    async def _try(
+        self, tunnel: Tunnel, directory: PeerDirectory, command: AddTunnelPeer
+    ) -> PeerResult:
+        """Return the answer to a dry run."""
+        change = GroupChange(self._hubs, devices=[(command.service, command.public_key)])
+        trial = change.trial()
+        unless_refused(trial.add(command, self._hubs.now()))
+        peer = peer_in(trial, directory, command.public_key)
+        return PeerResult(
+            self._hubs.view(tunnel, peer),
+            changed=False,
+            in_effect=True,
+            may_reach=directory.registry.may_reach(command.service, peer.group),
+            regroupings=await change.effects(trial) or UNSET,
+        )
+
+    async def _add(
+        self,
+        tunnel: Tunnel,
+        directory: PeerDirectory,
+        asked: TunnelAdd,
+        command: AddTunnelPeer,
+        request_id: str,
+    ) -> PeerResult:
         if asked.public_key in directory.records:
             await self._hubs.record_files(tunnel, directory, asked.public_key)
         what: Verb | None = "changed" if asked.public_key in directory.records else "added"
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
+        change = GroupChange(self._hubs, devices=[(command.service, command.public_key)])
         result = await self._change(tunnel, directory, command, request_id, what)
+        result.regroupings = await change.announce() or UNSET
         if asked.allowed_ips:
             former = await self._hubs.in_thread(
                 lambda: former_holders(directory, asked.public_key, result.peer.allowed_ips)

@@ -25,6 +25,7 @@ from nefia.base.errors import (
 )
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.actions.regrouping import GroupChange
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
@@ -58,9 +59,13 @@ class PeerImport:
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             commands, refused = await self._prepare_import(tunnel, directory, request.peers)
+            places = [(each.service, each.public_key) for each in commands]
+            change = GroupChange(self._hubs, devices=places)
             if request.dry_run:
-                by_state = await self._hubs.in_thread(lambda: _trial_refusals(commands, directory))
-                return Imported(len(commands) - len(by_state), refused | by_state, in_effect=False)
+                trial, by_state = await self._hubs.in_thread(lambda: _try(commands, directory))
+                count = len(commands) - len(by_state)
+                effects = await change.effects(trial)
+                return Imported(count, refused | by_state, in_effect=False, regroupings=effects)
             names: list[str] = []
             barred = {each.public_key for each in request.peers if self._is_barred(each)}
             try:
@@ -70,6 +75,7 @@ class PeerImport:
                     await self._commit_all(part, names, refused)
             except NefiaError as error:
                 if names or barred:
+                    await change.announce()
                     raise error.with_unknown_outcome() from None
                 raise
             if names:
@@ -78,7 +84,7 @@ class PeerImport:
                 with suppress(NefiaError):  # The change is made, and its answer must not be lost.
                     await self._hubs.record_files(tunnel, directory, *keys, is_new=True)
             in_effect = await tunnel.sync_peers() if request.wait else False
-        return Imported(len(names), refused, in_effect)
+            return Imported(len(names), refused, in_effect, await change.announce())
 
     async def _prepare_import(
         self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[ImportedPeer]
@@ -160,9 +166,12 @@ class PeerImport:
             raise next((error for error in errors if error.changed), errors[0])
 
 
-def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory) -> dict[str, str]:
-    """Apply the commands to a copy of the state, and return the refusals by public key."""
+def _try(
+    commands: Sequence[AddTunnelPeer], directory: PeerDirectory
+) -> tuple[Tunnels, dict[str, str]]:
+    """Apply the commands to a copy of the state. Return it, and the refusals by public key."""
     copy = Tunnels(directory.registry.peers.values())
     now = directory.registry.time_ms
     outcomes = ((each.public_key, copy.add(each, now)) for each in commands)
-    return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
+    refusals = {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
+    return copy, refusals

@@ -14,21 +14,20 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.history import DeviceAssigned, PersonChanged, new_settings
+from nefia.api.history import PersonChanged, new_settings
 from nefia.api.hub import people as api
-from nefia.api.hub.portal import Changed, refusal
-from nefia.api.hub.tunnels import PeerResult
+from nefia.api.hub.portal import refusal
 from nefia.base.errors import InvalidConfiguration, NefiaError
-from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.regrouping import GroupChange
 from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.peers.admission import PeerRegistry
-from nefia.hub.peers.peer_settings import duration_ms, require_in_cluster
+from nefia.hub.peers.peer_settings import duration_ms
 from nefia.hub.people.listing import Roster, find_person
-from nefia.state.commands import AssignDevice, ChangePerson
-from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
+from nefia.state.commands import ChangePerson
+from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer, unless_refused
 from nefia.state.tunnels import group_sources, rule
 from nefia.state.tunnels.people import People
 
@@ -80,10 +79,6 @@ class PersonAdmin:
     async def person_remove(self, request: api.PersonRemove) -> api.PersonDetail:
         return await self._for_operator(request, "removed", request.request_id)
 
-    @performs(api.PersonAssign)
-    async def person_assign(self, request: api.PersonAssign) -> PeerResult:
-        return await self._assign(request)
-
     @performs(api.PortalPeople)
     async def portal_people(self, request: api.PortalPeople) -> api.PersonPage:
         async with self._gate.visit(request, admin=True):
@@ -119,14 +114,6 @@ class PersonAdmin:
     async def portal_remove_person(self, request: api.PortalRemovePerson) -> api.PersonDetail:
         return await self._for_visitor(request, "removed")
 
-    @performs(api.PortalAssign)
-    async def portal_assign(self, request: api.PortalAssign) -> Changed:
-        async with self._gate.visit(request, admin=True) as visit:
-            peer = await visit.find(request.name)
-            visit.require_assignable(peer)
-            asked = api.PersonAssign(peer.public_key, visit.grant.service, who=request.who)
-            return visit.changed(await self._assign(asked, visit.grant.hash))
-
     async def _add(self, command: ChangePerson, request_id: str = "") -> api.PersonDetail:
         """A person may exist without a record, so `changed` does not tell whether they are new."""
         roster = Roster.of(self._hubs)
@@ -138,7 +125,10 @@ class PersonAdmin:
     async def _for_operator(self, asked: api.Who, verb: Verb, request_id: str) -> api.PersonDetail:
         await self._node.replica.read()
         person = await find_person(self._hubs, asked.who)
-        return await self.change(_command(person, asked, verb), verb, request_id)
+        command = _command(person, asked, verb)
+        if isinstance(asked, api.PersonSettings) and asked.dry_run:
+            return await self._try(command)
+        return await self.change(command, verb, request_id)
 
     async def _for_visitor(
         self, asked: api.PortalOnPerson | api.PortalSetPerson, verb: Verb
@@ -151,6 +141,8 @@ class PersonAdmin:
             if not suspends_another:
                 self.require_changeable(visit, person)
             command = replace(_command(person, asked, verb), by=grant.hash)
+            if isinstance(asked, api.PersonSettings) and asked.dry_run:
+                return _within(grant.service, await self._try(command))
             return _within(grant.service, await self.change(command, verb))
 
     def require_changeable(self, visit: Visit, person: Person) -> None:
@@ -170,40 +162,54 @@ class PersonAdmin:
     async def change(
         self, command: ChangePerson, verb: Verb, request_id: str = ""
     ) -> api.PersonDetail:
-        """Commit the command and update the tunnels. The history gets only a real change."""
-
-        def stored() -> tuple[Person, list[TunnelPeer]]:
-            people = self._people
-            return people.tunnels.person(command.identity), people.devices(command.identity)
-
+        """Commit the command, update the tunnels, and announce a guarded gain."""
         self._hubs.require_people()
-        before = stored()
-        old_groups = self._groups_of_devices(command.identity)
-        _, old_devices = before
+        who = command.identity
+        old_devices = self._people.devices(who)
+        old_groups = self._groups_of_devices(who, self._people)
         registries = {name: it.store.registry() for name, it in self._hubs.tunnels().items()}
-        await self._grants.commit(command, request_id)
-        after = stored()
-        person, _ = after
-        new_groups = self._groups_of_devices(command.identity)
-        regrouped = [
-            it.name
-            for it, group in new_groups.items()
-            if it in old_groups and old_groups[it] != group
-        ]
+        change = GroupChange(self._hubs, people=[who])
+        changed = await self.commit(command, verb, request_id)
         in_effect = await self._hubs.sync_all()
-        if after != before:
-            roster = Roster.of(self._hubs)
-            old_person, _ = before
-            was = roster.shown(old_person, 0)
-            now = roster.shown(person, 0)
-            settings = new_settings(was, now, "group", "expires_at", "device_limit")
-            await self._hubs.record(PersonChanged(person.name, person.id, verb, settings))
+        regroupings = await change.announce()
         return replace(
-            await self._detail(person),
-            changed=after != before,
+            await self._detail(self._people.tunnels.person(who)),
+            changed=changed,
             in_effect=in_effect,
-            regrouped=tuple(regrouped),
+            regrouped=_regrouped(old_groups, self._groups_of_devices(who, self._people)),
             warnings=await self._lost_upstreams(old_devices, registries),
+            regroupings=regroupings,
+        )
+
+    async def commit(self, command: ChangePerson, verb: Verb, request_id: str = "") -> bool:
+        """Return whether the command has changed anything. Only then does the history get it."""
+        who = command.identity
+        old = self._people.tunnels.person(who)
+        old_devices = self._people.devices(who)
+        await self._grants.commit(command, request_id)
+        new = self._people.tunnels.person(who)
+        if new == old and self._people.devices(who) == old_devices:
+            return False
+        roster = Roster.of(self._hubs)
+        was = roster.shown(old, 0)
+        now = roster.shown(new, 0)
+        settings = new_settings(was, now, "group", "expires_at", "device_limit")
+        await self._hubs.record(PersonChanged(new.name, new.id, verb, settings))
+        return True
+
+    async def _try(self, command: ChangePerson) -> api.PersonDetail:
+        """Return the answer to a dry run."""
+        self._hubs.require_people()
+        command.check()
+        who = command.identity
+        change = GroupChange(self._hubs, people=[who])
+        trial = People(change.trial())
+        unless_refused(trial.change(replace(command, by=""), self._hubs.now()))
+        old_groups = self._groups_of_devices(who, self._people)
+        return replace(
+            await self._detail(trial.tunnels.person(who)),
+            regrouped=_regrouped(old_groups, self._groups_of_devices(who, trial)),
+            regroupings=await change.effects(trial.tunnels),
         )
 
     async def _lost_upstreams(
@@ -222,29 +228,10 @@ class PersonAdmin:
                 warnings += lost_upstreams(after.dns, before.of_record(old), after.of_record(new))
         return tuple(warnings)
 
-    def _groups_of_devices(self, who: Identity) -> dict[TunnelPeer, str]:
+    def _groups_of_devices(self, who: Identity, people: People) -> dict[TunnelPeer, str]:
         roster = Roster.of(self._hubs)
-        return {it: self._device(it, roster).group or "" for it in self._people.devices(who)}
-
-    async def _assign(self, asked: api.PersonAssign, by: str = "") -> PeerResult:
-        """Give a device to a person, or to nobody if `asked.who` is empty."""
-        hubs = self._hubs
-        tunnel, directory = await hubs.find_as_leader(asked.service)
-        hubs.require_people()
-        peer = await hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
-        identity = (await find_person(hubs, asked.who)).identity if asked.who else None
-        service = directory.service
-        key = peer.public_key
-        copies_nothing = self._node.replica.feature_level >= SOURCES_LEVEL
-        command = AssignDevice(service, key, identity, by, copies_nothing)
-        await self._grants.commit(command, asked.request_id)
-        in_effect = await hubs.sync_all() and not tunnel.is_left_out(key)
-        _, after = await hubs.find(service)
-        now = after.of_record(after.registry.peers[service, key])
-        if changed := now.identity != peer.identity:
-            await hubs.record(DeviceAssigned(service, now.name, now.person or "nobody"))
-        rules = after.registry.may_reach(service, now.group)
-        return PeerResult(hubs.view(tunnel, now), changed, in_effect, may_reach=rules)
+        person = people.tunnels.person(who)
+        return {it: self._device(it, person, roster).group or "" for it in people.devices(who)}
 
     async def _page(self, asked: api.PersonFilter) -> api.PersonPage:
         roster = Roster.of(self._hubs)
@@ -253,7 +240,7 @@ class PersonAdmin:
     async def _detail(self, person: Person) -> api.PersonDetail:
         roster = Roster.of(self._hubs)
         who = person.identity
-        devices = [self._device(each, roster) for each in self._people.devices(who)]
+        devices = [self._device(each, person, roster) for each in self._people.devices(who)]
         grants = self._people.grants(who, roster.now)
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
         same_owner = await self._hubs.in_thread(lambda: roster.with_same_owner(person))
@@ -267,11 +254,12 @@ class PersonAdmin:
             same_owner=tuple(same_owner[: api.MAX_LISTED_NAMES]),
         )
 
-    def _device(self, peer: TunnelPeer, roster: Roster) -> api.PersonDevice:
+    def _device(self, peer: TunnelPeer, person: Person, roster: Roster) -> api.PersonDevice:
+        """`person` is the device's, and may be as a dry run would leave them."""
         tunnels = self._node.machine.tunnels
         key = peer.public_key
         profile = roster.profiles[peer.service, key]
-        terms = rule.terms(peer, profile, roster.records, roster.now)
+        terms = rule.terms(peer, profile, {(person.issuer, person.subject): person}, roster.now)
         access = tunnels.access.table.records.get(peer.service)
         return api.PersonDevice(
             service=peer.service,
@@ -281,7 +269,7 @@ class PersonAdmin:
             group=terms.group or None,
             group_from=terms.group_from,
             expires_at=roster.instant(terms.expires_ms),
-            may_reach=access.shown_for(terms.group) if access else None,
+            may_reach=access.may_reach(terms.group) if access else None,
             own_group=group_sources.own_group(profile) or None,
         )
 
@@ -300,6 +288,15 @@ def _command(person: Person, asked: api.Who, verb: Verb) -> ChangePerson:
     )
 
 
+def _regrouped(old: Mapping[TunnelPeer, str], new: Mapping[TunnelPeer, str]) -> tuple[str, ...]:
+    """Return the names of the devices that have another group. The mappings have their groups."""
+    return tuple([peer.name for peer, group in new.items() if old.get(peer, group) != group])
+
+
 def _within(service: str, detail: api.PersonDetail) -> api.PersonDetail:
     """The portal sees the peers of its own tunnel only."""
-    return replace(detail, devices=[each for each in detail.devices if each.service == service])
+    return replace(
+        detail,
+        devices=[each for each in detail.devices if each.service == service],
+        regroupings=tuple([each for each in detail.regroupings if each.service == service]),
+    )

@@ -21,7 +21,7 @@ from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
-from nefia.hub.peers.lost_keys import is_lost_key
+from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
 from nefia.state.tunnels import rule, validation
@@ -47,7 +47,7 @@ class PortalActions:
         if grant.kind is GrantKind.INVITATION:
             expires_at = self._grants.instant(grant.expires_ms)
             return api.InvitationStatus(
-                "open", grant.name, expires_at, bool(grant.replaces), is_lost_key(grant.replaces)
+                "open", grant.name, expires_at, bool(grant.replaces), is_placeholder(grant.replaces)
             )
         key = await self._invited_key(grant)
         heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, key)
@@ -203,7 +203,7 @@ class PortalActions:
         async with self._gate.visit(request) as visit:
             device = visit.device(await visit.find(request.name))
             access = visit.directory.registry.access.get(visit.directory.service)
-            may_reach = access.shown_for(as_stored(device.peer.group or "")) if access else None
+            may_reach = access.may_reach(as_stored(device.peer.group or "")) if access else None
             service = visit.directory.service
             advice = await name_servers.of_device(visit.hubs, service, device.peer.public_key)
             file = await visit.file()

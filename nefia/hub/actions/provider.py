@@ -14,6 +14,7 @@ from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.grants import GrantActions
+from nefia.hub.actions.regrouping import GroupChange
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
 from nefia.hub.people.comparison import covers
@@ -180,13 +181,14 @@ class Provider:
             old_groups = {each.group for each in self._devices(old.identity)}
         else:
             old_groups = {old.claimed_group}
+        change = GroupChange(self._hubs, people=[command.identity])
         await self._grants.commit(command)
         what: Literal["refused", "readmitted", "changed"] = "changed"
         if new.is_refused != old.is_refused:
             what = "refused" if new.is_refused else "readmitted"
-        elif all(group == new.claimed_group for group in old_groups):
-            return
-        await self._hubs.record(PersonChanged(new.name, new.id, what))
+        if what != "changed" or any(group != new.claimed_group for group in old_groups):
+            await self._hubs.record(PersonChanged(new.name, new.id, what))
+        await change.announce()
 
 
 def _shown(values: Collection[str]) -> str:

@@ -20,8 +20,10 @@ from nefia.base.text import listed
 from nefia.hub.actions import lifetimes
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rechecks import Rechecks
+from nefia.hub.actions.regrouping import GroupChange
 from nefia.state.commands import MovePerson
-from nefia.state.records import Identity, Person
+from nefia.state.records import Identity, Person, unless_refused
+from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rule import PersonRecords
 
@@ -98,11 +100,20 @@ class ProviderChange:
                     hint="nefia person list -o wide shows both",
                 )
             name = self._gate.provider.known_name(old)
-            await self._gate.grants.commit(MovePerson(old, new, name), request.request_id)
+            command = MovePerson(old, new, name)
+            devices = [
+                (it.service, it.public_key) for who in (old, new) for it in people.devices(who)
+            ]
+            change = GroupChange(self._hubs, devices=devices, in_same_hands=devices)
+            if request.dry_run:
+                trial = change.trial(old, new)
+                unless_refused(move_person(trial, command, self._hubs.now()))
+                return api.Moved(new.id, in_effect=True, regroupings=await change.effects(trial))
+            await self._gate.grants.commit(command, request.request_id)
             if not is_retry:
                 settings = (f"id: {new.id}", f"issuer: {new.issuer}")
                 await self._hubs.record(PersonChanged(name, old.id, "changed", settings))
-            return api.Moved(new.id, await self._hubs.sync_all())
+            return api.Moved(new.id, await self._hubs.sync_all(), await change.announce())
 
     def _remarks(self) -> Iterator[Remark]:
         portal = self._gate.grants.configured() if self._node.leads else None

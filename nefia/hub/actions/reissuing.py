@@ -6,9 +6,6 @@ first gets a placeholder key that nobody can use (`peers.lost_keys`).
 
 from __future__ import annotations
 
-import secrets
-from base64 import b64encode
-
 from nefia.admin.actions.action import performs
 from nefia.api.hub import grants as api
 from nefia.api.hub.portal import PortalReissue, refusal
@@ -23,7 +20,7 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.hubs import hub_of
 from nefia.hub.peers import locks, peer_settings
 from nefia.hub.peers.known_peer import KnownPeer
-from nefia.hub.peers.lost_keys import KEY_BYTES, new_lost_key
+from nefia.hub.peers.lost_keys import new_lost_key, unknown_preshared_key
 from nefia.state.records import Grant, GrantKind
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
@@ -80,7 +77,7 @@ class Reissuing:
         in_effect = True
         if request.lost and not is_retry:
             key = new_lost_key()
-            preshared_key = _new_preshared_key() if peer.has_preshared_key else ""
+            preshared_key = unknown_preshared_key() if peer.has_preshared_key else ""
             rotation = TunnelRotate(
                 peer.public_key, service, public_key=key, preshared_key=preshared_key
             )
@@ -124,7 +121,3 @@ class Reissuing:
         names = {each.name for each in tunnels.grants.invitations(service, now)}
         if len(names - {peer.name}) >= MAX_INVITATIONS:
             raise refusal("full")
-
-
-def _new_preshared_key() -> str:
-    return b64encode(secrets.token_bytes(KEY_BYTES)).decode()

@@ -26,7 +26,8 @@ from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NewerFormat, ServiceFailed
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.access import edits, published_names, safeguards, tables
-from nefia.hub.access.events import events_of
+from nefia.hub.access.events import events_of, opened_by_policy
+from nefia.hub.access.guarded import require_unmoved
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.actions.name_servers import survey_of
@@ -160,7 +161,13 @@ class RuleAdmin:
 
     @performs(api.AccessApply)
     async def apply(self, request: api.AccessApply) -> api.AccessResult:
-        return await self._change(request, lambda _: edits.stored(request.policy))
+        def edit(before: AccessPolicy) -> AccessPolicy:
+            after = edits.stored(request.policy)
+            if request.keep_guarded_names:
+                require_unmoved(before, after)
+            return after
+
+        return await self._change(request, edit)
 
     @performs(api.AccessOff)
     async def end(self, request: api.AccessOff) -> api.AccessResult:
@@ -244,6 +251,8 @@ class RuleAdmin:
             await self._await_dns(plan.service)
         for event in events_of(plan.service, plan.before, plan.after):
             await self._hubs.record(event)
+        if opened := opened_by_policy(plan.service, plan.effect):
+            await self._hubs.record(opened)
         return in_effect
 
     async def _await_dns(self, service: str) -> None:
@@ -321,7 +330,7 @@ def needs_policies() -> NewerFormat:
 
 
 def _digest_of(request: api.PolicyChange) -> str:
-    ignored = {"seq", "service", *request.options.__struct_fields__}
+    ignored = {"seq", "service", "keep_guarded_names", *request.options.__struct_fields__}
     if isinstance(request, api.AccessAllow) and not request.comment:
         ignored.add("comment")  # A retry may have begun at a leader that does not know it.
     given = {name: value for name, value in asdict(request).items() if name not in ignored}

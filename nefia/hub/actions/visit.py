@@ -11,6 +11,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 
 from attrs import frozen
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from nefia.api.hub.portal import Changed, Device, Handout, Reason, refusal
@@ -26,7 +27,7 @@ from nefia.hub.actions.receipts import Receipts
 from nefia.hub.hubs import Hubs, hub_of, is_connected
 from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer, person_name
-from nefia.hub.peers.lost_keys import is_lost_key
+from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.service import Tunnel
 from nefia.state import commands
@@ -115,6 +116,7 @@ class Visit:
         follows_sign_ins = is_of_provider and not profile.is_expiry_fixed and not lock
         record = self.rules.tunnels.table.records.get((self.directory.service, peer.public_key))
         own_expires_ms = record.expires_ms if record and not follows_sign_ins else 0
+        access = self.rules.tunnels.access.table.records.get(self.directory.service)
         return Device(
             peer=shown,
             label=peer.name.removesuffix(f"@{person}") if person else peer.name,
@@ -127,10 +129,20 @@ class Visit:
             signs_in=profile.identity is not None and not profile.identity.is_local,
             is_lost=is_lost_key(peer.public_key),
             person_name=person_name(profile, self.rules.tunnels.people.records) or None,
+            needs_file=is_ended_key(peer.public_key),
+            reaches_nothing=access is not None and not access.rules_of(shown.group or ""),
         )
 
     def changed(self, result: PeerResult) -> Changed:
-        return Changed(self.device(result.peer), result.in_effect, result.warnings or ())
+        changed = Changed(self.device(result.peer), result.in_effect, result.warnings or ())
+        if self.is_staff:
+            return changed
+        return replace(
+            changed,
+            regroupings=result.regroupings or (),
+            handover=result.handover or None,
+            may_reach=None if result.may_reach is UNSET else result.may_reach,
+        )
 
     async def file(self) -> Callable[[Peer, str], str]:
         """Return the function that makes a peer's file, given its preshared key if that is new.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, BinaryIO, get_args
 
 import click
+from msgspec.structs import replace
 
 from nefia.admin.client import Answer
 from nefia.api.hub import assignments
@@ -18,12 +19,21 @@ from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.person_move import move
+from nefia.hub.commands.regrouping import DRY_RUN, dry_run_option, note_handover, note_regroupings
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
 from nefia.hub.commands.tunnel.requests import note_obstacles, require_in_effect, send
 
 _who = click.argument("who")
 _device = click.argument("device", shell_complete=peer_names)
+_drop_group = click.option(
+    "--drop-group",
+    is_flag=True,
+    help="Delete the device's own group, so that only its person's counts.",
+)
+_end_key = click.option(
+    "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
+)
 _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.PersonSetting)])
 
 
@@ -93,9 +103,12 @@ def add(setup: Setup, name: str, subject: str) -> None:
     help=f"The most devices. From 0 to {api.MAX_DEVICE_LIMIT}.",
 )
 @click.option("--unset", multiple=True, type=_SETTINGS, help="Delete this setting.")
+@dry_run_option
 @changing
 @pass_setup
-def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) -> None:
+def set_person(
+    setup: Setup, /, who: str, unset: tuple[str, ...], dry_run: bool, **given: Any
+) -> None:
     """Change what binds all of a person's devices, later ones too."""
     cleared = []
     if given["group"] == "":
@@ -107,8 +120,12 @@ def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) 
         asked["unset"] = deleted
     if not asked:
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
-    answer = setup.answer(api.PersonSet(who, **asked))
+    answer = setup.answer(api.PersonSet(who, dry_run=dry_run, **asked))
+    note_regroupings(answer.result.regroupings)
     _report(answer)
+    if dry_run:
+        note(DRY_RUN)
+        return
     if answer.result.regrouped:
         note(f"This has changed the group of these devices: {', '.join(answer.result.regrouped)}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
@@ -157,18 +174,36 @@ def remove(setup: Setup, who: str) -> None:
 @person.command(cls=NefiaCommand)
 @_who
 @_device
+@_drop_group
+@_end_key
 @service_option
+@dry_run_option
 @changing
 @pass_setup
-def assign(setup: Setup, who: str, device: str, service: str) -> None:
-    """Give an existing peer to a person, so that its access ends with theirs."""
+def assign(setup: Setup, /, who: str, device: str, **options: Any) -> None:
+    """Give an existing peer to a person, so that its access ends with theirs.
+
+    The peer keeps its key, its own group and its expiry. For a leaver's device, add --drop-group
+    and --end-key.
+    """
     if not who:  # An unset variable in a script must not free a leaver's device.
         raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")
-    answer = setup.answer(api.PersonAssign(device, service, who=who))
-    show(answer, f"{answer.result.peer.name} belongs to {who}.")
-    check_name_servers(setup, service, answer.result.peer.public_key)
-    note_obstacles(answer.result)
-    require_in_effect(setup, in_effect=answer.result.in_effect)
+    _hand_over(setup, api.PersonAssign(device, who=who, **options))
+
+
+def _hand_over(setup: Setup, request: api.PersonAssign) -> None:
+    answer = setup.answer(request)
+    result = answer.result
+    verb = "would belong" if request.dry_run else "belongs"
+    show(answer, f"{result.peer.name} {verb} to {request.who or 'nobody'}.")
+    if request.who and not request.dry_run:
+        check_name_servers(setup, request.service, result.peer.public_key)
+    note_obstacles(result)
+    if result.handover:
+        note_handover(result.peer.name, result.handover)
+    if request.dry_run:
+        note(DRY_RUN)
+    require_in_effect(setup, in_effect=result.in_effect)
 
 
 @person.command(cls=NefiaCommand)
@@ -191,26 +226,41 @@ def unassigned(setup: Setup, service: str) -> None:
 
 @person.command("assign-many", cls=NefiaCommand)
 @click.argument("file", type=click.File("rb"))
+@_drop_group
+@_end_key
 @service_option
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @timeout_option
 @pass_setup
-def assign_many(setup: Setup, file: BinaryIO, service: str, dry_run: bool) -> None:
+def assign_many(
+    setup: Setup, file: BinaryIO, drop_group: bool, end_key: bool, service: str, dry_run: bool
+) -> None:
     """Give up to 200 peers to people, and add the people who are missing.
 
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
+    --drop-group and --end-key apply only to the devices that leave another person.
     """
     from nefia.config.tunnel import assignment_list
 
     listed = assignment_list.read(read_list(file))
     answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
+    if drop_group or end_key:
+        listed = tuple(
+            replace(asked, drop_group=drop_group, end_key=end_key) if _leaves_person(it) else asked
+            for asked, it in zip(listed, answer.result.results, strict=True)
+        )
+        answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
     wrong = [each for each in answer.result.results if each.problem]
     if not wrong and not dry_run:
         answer = send(setup, assignments.PersonAssignMany(listed, service))
     if not show_data(answer):
         rows = (_row_of(each) for each in answer.result.results if not each.problem)
         show_records("DEVICE PERSON ID FROM STATE GROUP EXPIRES-AT", "ISSUER", rows)
+    note_regroupings(answer.result.regroupings)
+    for each in filter(_leaves_person, answer.result.results):
+        assert each.handover is not None
+        note_handover(each.device, each.handover)
     for each in wrong:
         note(f"{each.device}: {each.problem}")
     if wrong:
@@ -218,6 +268,10 @@ def assign_many(setup: Setup, file: BinaryIO, service: str, dry_run: bool) -> No
     if not answer.result.changed:
         note("Nothing was changed.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
+
+
+def _leaves_person(result: assignments.AssignmentResult) -> bool:
+    return result.handover is not None and result.handover.former_person is not None
 
 
 def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:
@@ -240,15 +294,19 @@ def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...
 
 @person.command(cls=NefiaCommand)
 @_device
+@_drop_group
+@_end_key
 @service_option
+@dry_run_option
 @changing
 @pass_setup
-def unassign(setup: Setup, device: str, service: str) -> None:
-    """Let a peer belong to nobody. It keeps its own group and expiry, not its person's."""
-    answer = setup.answer(api.PersonAssign(device, service, who=""))
-    show(answer, f"{answer.result.peer.name} belongs to nobody.")
-    note_obstacles(answer.result)
-    require_in_effect(setup, in_effect=answer.result.in_effect)
+def unassign(setup: Setup, /, device: str, **options: Any) -> None:
+    """Let a peer belong to nobody. It keeps its key, and its own group and expiry.
+
+    Its person's suspension no longer binds it. For a leaver's device, add --drop-group and
+    --end-key.
+    """
+    _hand_over(setup, api.PersonAssign(device, who="", **options))
 
 
 def _report(answer: Answer[api.PersonDetail]) -> None:

@@ -8,6 +8,7 @@ from typing import BinaryIO
 import click
 from msgspec import Struct
 
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.people import Person, PersonList
 from nefia.api.hub.provider_change import PersonMove
 from nefia.api.hub.rechecks import RecheckList
@@ -19,6 +20,7 @@ from nefia.cli.options import reading, yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.confirmation import confirm
+from nefia.hub.commands.regrouping import DRY_RUN, note_regroupings
 from nefia.hub.commands.tunnel.requests import require_in_effect
 
 
@@ -63,13 +65,19 @@ def move(
     plan = _plan(all_pages(setup, PersonList()).result.people, issuer, new_issuer, given)
     for text in _preview(plan, issuer):
         line(text)
+    for each in plan.moves:
+        if each.joins:  # The devices of each of the two may get the other's group.
+            asked = PersonMove(
+                issuer, each.person.subject, new_issuer, each.new_subject, dry_run=True
+            )
+            note_regroupings(_effects(setup, asked))
     if (configured := setup.call(RecheckList(limit=1)).issuer) != new_issuer:
         note(
             f"The portal's issuer is {configured or 'not set'}. Moved people cannot sign in until "
             f"you push {new_issuer}."
         )
     if dry_run:
-        note("This was a dry run, so nothing was changed.")
+        note(DRY_RUN)
         show(plan)
         return
     if not yes:
@@ -77,6 +85,13 @@ def move(
     in_effect = _perform(setup, plan.moves, issuer, new_issuer)
     show(plan, f"People moved to {new_issuer}: {len(plan.moves)}.")
     require_in_effect(setup, in_effect=in_effect)
+
+
+def _effects(setup: Setup, dry_run: PersonMove) -> Regroupings:
+    try:
+        return setup.call(dry_run).regroupings
+    except (Conflict, InvalidArgument):  # The leader is too old, or will refuse the move.
+        return ()
 
 
 def _check_issuer(text: str) -> None:

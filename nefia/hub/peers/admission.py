@@ -81,7 +81,7 @@ class PeerRegistry:
 
     def may_reach(self, service: str, group: str) -> tuple[Rule, ...] | UnsetType:
         """Return the rules for a peer of this group, or UNSET if the tunnel is not restricted."""
-        return self.access[service].shown_for(group) if service in self.access else UNSET
+        return self.access[service].may_reach(group) if service in self.access else UNSET
 
     def blocked_keys(self, service: str) -> set[str]:
         """Return the removed, expired and disabled keys, which not even a hook may admit."""

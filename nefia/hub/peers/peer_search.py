@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from nefia.api.hub.tunnels import Order, TunnelList
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.known_peer import KnownPeer
-from nefia.hub.peers.lost_keys import is_lost_key
+from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.state.tables import page_of
 from nefia.state.tunnels.validation import span_of
 
@@ -98,7 +98,7 @@ class PeerSearch:
         start = bisect_right(self.peers, cursor, key=attrgetter("cursor"))
         for peer in map(self.peers.__getitem__, self._candidates(filters, hub, start, connected)):
             key = peer.public_key
-            if filters.never_used and (hub.last_handshake(key) or is_lost_key(key)):
+            if filters.never_used and (hub.last_handshake(key) or is_placeholder(key)):
                 continue
             if filters.outdated and not hub.outdated(peer):
                 continue

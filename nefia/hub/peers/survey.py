@@ -26,11 +26,12 @@ from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.access import advice, edits, ip_versions, published_names, questions
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
-from nefia.hub.access.guarded import guarded_gains, moved_into_reach
+from nefia.hub.access.guarded import moved_into_reach
 from nefia.hub.access.member_ports import MemberPorts
+from nefia.hub.access.outcome import Outcome, outcome_of
+from nefia.hub.access.questions import Shift
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
-from nefia.hub.access.wording import Wording
 from nefia.hub.peers import target_names
 from nefia.hub.peers.census import Census
 from nefia.hub.peers.issued_files import IssuedFiles
@@ -128,53 +129,51 @@ class Survey:
         return f"The tunnel {self.directory.service} has {rules}, and lets {devices} reach it too."
 
     def effect(self, before: AccessPolicy, after: AccessPolicy) -> answers.Effect:
-        found = questions.differences(self.terrain, before, after, self._groups(before, after))
-        first = questions.fair_share(found, answers.MAX_DIFFERENCES)
-        wording = Wording(self.terrain, after, before)
-        opened = self._openings(before, after, found)
-        groups = [each.group for each in first] + [each.group or "" for each in opened.guarded]
+        outcome = self._outcome(before, after)
+        moved = self._moved(before, after)
+        groups = [each.group for each in outcome.differences]
+        groups += [each.group or "" for each in outcome.guarded]
         in_dns = published_names.changes(self.directory.dns, before, after)
-        of_change = [*opened.moved, *self._unknown_name_servers(first, wording)]
+        of_change = [*moved, *self._unknown_name_servers(outcome)]
         lasting, caused = self._advice_on_change(before, after)
         return answers.Effect(
             edits=[*islice(chain(edits.changes(before, after), in_dns), answers.MAX_DIFFERENCES)],
-            differences=[each.shown(wording) for each in first],
-            more_differences=len(found) - len(first),
+            differences=outcome.shown,
+            more_differences=outcome.more_differences,
             groups=[*map(self.census.members, dict.fromkeys(groups))],
             warnings=[*map(str, lasting), *of_change],
             caused=(*caused, *map(answers.Advice, of_change)),
             advice=(*lasting, *map(answers.Advice, of_change)),
-            guarded=opened.guarded,
-            has_more_guarded=opened.has_more_guarded,
+            guarded=outcome.guarded,
+            has_more_guarded=outcome.has_more_guarded,
+            moved=moved,
         )
 
     def openings(self, before: AccessPolicy, after: AccessPolicy) -> answers.Openings:
         """Return the part of the `effect` that is about guarded addresses."""
-        found = questions.differences(self.terrain, before, after, self._groups(before, after))
-        return self._openings(before, after, found)
-
-    def _openings(
-        self, before: AccessPolicy, after: AccessPolicy, found: list[questions.Difference]
-    ) -> answers.Openings:
-        all_guarded = guarded_gains(self.terrain, before, after, found)
-        guarded = tuple(islice(all_guarded, answers.MAX_DIFFERENCES))
+        outcome = self._outcome(before, after)
         return answers.Openings(
-            guarded=guarded,
-            has_more_guarded=any(all_guarded),
-            moved=tuple(islice(moved_into_reach(self.terrain, before, after), MAX_WARNINGS)),
+            guarded=outcome.guarded,
+            has_more_guarded=outcome.has_more_guarded,
+            moved=self._moved(before, after),
         )
 
-    def _unknown_name_servers(
-        self, differences: Iterable[questions.Difference], wording: Wording
-    ) -> Iterator[str]:
+    def _outcome(self, before: AccessPolicy, after: AccessPolicy) -> Outcome:
+        shifts = [Shift(each, each) for each in self._groups(before, after)]
+        return outcome_of(self.terrain, before, after, shifts)
+
+    def _moved(self, before: AccessPolicy, after: AccessPolicy) -> tuple[str, ...]:
+        return tuple(islice(moved_into_reach(self.terrain, before, after), MAX_WARNINGS))
+
+    def _unknown_name_servers(self, outcome: Outcome) -> Iterator[str]:
         """Warn if a group loses port 53 somewhere, and has devices with unknown name servers."""
         files = self.files
         if files is None:
             return
         closed: defaultdict[str, list[str]] = defaultdict(list)
-        for each in differences:
+        for each, shown in zip(outcome.differences, outcome.shown, strict=True):
             if each.change == "loses" and each.block.ports.overlaps(ports_of(DNS_PORTS[0])):
-                closed[each.group].append(each.shown(wording).what.text)
+                closed[each.group].append(shown.what.text)
         for group, places in islice(closed.items(), MAX_WARNINGS):
             peers = (it for it in self.census.active if it.group == group and it.source == CLUSTER)
             if names := [each.name for each in peers if files.name_servers(each) is None]:

@@ -22,7 +22,9 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
+from nefia.hub.people.handover import ending_key, handover_of
 from nefia.hub.people.listing import Roster
+from nefia.state.commands import AssignDevice
 from nefia.state.records import Identity, PeerProfile, PeerState, Person
 from nefia.state.tunnels import group_sources, rule, validation
 
@@ -30,11 +32,9 @@ from nefia.state.tunnels import group_sources, rule, validation
 @frozen
 class Step:
     result: api.AssignmentResult
-    public_key: str = ""
+    command: AssignDevice | None = None
+    """None if the assignment has a problem, or changes nothing."""
     person: Person | None = None
-    is_same_human: bool = False
-    """The device stays in the same hands. For example, it goes from the guest "anns-laptop", whom
-    an invitation has named after the device, to Ann, whom its owner label names."""
 
 
 @define
@@ -76,6 +76,7 @@ class Planner:
         former = self.roster.named(peer.identity).name if peer.identity else None
         expires_at = self.roster.instant(peer.expires_ms)
         before = api.Rights(former, peer.state.value, peer.group or None, expires_at)
+        command = self._command(asked, peer, person) if changes else None
         result = api.AssignmentResult(
             device=peer.name,
             person_id=person.id,
@@ -83,11 +84,26 @@ class Planner:
             is_new_person=is_new,
             changes=changes,
             before=before,
-            after=self._after(peer, person) if changes else before,
+            after=self._after(command, person) if command else before,
+            handover=handover_of(command, peer, self.directory, self.roster.now)
+            if command
+            else None,
         )
+        return Step(result, command, person)
+
+    def _command(self, asked: api.Assignment, peer: KnownPeer, person: Person) -> AssignDevice:
+        # The device stays in the same hands if it goes from the guest "anns-laptop", whom an
+        # invitation has named after the device, to Ann, whom its owner label names.
         is_owner = peer.owner.casefold() == person.name.casefold()
-        is_same_human = is_owner and peer.identity == Identity.local(peer.name)
-        return Step(result, peer.public_key, person, is_same_human)
+        command = AssignDevice(
+            self.directory.service,
+            peer.public_key,
+            person.identity,
+            copies_nothing=True,
+            is_same_human=is_owner and peer.identity == Identity.local(peer.name),
+            drops_group=asked.drop_group,
+        )
+        return ending_key(command, peer, self.directory) if asked.end_key else command
 
     def _person(self, who: str) -> tuple[Person, bool]:
         """Return a person, and whether they have to be added."""
@@ -105,14 +121,16 @@ class Planner:
             )
         return person, True
 
-    def _after(self, peer: KnownPeer, person: Person) -> api.Rights:
+    def _after(self, command: AssignDevice, person: Person) -> api.Rights:
         registry = self.directory.registry
-        place = self.directory.service, peer.public_key
+        place = command.service, command.public_key
         record = registry.peers[place]
         profile = registry.profiles.get(place) or PeerProfile(*place)
         profile = group_sources.handed_over(record, profile, person.identity, registry.people)
+        if command.drops_group:
+            profile = group_sources.without_own_group(profile)
         terms = rule.terms(record, profile, registry.people, self.roster.now)
-        state = PeerState.DISABLED if peer.public_key in registry.disabled else terms.state
+        state = PeerState.DISABLED if command.public_key in registry.disabled else terms.state
         expires_at = self.roster.instant(terms.expires_ms)
         return api.Rights(person.name, state.value, terms.group or None, expires_at)
 

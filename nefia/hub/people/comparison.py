@@ -44,7 +44,7 @@ def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
     names = listed(sorted(each.name for each in others))
     access = tunnels.access.table.records.get(invitation.service)
     if access and not any(covers(access, each.group, new.group) for each in others):
-        reach = described(access.shown_for(new.group))
+        reach = described(access.may_reach(new.group))
         yield f"{new.name} may reach more than the person's other devices ({names}): {reach}."
     has_expiry = new.has_own_expiry or person.expires_ms
     if not has_expiry and all(each.has_own_expiry for each in others):

@@ -77,3 +77,8 @@ for (const form of document.querySelectorAll("[data-leaves]")) {
 // On a phone the tabs scroll sideways.
 const tab = document.querySelector("nav [aria-current]");
 if (tab) tab.parentElement.scrollLeft = tab.offsetLeft - tab.offsetWidth;
+
+for (const button of document.querySelectorAll("[data-tick-all]")) {
+  button.hidden = false;
+  button.onclick = () => button.form.querySelectorAll("[type=checkbox]").forEach((box) => (box.checked = true));
+}

@@ -9,8 +9,11 @@ from __future__ import annotations
 
 from typing import Annotated
 
+from msgspec.structs import replace
+
 from nefia.state import limits
 from nefia.state.commands.command import Command
+from nefia.state.commands.tunnels import RotateTunnelKey
 from nefia.state.levels import Since
 from nefia.state.records import Identity
 from nefia.state.tunnels import validation
@@ -80,7 +83,7 @@ class AssignDevice(Command, frozen=True, tag=102):
     action = "assign_device"
     level = 5
     may_take_rights = True
-    may_differ = frozenset({"copies_nothing"})
+    may_differ = frozenset({"copies_nothing", "placeholder_key", "sealed_key"})
 
     service: str
     public_key: str
@@ -90,6 +93,12 @@ class AssignDevice(Command, frozen=True, tag=102):
     """If True, the device does not keep a group that it had from its former person."""
     is_same_human: Annotated[bool, Since(6)] = False
     """True if both identities are one human, so the handover leaves nobody else with the key."""
+    drops_group: Annotated[bool, Since(10)] = False
+    """If True, the device loses its own group, and does not fall to the tunnel's default."""
+    placeholder_key: Annotated[str, Since(10)] = ""
+    """If set, `public_key` is revoked, and the device gets this key, which nobody can use."""
+    sealed_key: Annotated[bytes, Since(10)] = b""
+    """The device's preshared key, sealed for `placeholder_key`."""
 
     def check(self) -> None:
         not_empty("service", self.service)
@@ -97,3 +106,18 @@ class AssignDevice(Command, frozen=True, tag=102):
         if self.identity:
             self.identity.check()
         printable("by", self.by)
+        if rotation := self.rotation:
+            rotation.check()
+
+    @property
+    def rotation(self) -> RotateTunnelKey | None:
+        """The part of the command that ends the device's key, if it has one."""
+        if not self.placeholder_key:
+            return None
+        return RotateTunnelKey(self.service, self.placeholder_key, self.public_key, self.sealed_key)
+
+    def content(self) -> object:
+        """Leave out a key that the command ends, since a retry finds the device with another."""
+        if self.placeholder_key:
+            return Command.content(replace(self, public_key=""))
+        return Command.content(self)

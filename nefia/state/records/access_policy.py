@@ -16,6 +16,7 @@ from hashlib import sha256
 from typing import Annotated, NamedTuple
 
 from msgspec import UNSET, msgpack
+from msgspec.structs import replace
 
 from nefia.api.hub import access
 from nefia.base.errors import InvalidArgument, TooLarge
@@ -140,6 +141,18 @@ class AccessPolicy(Value, frozen=True):
         """Return the networks of a name, and any other target as it is."""
         return next((each.networks for each in self.names if each.name == target), (target,))
 
+    def may_reach(self, group: str) -> tuple[access.Rule, ...]:
+        """Return the rules that apply to a group, each with the names that it was written with."""
+        rules = flatten(self).rules_of(group)
+        names = self.networks_by_name
+        whole = {rule.to for rule in rules if not rule.ports and not rule.excluded}
+        shown: dict[access.Rule, access.Rule] = {}
+        for rule in rules:
+            plain = rule.shown()
+            in_names = _in_names(rule.written, names, whole) if rule.written else ""
+            shown.setdefault(plain, replace(plain, in_names=in_names or UNSET))
+        return tuple(shown.values())
+
     def check(self) -> None:
         """Raise InvalidArgument or TooLarge. The detail `entry` names the part that is at fault."""
         if self.is_restricted:
@@ -179,6 +192,17 @@ def flatten(policy: AccessPolicy) -> FlatPolicy:
     elif (default_group := access.named_group(policy.default)) in by_group:
         by_group[""] = by_group[default_group]
     return FlatPolicy(by_group)
+
+
+def _in_names(rule: AccessRule, names: Mapping[str, tuple[str, ...]], whole: set[str]) -> str:
+    """Return a rule's target and exceptions, or "" if it uses no name.
+
+    `whole` are the networks that other rules open whole. Such an exception would read as closed.
+    """
+    if names.keys().isdisjoint((rule.to, *rule.excluded)):
+        return ""
+    closed = [each for each in rule.excluded if not whole.issuperset(names.get(each, (each,)))]
+    return f"{rule.to} except {' and '.join(closed)}" if closed else rule.to
 
 
 def _touching(to: str, excluded: list[str]) -> tuple[str, ...]:

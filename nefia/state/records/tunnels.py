@@ -278,6 +278,9 @@ class TunnelAccess(TunnelRecord, frozen=True):
     def shown_for(self, group: str) -> tuple[access.Rule, ...]:
         return flatten(self.policy).shown_for(group)
 
+    def may_reach(self, group: str) -> tuple[access.Rule, ...]:
+        return self.policy.may_reach(group)
+
 
 class UnusedNames(TunnelRecord, frozen=True):
     """The named networks of a tunnel whose access rules are off.

@@ -64,6 +64,11 @@ def handed_over(
     )
 
 
+def without_own_group(profile: PeerProfile) -> PeerProfile:
+    """Return the profile of a device that reaches nothing, unless its person gives it a group."""
+    return replace(profile, group="", is_group_fixed=False, has_lost_group=True)
+
+
 def rerouted(
     old: TunnelPeer, new: TunnelPeer, profile: PeerProfile, people: rule.PersonRecords
 ) -> PeerProfile:

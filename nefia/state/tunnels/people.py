@@ -22,13 +22,14 @@ from nefia.state.records import (
     Identity,
     Outcome,
     Passkey,
+    PeerProfile,
     Person,
     Refusal,
     TimeOutcome,
     TunnelPeer,
 )
 from nefia.state.tunnels import rule
-from nefia.state.tunnels.group_sources import handed_over, handed_over_with_copy
+from nefia.state.tunnels.group_sources import handed_over, handed_over_with_copy, without_own_group
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEVICES
 
@@ -126,7 +127,8 @@ class People:
     def assign(self, command: AssignDevice, now: int) -> Outcome:
         """Give a device to a person, or to nobody.
 
-        The device keeps its own group and expiry. If it has none, it follows the new person's.
+        The device keeps its own expiry, and its own group and its key unless the command ends them.
+        Without a group or an expiry of its own, it follows the new person's.
         """
         tunnels = self.tunnels
         identity = command.identity
@@ -136,22 +138,37 @@ class People:
         peer = tunnels.table.records.get((command.service, command.public_key))
         if peer is None or peer.is_removed or peer.is_undone:
             return Denial("no_such_peer")
-        old = tunnels.profiles.of(peer.service, peer.public_key)
-        if old.identity == identity:
-            return TimeOutcome()
-        if identity and not self.has_room(identity):
+        changes_hands = tunnels.profiles.of(peer.service, peer.public_key).identity != identity
+        if changes_hands and identity and not self.has_room(identity):
             return Denial("no_room")
+        if rotation := command.rotation:  # It can be refused, and so comes before all changes.
+            outcome = tunnels.rotate(rotation, now)
+            if isinstance(outcome, Refusal):
+                return outcome
+            peer = tunnels.table.records[peer.service, rotation.public_key]
+        profile = tunnels.profiles.of(peer.service, peer.public_key)
+        if changes_hands:
+            profile = self._in_new_hands(command, peer, profile, by)
+            tunnels.grants.end_replacement(peer.service, peer.public_key)
+        if rotation:  # Whoever has made or seen the old key is out.
+            profile = replace(profile, admitted_by=by.holder if by else None)
+        if command.drops_group:
+            profile = without_own_group(profile)
+        tunnels.profiles.put(profile)
+        return TimeOutcome()
+
+    def _in_new_hands(
+        self, command: AssignDevice, peer: TunnelPeer, old: PeerProfile, by: Grant | None
+    ) -> PeerProfile:
         hand_over = handed_over if command.copies_nothing else handed_over_with_copy
-        new = hand_over(peer, old, identity, tunnels.people.records)
+        new = hand_over(peer, old, command.identity, self.tunnels.people.records)
         admitted_by = old.admitted_by
         if admitted_by is None and not command.is_same_human:
             if old.identity:  # The former owner may still have the device's key.
                 admitted_by = old.identity
             elif by:
                 admitted_by = by.holder
-        tunnels.profiles.put(replace(new, admitted_by=admitted_by))
-        tunnels.grants.end_replacement(peer.service, peer.public_key)
-        return TimeOutcome()
+        return replace(new, admitted_by=admitted_by)
 
 
 def vouched(old: Person, command: VouchForPerson) -> Person:

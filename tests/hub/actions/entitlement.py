@@ -2,7 +2,8 @@
 
 Beside the cluster it keeps a ledger of what was last granted, by docs/guides/people.md and
 without the code's rule. After each step the hub must admit exactly the ledger's devices, to exactly
-its targets, and the portal must accept exactly its secrets.
+its targets, and the portal must accept exactly its secrets. A step that opens the payroll server to
+a device must have announced that.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ STAFF, GUEST, HELP_DESK = ("bob", "carl"), "gina", "ada"
 CLAIMS = ("it", "staff", "contractor", "intern")
 MAPPINGS = (("contractor", "contractors"), ("staff", "office"), ("intern", "guests"))
 LIFETIME_SECONDS, PERIODS_SECONDS = 40.0, (3, 12, 3600)
+PAYROLL = "10.1.0.20"
+"""It lies in the office's network, which is the last of the `TARGETS`."""
 STEP_SECONDS = 0.5
 """No step takes longer, except those that wait for an election or for time to pass."""
 
@@ -59,6 +62,8 @@ class Device:
     has_own_end: bool = False
     is_routed: bool = False
     has_lost_group: bool = False
+    number: int = field(factory=count().__next__)
+    """It identifies the device, whose key may change."""
 
 
 @define
@@ -83,6 +88,14 @@ async def outcome(request, *, is_allowed):
     return answer
 
 
+def guarded_in(answer) -> str:
+    """Return the words of all guarded gains, wherever an answer has them."""
+    if isinstance(answer, dict):
+        own = [each["what"]["text"] for each in answer.get("guarded", ())]
+        return " ".join([*own, *map(guarded_in, answer.values())])
+    return " ".join(map(guarded_in, answer)) if isinstance(answer, list) else ""
+
+
 class Company:
     def __init__(self, office: Office, seed: int) -> None:
         self.office, self.random, self.numbers = office, Random(seed), count()
@@ -94,6 +107,14 @@ class Company:
         self.sign_ins: list[Secret] = []
         self.invitations: list[Secret] = []
         self.snapshots, self.configurations = [], []
+        self.answers = []
+        ask = office.ask
+
+        async def ask_and_keep(action, **params):
+            self.answers.append(answer := await ask(action, **params))
+            return answer
+
+        office.ask = ask_and_keep
 
     async def run(self, steps: int) -> None:
         await self.open()
@@ -116,16 +137,48 @@ class Company:
                 name = self.random.choice([*STAFF, *self.people])
             print(f"{self.now:.1f} {step.__name__} {name}")
             set_caller("root")  # As a new connection would. The last visitor is still the caller.
-            await step(name)
+            await self.require_announcement(step, name)
             await self.check()
+
+    async def require_announcement(self, step, name: str) -> None:
+        """Take a step. If a device or its new holder gains payroll, the step must say so."""
+        before = self.with_payroll()
+        last_event = self.events_after(0)[-1].number
+        self.answers.clear()
+        await step(name)
+        # The command that restores a snapshot has a preview of its own.
+        if step == self.restore or all(each in before for each in self.with_payroll()):
+            return
+        told = [each.detail for each in self.events_after(last_event) if "payroll" in each.detail]
+        assert told, f"{step.__name__} opens payroll without an event"
+        assert all(PAYROLL in each for each in told)
+        is_by_administrator = step not in (self.sign_in, self.recheck, self.add_device, self.accept)
+        if is_by_administrator:
+            said = guarded_in(self.answers)
+            assert f"{PAYROLL} (payroll)" in said, f"{step.__name__} opens payroll without a word"
+            assert len(told) == 1
+
+    def with_payroll(self) -> list[tuple[int, str | None]]:
+        """Return each device whose group reaches payroll, with its holder."""
+        devices = [it for it in self.devices.values() if TARGETS[-1] in self.reach_of(it)]
+        return [(each.number, each.owner) for each in devices]
+
+    def events_after(self, number: int) -> list:
+        machine = self.office.cluster.up[self.office.cluster.leader].machine
+        return [each for each in machine.history_after(0) if each.number > number]
 
     async def open(self) -> None:
         """The first snapshot knows no person, and has the printer only in the tunnel's file."""
         office = self.office
         office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/20"))
         office.configure(lifetime=LIFETIME_SECONDS, groups=self.random.choice(((), MAPPINGS)))
-        for group, to in sorted(self.rules):
-            await office.tunnel("access_allow", group=group, to=[to], default="any")
+        policy = {
+            "default": "any",
+            "names": {"payroll": [PAYROLL]},
+            "rules": [{"group": group, "to": to} for group, to in sorted(self.rules)],
+            "expectations": [{"group": "outsiders", "to": "payroll", "reaches": False}],
+        }
+        await office.tunnel("access_apply", policy=policy)
         await self.save("")
         await office.ask("person_add", name=GUEST)
         await office.ask("person_add", name=HELP_DESK)
@@ -404,20 +457,39 @@ class Company:
     async def assign(self, name: str) -> None:
         for key, device in self.one_device():
             who = None if key != PRINTER and self.random.random() < 0.3 else name
-            request = self.office.ask("person_assign", service="wg0", name=key, who=who or "")
+            options = self.handover_options(key)
+            request = self.office.ask(
+                "person_assign", service="wg0", name=key, who=who or "", **options
+            )
             may = who in (None, device.owner) or self.has_room(name)
-            if await outcome(request, is_allowed=may) and who != device.owner:
+            answer = await outcome(request, is_allowed=may)
+            if not answer:
+                return
+            if who != device.owner:
                 device.has_lost_group |= any(self.sources(device))
                 if device.owner is None:
                     device.has_own_end = device.end < inf
                 device.owner = who
+            if "drop_group" in options:
+                device.group = ""
+                device.has_lost_group = True
+            if "end_key" in options:
+                self.replace_key(key, answer["peer"]["public_key"])
+
+    def handover_options(self, key: str) -> dict[str, bool]:
+        offered = ("drop_group",) if key == PRINTER else ("drop_group", "end_key")
+        return {each: True for each in offered if self.random.random() < 0.25}
+
+    def replace_key(self, old: str, new: str) -> None:
+        assert new != old
+        self.devices[new] = self.retire(old)
+        if old in self.disabled:
+            self.disabled.add(new)
 
     async def rotate(self, _: str) -> None:
         for old, _device in self.one_device():
             await self.office.tunnel("rotate", name=old, public_key=(key := self.new_key()))
-            self.devices[key] = self.retire(old)
-            if old in self.disabled:
-                self.disabled.add(key)
+            self.replace_key(old, key)
 
     async def remove_device(self, _: str) -> None:
         for key, _device in self.one_device():

@@ -13,6 +13,7 @@ from nefia.base.errors import Conflict, NoLeader
 from nefia.hub.actions.peer_import import PeerImport
 from nefia.state.commands import AddTunnelPeer
 from nefia.state.records import TimeOutcome
+from nefia.state.tunnels.peers import Tunnels
 from tests.lab.cluster import Cluster
 from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
@@ -35,7 +36,8 @@ async def test_an_import_that_fails_says_whether_it_has_added_peers(
         return [TimeOutcome()] * added + [shared] * (len(commands) - added)
 
     monkeypatch.setattr(PeerImport, "_prepare_import", prepared)
-    node = SimpleNamespace(replica=SimpleNamespace(change_all=change_all))
+    replica = SimpleNamespace(change_all=change_all)
+    node = SimpleNamespace(replica=replica, machine=SimpleNamespace(tunnels=Tunnels()))
     admin = PeerImport(SimpleNamespace(node=node, adding=trio.Lock(), find_as_leader=prepared))
     with pytest.raises(NoLeader) as failed:
         await admin.add_many(tunnels.TunnelImport(()))

@@ -38,6 +38,7 @@ def move(tmp_path, *options, subjects=None, issuers=(OLD, NEW), answer=None):
     with FakeDaemon(tmp_path, **answers, person_move=answer or {"in_effect": True}) as fake:
         result = run("person", "move", *issuers, *options)
     moves = [each for each in fake.requests if each.action == "person_move"]
+    moves = [each for each in moves if not each.params.dry_run]
     assert len({each.raw["request_id"] for each in moves}) == len(moves)
     return result, [(each.params.subject, each.params.new_subject) for each in moves]
 

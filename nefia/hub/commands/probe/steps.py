@@ -32,7 +32,7 @@ from nefia.hub.commands.probe.report import (
 )
 from nefia.hub.dns import messages
 from nefia.hub.peers.dns_names import is_in_domain
-from nefia.hub.peers.lost_keys import is_lost_key
+from nefia.hub.peers.lost_keys import is_lost_key, is_placeholder
 
 USUAL_MTU = 1420
 SMALLER_MTUS = (1380, 1340, 1280, 1200, 1000, 576)
@@ -177,12 +177,13 @@ class _Path:
         if device.state != "active":
             state = device.state.replace("_", " ")
             return Step("device", FAILED, f"{device.name} is {state}.", _how_to_admit(device))
-        if is_lost_key(device.public_key):
+        if is_placeholder(device.public_key):
+            cause = "was reported lost" if is_lost_key(device.public_key) else "has changed hands"
             return Step(
                 "device",
                 FAILED,
-                f"{device.name} was reported lost, and its key is revoked.",
-                f"Its user must open the link for a new file. To make another, run: "
+                f"{device.name} {cause}, and its key is revoked.",
+                f"Its user must open the link for a new file. To make one, run: "
                 f"{self._command('reissue', device.name)}",
             )
         group = f"in the group {device.group}" if device.group else "without a group"

@@ -19,14 +19,12 @@ from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, write_data
 from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.commands.regrouping import dry_run_option
 from nefia.hub.commands.tunnel import access_output
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import require_in_effect
 
-dry_run_option = click.option(
-    "--dry-run", is_flag=True, help="Only show who would gain and lose what."
-)
 port_option = list_option(
     "--port", "PORTS", str, "Only these, such as 443/tcp, 8000-8100/udp, tcp or icmp."
 )
@@ -228,11 +226,16 @@ def export(setup: Setup, service: str) -> None:
 
 @access.command()
 @click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--keep-guarded-names",
+    is_flag=True,
+    help="Refuse a file that moves a name which an exception or an expectation guards.",
+)
 @service_option
 @dry_run_option
 @changing
 @pass_setup
-def apply(setup: Setup, file: Path, service: str, dry_run: bool) -> None:
+def apply(setup: Setup, file: Path, keep_guarded_names: bool, service: str, dry_run: bool) -> None:
     """Replace the whole policy with FILE, in one commit.
 
     What the file lacks is deleted, expectations too. `nefia tunnel access export` shows its form.
@@ -240,7 +243,7 @@ def apply(setup: Setup, file: Path, service: str, dry_run: bool) -> None:
     from nefia.hub.commands.tunnel.policy_file import PolicyFile
 
     source = PolicyFile(file)
-    request = api.AccessApply(source.read(), service, dry_run)
+    request = api.AccessApply(source.read(), service, dry_run, keep_guarded_names)
     try:
         _change(setup, request)
     except NefiaError as error:
@@ -277,6 +280,8 @@ def _ports(given: tuple[str, ...] | None) -> tuple[str, ...]:
 def _change(setup: Setup, request: api.PolicyChange) -> None:
     answer = setup.answer(request)
     result = answer.result
+    if result.effect:
+        access_output.note_openings(result.effect)
     if not show_data(answer):
         if request.dry_run:
             before = setup.call(api.AccessShow(service=request.service)) if result.effect else None

@@ -76,7 +76,8 @@ def note_warnings(effect: Effect, *, is_preview: bool, is_from_file: bool) -> No
     if is_preview and effect.caused is not None:
         advice = effect.caused
     for each in advice:
-        note(f"warning: {each.text if is_from_file and each.rules else each}")
+        if each.text not in effect.moved:  # `note_openings` has those.
+            note(f"warning: {each.text if is_from_file and each.rules else each}")
     missing: list[WrittenRule] = []
     for each in advice:
         missing += [rule for rule in each.rules if rule not in missing]
@@ -113,12 +114,16 @@ def _likely_mistakes(rules: api.AccessRules) -> Iterator[str]:
     has_rules = {each.group for each in rules.groups if each.rules}
     named = {api.named_group(rule.to) for each in rules.groups for rule in each.rules}
     all_groups = named | {each.group for each in rules.groups}
+    alike = {it: api.in_other_case(it, has_rules) for it in sorted(has_peers - has_rules)}
+    misspelled = {group: meant for group, meant in alike.items() if meant}
+    for group, meant in misspelled.items():
+        yield api.case_advice(group, meant)
     # A group that lends its rules to other groups, or to the default, needs no peers.
-    for group in sorted(all_groups - has_peers - lending - {""}):
+    for group in sorted(all_groups - has_peers - lending - {"", *misspelled.values()}):
         yield f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}"
     # A group that is a target, such as that of printers, may be meant to open no connection.
     needs_rules = (has_peers - named) | {like}
-    for group in sorted(needs_rules - has_rules - {""}):
+    for group in sorted(needs_rules - has_rules - {"", *misspelled}):
         whose = "its peers" if group != like else "its peers and those without a group"
         yield (
             f"The group {group} has no rules, so {whose} reach nothing. "
@@ -134,6 +139,16 @@ def note_kept_exceptions(asked: api.AccessAllow, rules: api.AccessRules) -> None
                 f"The rule for {rule.to} still leaves out {', '.join(rule.excluded)}. "
                 "To open that too, add --reset-exceptions."
             )
+
+
+def note_openings(effect: Effect) -> None:
+    """Warn of the guarded addresses that a change opens. Print this first, above all tables."""
+    for gain in effect.guarded:
+        note(f"warning: {gain.told(api.group_in_words(gain.group or ''))}.")
+    if effect.has_more_guarded:
+        note("warning: this opens more addresses that an exception or an expectation guards.")
+    for each in effect.moved:
+        note(f"warning: {each}")
 
 
 def show_effect(effect: Effect) -> None:

@@ -34,6 +34,7 @@ from nefia.cli.output import (
     show,
 )
 from nefia.cli.paging import all_peers
+from nefia.hub.commands.regrouping import note_regroupings
 from nefia.hub.commands.tunnel.checks import check_imported
 from nefia.hub.commands.tunnel.options import service_option
 from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, send
@@ -241,6 +242,7 @@ def _import(
                 error.changed = "unknown"
             raise
         refused |= result.refused
+        note_regroupings(result.regroupings)
         if is_last and not (dry_run or result.in_effect):
             note(NOT_IN_EFFECT)
     return refused

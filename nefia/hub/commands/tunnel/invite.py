@@ -14,6 +14,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import note, show, show_data, show_records
 from nefia.cli.paging import all_pages
+from nefia.hub.commands.regrouping import note_regroupings
 from nefia.hub.commands.tunnel.options import (
     profile_options,
     service_option,
@@ -43,6 +44,7 @@ def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     invited = answer.result
     for warning in invited.warnings:
         note(f"warning: {warning}")
+    note_regroupings(invited.regroupings)
     for excess in invited.excesses:
         note(f"warning: {excess}")
     if invited.excesses:

@@ -17,6 +17,7 @@ from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.base.errors import Conflict, NefiaError, ServiceFailed
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
+from nefia.hub.commands.regrouping import note_regroupings
 
 R = TypeVar("R")
 
@@ -83,6 +84,7 @@ def note_warnings(result: api.PeerResult) -> None:
 def note_obstacles(result: api.PeerResult) -> None:
     """Say why a peer that was just changed cannot connect, if there is a reason."""
     name = result.peer.name
+    note_regroupings(result.regroupings or ())
     note_access(result)
     note_warnings(result)
     if result.inherited_from:

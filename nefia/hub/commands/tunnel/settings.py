@@ -14,6 +14,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
 from nefia.cli.output import line, note, show, show_data, write_data
 from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS, ClientFile
+from nefia.hub.commands.regrouping import DRY_RUN, dry_run_option, note_regroupings
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.handout import note_pitfalls
 from nefia.hub.commands.tunnel.options import (
@@ -73,6 +74,7 @@ def _described(peer: api.Peer) -> str:
 )
 @click.option("--renews", is_flag=True, help="Its person's sign-ins set its expiry again.")
 @click.option("--file-updated", is_flag=True, help="Its file was corrected, and is not outdated.")
+@dry_run_option
 @changing
 @pass_setup
 def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any) -> None:
@@ -81,10 +83,16 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
     A list replaces the former one, and an empty list such as --dns '' overrides the default.
     """
     request = api.TunnelSet(allowed_ips=allowed_ips or (), **asked)
-    if request == api.TunnelSet(name=request.name, service=request.service):
+    if request == api.TunnelSet(request.name, request.service, dry_run=request.dry_run):
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     answer = setup.answer(request)
     peer = answer.result.peer
+    if request.dry_run:
+        show_data(answer)
+        note_regroupings(answer.result.regroupings or ())
+        note_access(answer.result)
+        note(DRY_RUN)
+        return
     summary = _described(peer)
     if not answer.result.changed:
         summary += " Nothing was changed."

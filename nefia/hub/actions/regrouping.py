@@ -1,0 +1,219 @@
+"""Finds what a change of people or devices does to their access, and announces a guarded gain.
+
+Ann moves to finance, and so her laptop gains the payroll server. No rule has changed, and her
+command does not mention payroll. So each action that can change a device's group or holder begins a
+`GroupChange` before its commit, and asks it for the effects afterwards. A dry run applies the same
+command to a `trial` copy of the state instead.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple, TypeAlias
+
+from attrs import evolve
+from msgspec.structs import replace
+
+from nefia.api.hub import access_answers as answers
+from nefia.api.hub.access import in_other_case
+from nefia.api.hub.people import LOST
+from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
+from nefia.base.text import listed
+from nefia.hub.access.events import opened_by_groups
+from nefia.hub.access.guarded import has_guards
+from nefia.hub.access.outcome import outcome_of
+from nefia.hub.access.questions import Shift
+from nefia.hub.access.spans import Spans
+from nefia.hub.access.terrain import Terrain
+from nefia.hub.actions.name_servers import survey_of
+from nefia.hub.hubs import Hubs
+from nefia.hub.peers.known_peer import KnownPeer, person_name
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.state.records import AccessPolicy, Identity, TunnelRecord, flatten
+from nefia.state.tunnels import rule
+from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.people import People
+
+Place: TypeAlias = tuple[str, str]
+"""A tunnel's name, and a device's public key or the id of a person without devices."""
+
+
+class Member(NamedTuple):
+    """A device, or a person who has no device yet."""
+
+    label: str
+    group: str
+    holder: Identity | None
+
+
+class Move(NamedTuple):
+    service: str
+    label: str
+    old_group: str | None
+    """None for a newcomer, whose holder has reached nothing with this device before."""
+    group: str
+
+
+class GroupChange:
+    """The groups of some devices before a change, to compare them with their groups after it."""
+
+    def __init__(
+        self,
+        hubs: Hubs,
+        *,
+        people: Collection[Identity] = (),
+        devices: Collection[Place] = (),
+        in_same_hands: Collection[Place] = (),
+    ) -> None:
+        """The change is about these `devices`, and all those of these `people`.
+
+        A device `in_same_hands` may get another identity, which stands for the same human.
+        """
+        self._hubs = hubs
+        self._in_same_hands = set(in_same_hands)
+        tunnels = self._present
+        owned = {who: People(tunnels).devices(who) for who in people}
+        self._without_devices = [who for who in people if not owned[who]]
+        of_people = [(it.service, it.public_key) for some in owned.values() for it in some]
+        self._places = [*dict.fromkeys((*of_people, *devices))]
+        self._before = self._members(tunnels)
+
+    @property
+    def _present(self) -> Tunnels:
+        return self._hubs.node.machine.tunnels
+
+    def trial(self, *more_people: Identity) -> Tunnels:
+        """Return a copy of the records that the change is about, with all of `more_people`'s."""
+        tunnels = self._present
+        further = [peer for who in more_people for peer in People(tunnels).devices(who)]
+        places = {*self._places, *((each.service, each.public_key) for each in further)}
+        peers = [tunnels.table.records[at] for at in places if at in tunnels.table.records]
+        profiles = [tunnels.profiles.of(each.service, each.public_key) for each in peers]
+        people = {*more_people, *self._without_devices, *(each.identity for each in profiles)}
+        records: list[TunnelRecord] = [*peers, *profiles]
+        records += [tunnels.person(who) for who in people if who]
+        return Tunnels(records)
+
+    async def effects(self, after: Tunnels) -> answers.Regroupings:
+        """Return who gains and loses what if the state becomes `after`."""
+        return await effects_of(self._hubs, [*self._moves(after)])
+
+    async def announce(self) -> answers.Regroupings:
+        """Return the effects of the committed change, and record its guarded gains."""
+        try:
+            found = await self.effects(self._present)
+        except Overloaded:  # The change is made, and its answer must not be lost.
+            return ()
+        for service in dict.fromkeys(each.service for each in found):
+            if event := opened_by_groups(service, found):
+                await self._hubs.record(event)
+        return found
+
+    def _moves(self, after: Tunnels) -> Iterator[Move]:
+        for place, new in self._members(after).items():
+            service, _ = place
+            old = self._before.get(place)
+            if old is None or (old.holder != new.holder and place not in self._in_same_hands):
+                yield Move(service, new.label, None, new.group)
+            elif old.group != new.group:
+                yield Move(service, new.label, old.group, new.group)
+
+    def _members(self, tunnels: Tunnels) -> dict[Place, Member]:
+        people = tunnels.people.records
+        members = {}
+        for place in self._places:
+            peer = tunnels.table.records.get(place)
+            if peer is None or peer.is_removed or peer.is_undone:
+                continue
+            profile = tunnels.profiles.of(*place)
+            group = rule.terms(peer, profile, people, now=0).group
+            name = person_name(profile, people)
+            label = f"{peer.name} of {name}" if name else peer.name
+            members[place] = Member(label, group, profile.identity)
+        for who in self._without_devices:
+            person = tunnels.person(who)
+            if own_group := person.group or person.claimed_group:
+                for service in self._hubs.tunnels():
+                    members[service, who.id] = Member(person.name or who.subject, own_group, who)
+        return members
+
+
+async def effects_of(hubs: Hubs, moves: Iterable[Move]) -> answers.Regroupings:
+    """Return what these moves gain and lose under the present rules. Raises Overloaded."""
+    by_service: defaultdict[str, list[Move]] = defaultdict(list)
+    for each in moves:
+        by_service[each.service].append(each)
+    found: list[answers.Regrouping] = []
+    for service, of_service in by_service.items():
+        found += await _effects_in(hubs, service, of_service)
+    found.sort(key=lambda each: not each.guarded)
+    first = found[: answers.MAX_REGROUPINGS]
+    if len(first) < len(found):
+        first[-1] = replace(first[-1], is_cut=True)
+    return tuple(first)
+
+
+async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[answers.Regrouping]:
+    policy = hubs.node.machine.tunnels.access.policy_of(service)
+    if not policy.is_restricted:
+        return []
+    # Without the tunnel's file, the policy's networks are still known, though not `hub` or `peers`.
+    survey = None
+    if has_guards(policy) or any(each.old_group is not None for each in moves):
+        with suppress(InvalidArgument, NotFound, ServiceFailed):
+            survey = await survey_of(hubs, service)
+    labels: defaultdict[tuple[str | None, str], list[str]] = defaultdict(list)
+    for each in moves:
+        labels[each.old_group, each.group].append(each.label)
+
+    def work() -> list[answers.Regrouping]:
+        terrain = survey.terrain if survey else Terrain(Spans(), Spans(), {}, frozenset())
+        found = (
+            _regrouping(terrain, policy, Move(service, listed(whom), *groups))
+            for groups, whom in labels.items()
+        )
+        return [each for each in found if not each.is_newcomer or _is_notable(each)]
+
+    return await hubs.in_thread(work)
+
+
+def _is_notable(newcomer: answers.Regrouping) -> bool:
+    """An answer has all that a newcomer reaches in its `may_reach`."""
+    return bool(newcomer.guarded or newcomer.similar_group)
+
+
+def _regrouping(terrain: Terrain, policy: AccessPolicy, move: Move) -> answers.Regrouping:
+    is_newcomer = move.old_group is None
+    old_group = LOST if move.old_group is None else move.old_group
+    outcome = outcome_of(
+        terrain,
+        policy,
+        policy,
+        [Shift(old_group, move.group)],
+        most_differences=0 if is_newcomer else answers.MAX_REGROUPED_DIFFERENCES,
+        most_guarded=answers.MAX_REGROUPED_GUARDED,
+    )
+    with_rules = flatten(policy).by_group
+    similar = "" if move.group in with_rules else in_other_case(move.group, with_rules)
+    return answers.Regrouping(
+        service=move.service,
+        whom=move.label,
+        group=move.group or None,
+        old_group=move.old_group or None,
+        is_newcomer=is_newcomer,
+        differences=tuple(outcome.shown),
+        guarded=outcome.guarded,
+        is_cut=outcome.has_more_guarded or (not is_newcomer and outcome.more_differences > 0),
+        similar_group=similar or None,
+    )
+
+
+def peer_in(trial: Tunnels, directory: PeerDirectory, public_key: str) -> KnownPeer:
+    """Describe a peer as it is in a trial, or in the state itself."""
+    registry = evolve(
+        directory.registry, profiles=trial.profiles.table.records, people=trial.people.records
+    )
+    record = trial.table.records[directory.service, public_key]
+    return evolve(directory, registry=registry).of_record(record)

@@ -1,0 +1,54 @@
+"""Prints what a change of a group or a person does to the access of devices."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import click
+
+from nefia.api.hub.access import case_advice
+from nefia.api.hub.access_answers import Regrouping
+from nefia.api.hub.tunnels import Handover
+from nefia.cli.output import note
+
+DRY_RUN = "This was a dry run, so nothing was changed."
+
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="Only show who would gain and lose what."
+)
+
+
+def note_regroupings(regroupings: Iterable[Regrouping]) -> None:
+    for each in regroupings:
+        for opening in each.openings:
+            note(f"warning: {opening}.")
+        if not each.is_newcomer:
+            note(f"{each}:")
+            for difference in each.differences:
+                note(f"  {difference}")
+            if not each.differences:
+                note("  gains and loses nothing")
+        if each.is_cut:
+            note("There is more. See nefia tunnel access show.")
+        if each.group and each.similar_group:
+            note(f"warning: {case_advice(each.group, each.similar_group)}")
+
+
+def note_handover(device: str, handover: Handover) -> None:
+    """Say what a device keeps, and how to end that."""
+    if handover.own_group:
+        note(
+            f"{device} keeps its own group {handover.own_group}, which applies unless its person "
+            "has one. --drop-group deletes it."
+        )
+    if not handover.keeps_key:
+        note(
+            f"The old key of {device} is revoked, so it needs a new file: run nefia tunnel "
+            f"reissue {device} for a link, or nefia tunnel rotate {device}."
+        )
+    elif handover.former_person:
+        level = "" if handover.is_former_active else "warning: "
+        note(
+            f"{level}{device} keeps its key, so a copy that {handover.former_person} has of its "
+            "file works too. --end-key revokes it."
+        )

@@ -1,0 +1,70 @@
+"""Asks an administrator before a change opens an address that the access policy guards.
+
+A handler first gets the effects of a dry run. If they have a guarded gain, `question` returns a
+page that shows it. That page sends the same form again, with a digest of what it has shown. The
+handler repeats the dry run, so a gain that has appeared meanwhile leads to a new question.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
+
+from starlette.responses import Response
+
+from nefia.api.hub.access import case_advice
+from nefia.api.hub.access_answers import Regrouping
+from nefia.api.hub.groups import PortalNewcomers
+from nefia.base.text import listed
+from nefia.portal.visit import Visit
+
+
+def digest_of(regroupings: Iterable[Regrouping]) -> str:
+    """Identify the guarded gains. It is never empty, so that it also marks a confirmed form."""
+    openings = sorted(opening for each in regroupings for opening in each.openings)
+    return sha256("\n".join(openings).encode()).hexdigest()
+
+
+def is_confirmed(visit: Visit, regroupings: Iterable[Regrouping]) -> bool:
+    return visit.form["confirmed"] == digest_of(regroupings)
+
+
+def needs_answer(visit: Visit, regroupings: Sequence[Regrouping]) -> bool:
+    """Tell whether there are guarded gains that the submitted form does not confirm."""
+    return any(each.guarded for each in regroupings) and not is_confirmed(visit, regroupings)
+
+
+def question(visit: Visit, regroupings: Sequence[Regrouping], back: str) -> Response | None:
+    """Return the page that asks, or None if nothing guarded is gained or it is confirmed."""
+    if not needs_answer(visit, regroupings):
+        return None
+    return page(visit, f"Open {_places(regroupings)}?", regroupings, back)
+
+
+def page(visit: Visit, title: str, regroupings: Sequence[Regrouping], back: str) -> Response:
+    return visit.page(
+        "gains",
+        title=title,
+        regroupings=regroupings,
+        fields={name: it for name, it in visit.form.items() if name not in ("csrf", "confirmed")},
+        digest=digest_of(regroupings),
+        back=back,
+    )
+
+
+async def of_newcomers(visit: Visit, groups: Iterable[str]) -> Sequence[Regrouping]:
+    """Return what new devices in these groups would gain."""
+    asked = PortalNewcomers(visit.secret, tuple(dict.fromkeys(groups)))
+    return (await visit.site.ask(asked)).regroupings
+
+
+def warnings(regroupings: Sequence[Regrouping]) -> list[str]:
+    """Return short sentences for the notice after a change."""
+    said = [case_advice(it.group or "", it.similar_group) for it in regroupings if it.similar_group]
+    if places := _places(regroupings):
+        said.insert(0, f"This has opened {places}.")
+    return [*dict.fromkeys(said)]
+
+
+def _places(regroupings: Iterable[Regrouping]) -> str:
+    return listed([*dict.fromkeys(gain.place for each in regroupings for gain in each.guarded)])

@@ -1,0 +1,68 @@
+"""The pages that give a device to a person or to nobody: first to whom, and then what it keeps."""
+
+from __future__ import annotations
+
+from urllib.parse import urlencode
+
+from msgspec.structs import replace
+from starlette.responses import Response
+
+from nefia.api.hub.people import PortalAssign, PortalPeople, PortalPerson
+from nefia.api.hub.portal import Changed, Device, PortalShow, refusal
+from nefia.base.errors import NewerFormat
+from nefia.portal import gains, words
+from nefia.portal.visit import PAGE_ROWS, Visit
+
+
+async def assign(visit: Visit) -> Response:
+    if not visit.query("name"):
+        raise refusal("no_such_peer")
+    device = (await visit.site.ask(PortalShow(visit.secret, visit.query("name")))).device
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            return await _give(visit, device)
+    asked = PortalPeople(visit.search, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
+    page = await visit.site.ask(asked)
+    pages = visit.pages(page.cursor)
+    return visit.page("assign", device=device, people=page.people, pages=pages, wrong=wrong)
+
+
+async def _give(visit: Visit, device: Device) -> Response:
+    """Ask first if the device leaves a person, or opens a guarded address to its new one."""
+    request = PortalAssign(visit.secret, device.peer.public_key, visit.form["who"])
+    kept = await visit.site.ask(replace(request, dry_run=True))
+    assert kept.handover is not None
+    dropped = await _with_group_dropped(visit, request)
+    effects = [*kept.regroupings, *(dropped.regroupings if dropped else ())]
+    needs_answer = kept.handover.former_person or any(each.guarded for each in effects)
+    if needs_answer and not gains.is_confirmed(visit, effects):
+        person = None
+        if request.who:
+            person = (await visit.site.ask(PortalPerson(request.who, secret=visit.secret))).person
+        return visit.page(
+            "handover",
+            device=device,
+            person=person,
+            kept=kept,
+            dropped=dropped,
+            digest=gains.digest_of(effects),
+        )
+    # A form that is sent again must not end a key that the new person has got meanwhile.
+    if (device.person or "") != request.who:
+        request.drop_group = bool(visit.form["drop_group"])
+        request.end_key = bool(visit.form["end_key"])
+    given = await visit.site.ask(request)
+    return visit.done(
+        f"/device?{urlencode({'name': given.device.peer.name})}",
+        f"{given.device.label} now belongs to {given.device.person_name or 'nobody'}.",
+        in_effect=given.in_effect,
+        warnings=gains.warnings(given.regroupings),
+    )
+
+
+async def _with_group_dropped(visit: Visit, request: PortalAssign) -> Changed | None:
+    """Return the dry run without the device's own group, or None if a member is too old for it."""
+    try:
+        return await visit.site.ask(replace(request, drop_group=True, dry_run=True))
+    except NewerFormat:
+        return None

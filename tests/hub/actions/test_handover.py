@@ -1,0 +1,254 @@
+"""A leaver's laptop goes to an intern, and people change teams. Payroll never opens unannounced."""
+
+from __future__ import annotations
+
+import pytest
+
+from nefia.api.hub.access import Rule, described
+from nefia.base.errors import Conflict, NewerFormat
+from nefia.hub.access.events import MAX_OPENINGS_CHARACTERS
+from nefia.hub.peers.lost_keys import is_ended_key
+from nefia.hub.peers.reach import Reach
+from nefia.node.replication.replica import Replica
+from tests.hub.actions.office import ISSUER, Visitor, new_key, refused, secret_in
+from tests.hub.actions.payroll_policy import POLICY
+from tests.hub.actions.restoring import access, without_kernel  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+PAYROLL = "10.99.0.20 (payroll) on 443/tcp"
+
+
+async def with_laptop(office, group="finance", **settings) -> str:
+    """Return the key of Lea's laptop, which has a group of its own. Ivy has no group."""
+    await office.tunnel("access_apply", policy=POLICY)
+    await office.tunnel(
+        "add", name="laptop", public_key=(key := new_key()), group=group, **settings
+    )
+    for name in ("Lea", "Ivy"):
+        await office.ask("person_add", name=name)
+    await give(office, "Lea")
+    return key
+
+
+async def give(office, who, **options):
+    return await office.ask("person_assign", service="wg0", name="laptop", who=who, **options)
+
+
+def opened(answer) -> list[tuple[str, str]]:
+    regroupings = answer.get("regroupings", ())
+    return [(each["whom"], it["what"]["text"]) for each in regroupings for it in each["guarded"]]
+
+
+async def openings(office) -> list[str]:
+    events = (await office.ask("history", limit=1000))["events"]
+    return [each["detail"] for each in events if each["code"] == "access_opened"]
+
+
+@pytest.mark.parametrize(("who", "whom"), [("Ivy", "laptop of Ivy"), ("", "laptop")])
+async def test_a_device_keeps_its_group_and_key_and_says_so(office, who, whom):
+    key = await with_laptop(office)
+    await office.ask("person_suspend", who="Lea")
+
+    given = await give(office, who)
+
+    assert access(office)[key][0] == {"10.99.0.0/24", "10.99.0.20/32"}
+    assert given["handover"] == {
+        "former_person": "Lea",
+        "is_former_active": False,
+        "keeps_key": True,
+        "own_group": "finance",
+    }
+    assert opened(given) == [(whom, PAYROLL)]
+    assert (await openings(office))[-1] == f"a change in wg0 opens {PAYROLL} to {whom}, in finance"
+
+
+async def test_group_and_key_end_in_the_commit_that_gives_the_device_away(office):
+    key = await with_laptop(office, preshared_key=new_key())
+    await office.ask("person_suspend", who="Lea")
+    before = await office.peer("laptop")
+    told = await openings(office)
+    machine = office.cluster.up["n1"].machine
+    seen = set()
+    apply = type(machine).apply
+
+    def watching(self, *entry, **more):
+        result = apply(self, *entry, **more)
+        seen.add(key in access(office))
+        return result
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(type(machine), "apply", watching)
+        given = await give(office, "Ivy", drop_group=True, end_key=True)
+
+    assert seen == {False}
+    peer = given["peer"]
+    assert is_ended_key(peer["public_key"])
+    assert peer["group"] == "(lost)"
+    assert peer["allowed_ips"] == before["allowed_ips"]
+    assert peer["has_preshared_key"]
+    assert await openings(office) == told
+    assert (await office.ask("person_show", who="Lea"))["admitted"] == []
+    with pytest.raises(Conflict, match="removed for good"):
+        await office.tunnel("add", name="again", public_key=key)
+
+    link = Visitor(office, secret_in(await office.tunnel("reissue", name="laptop")))
+    assert "PresharedKey" in (await link.use(new := new_key()))["config"]
+    assert access(office)[new][0] == set()
+
+
+async def test_the_options_work_after_the_device_was_given_away_without_them(office):
+    key = await with_laptop(office)
+    await give(office, "Ivy")
+
+    assert (await give(office, "Ivy", drop_group=True))["changed"]
+    assert access(office)[key][0] == set()
+    assert (await give(office, "Ivy", end_key=True))["changed"]
+    assert key not in access(office)
+
+
+async def test_a_retry_ends_no_second_key(office):
+    await with_laptop(office)
+    first = await give(office, "Ivy", end_key=True, request_id="once")
+    await office.tunnel("rotate", name="laptop", public_key=(key := new_key()))
+
+    again = await give(office, "Ivy", end_key=True, request_id="once")
+
+    assert first["changed"]
+    assert not again["changed"]
+    assert key in access(office)
+
+
+async def test_a_refused_handover_ends_nothing(office):
+    key = await with_laptop(office)
+    await office.ask("person_set", who="Ivy", device_limit=0)
+    for dry_run in (True, False):
+        with refused("no_room"):
+            await give(office, "Ivy", drop_group=True, end_key=True, dry_run=dry_run)
+    assert (await office.peer(key))["group"] == "finance"
+
+
+async def test_an_older_member_refuses_the_options_and_not_the_assignment(office, monkeypatch):
+    await with_laptop(office)
+    monkeypatch.setattr(Replica, "feature_level", 9)
+    for option in ("drop_group", "end_key"):
+        with pytest.raises(NewerFormat, match=r"runs nefia 0\.8 or older"):
+            await give(office, "Ivy", **{option: True})
+    assert opened(await give(office, "Ivy"))
+
+
+MANY = {"service": "wg0", "assignments": [{"device": "laptop", "person": "Newcomer"}]}
+ON_LAPTOP = {"service": "wg0", "name": "laptop"}
+
+
+@pytest.mark.parametrize(
+    ("own_group", "persons_group", "action", "params"),
+    [
+        ("staff", "", "person_set", {"who": "Lea", "group": "finance"}),
+        ("finance", "staff", "person_set", {"who": "Lea", "unset": ["group"]}),
+        ("staff", "", "person_set", {"who": "Ivy", "group": "finance"}),
+        ("staff", "", "tunnel_set", {**ON_LAPTOP, "group": "finance"}),
+        ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy"}),
+        ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy", "end_key": True}),
+        ("finance", "staff", "person_assign_many", MANY),
+    ],
+)
+async def test_a_dry_run_names_what_the_change_then_opens(
+    office, own_group, persons_group, action, params
+):
+    await with_laptop(office, own_group)
+    if persons_group:
+        await office.ask("person_set", who="Lea", group=persons_group)
+    told = len(await openings(office))
+    before = office.tunnels.digest()
+
+    preview = await office.ask(action, **params, dry_run=True)
+    assert office.tunnels.digest() == before
+    assert len(await openings(office)) == told
+    done = await office.ask(action, **params)
+
+    assert [what for _, what in opened(preview)] == [PAYROLL]
+    assert done["regroupings"] == preview["regroupings"]
+    assert [PAYROLL in each for each in (await openings(office))[told:]] == [True]
+
+
+async def test_a_loss_and_an_unguarded_gain_are_answered_but_not_recorded(office):
+    await with_laptop(office, "interns")
+    told = await openings(office)
+
+    [gain] = (await office.ask("person_set", who="Lea", group="staff"))["regroupings"]
+    [loss] = (await office.ask("person_set", who="Lea", group="Staff"))["regroupings"]
+
+    office_network = "10.99.0.0/24 (office) except 10.99.0.20 (payroll)"
+    assert [(it["change"], it["what"]["text"]) for it in gain["differences"]] == [
+        ("gains", office_network)
+    ]
+    assert [it["change"] for it in loss["differences"]] == ["loses"]
+    assert loss["similar_group"] == "staff"
+    assert await openings(office) == told
+
+
+async def test_two_identities_that_become_one_share_a_group_and_that_is_announced(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    await (await office.sign_in("bob")).add_device("phone")
+    await office.sign_in("robert")
+    await office.ask("person_set", who="robert", group="finance")
+    move = {"issuer": ISSUER, "subject": "bob", "new_issuer": ISSUER, "new_subject": "robert"}
+
+    preview = await office.ask("person_move", **move, dry_run=True)
+    done = await office.ask("person_move", **move)
+
+    assert [what for _, what in opened(done)] == [PAYROLL]
+    assert opened(preview) == opened(done)
+
+
+async def test_an_import_has_one_short_event_however_many_gain(office):
+    names = {f"server-{n}": [f"10.99.1.{n}"] for n in range(40)}
+    rules = [{"group": "finance", "to": "10.99.1.0/24"}]
+    only = [{"groups": ["finance"], "to": each} for each in names]
+    policy = {"default": "none", "names": names, "rules": rules, "only": only}
+    await office.tunnel("access_apply", policy=policy)
+    peers = [
+        {"name": f"{'pc' * 18}{n}", "public_key": new_key(), "group": "finance"} for n in range(20)
+    ]
+    for number, peer in enumerate(peers):
+        peer["allowed_ips"] = [f"10.77.0.{number + 5}"]
+
+    assert opened(await office.tunnel("import", peers=peers))
+
+    [event] = await openings(office)
+    assert event.endswith("and more")
+    assert len(event) < MAX_OPENINGS_CHARACTERS + 100
+
+
+async def test_may_reach_has_the_policys_names(office):
+    await with_laptop(office)
+    rules = [Rule(**each) for each in (await office.tunnel("show", name="laptop"))["may_reach"]]
+    assert described(rules) == "payroll (443/tcp), office except payroll"
+
+
+async def test_an_outdated_file_can_be_kept_from_moving_a_guarded_name(office):
+    await with_laptop(office)
+    await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
+    wider = POLICY | {"names": {"office": ["10.99.0.0/23"], "payroll": ["10.99.0.21"]}}
+
+    with pytest.raises(Conflict, match=r"guarded name payroll from \S+21 to \S+20"):
+        await office.tunnel("access_apply", policy=POLICY, keep_guarded_names=True)
+    assert (await office.tunnel("access_apply", policy=wider, keep_guarded_names=True))["changed"]
+
+    await office.tunnel("access_apply", policy=POLICY)
+    assert "10.99.0.21 (until now payroll) to the group staff" in (await openings(office))[-1]
+
+
+async def test_the_first_policy_is_described_by_what_it_has_written(office, monkeypatch):
+    own = {"10.77.0.1", "10.99.0.2", "127.0.0.1", "fe80::1"}
+    monkeypatch.setattr(Reach, "hub_addresses", own)
+    with_dns = [*POLICY["rules"], {"group": "staff", "to": "hub", "ports": "53/udp"}]
+
+    effect = (await office.tunnel("access_apply", policy=POLICY | {"rules": with_dns}))["effect"]
+
+    assert {it["what"]["text"] for it in effect["differences"] if it["group"] == "staff"} == {
+        "10.99.0.20 (payroll)",
+        "any except hub, 10.99.0.0/24 (office)",
+        "hub except 10.99.0.0/24 (office) on all ports but 53/udp",
+    }

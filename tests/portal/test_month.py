@@ -1,0 +1,201 @@
+"""A month at the help desk: a leaver, a laptop that is handed on, and teams that change."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.hub.actions.payroll_policy import POLICY
+from tests.portal.visits import _without_nftables, add, invite, person_page  # noqa: F401
+from tests.portal.web import *  # noqa: F403
+
+pytestmark = pytest.mark.slow
+
+OPENS = "This opens 10.99.0.20 (payroll) on 443/tcp to"
+
+
+@pytest.fixture
+async def admin(web):
+    """Lea's laptop has the group finance. Ann and Ben are staff, and Ivy has no group."""
+    await web.office.tunnel("access_apply", policy=POLICY)
+    for name, device, group in (
+        ("Lea", "laptop", "finance"),
+        ("Ann", "pc", ""),
+        ("Ben", "mac", ""),
+    ):
+        await add(web, device, group=group)
+        await web.office.ask("person_add", name=name)
+        await web.office.ask("person_assign", service="wg0", name=device, who=name)
+        if not group:
+            await web.office.ask("person_set", who=name, group="staff")
+    await web.office.ask("person_add", name="Ivy")
+    return await web.admin()
+
+
+def ticked(page) -> list[str]:
+    return [each.attrs["name"] for each in page.all("input", type="checkbox", checked="")]
+
+
+async def group_of(web, device):
+    return (await web.office.peer(device))["group"]
+
+
+@pytest.mark.parametrize("button", ["Give it to Ivy", "Give it to nobody"])
+async def test_a_leavers_laptop_loses_its_group_and_key_unless_that_is_unticked(web, admin, button):
+    key = (await web.office.peer("laptop"))["public_key"]
+    await admin.press(await person_page(admin, "Lea"), "End all access")
+
+    question = await admin.press(await admin.open("/device/assign?name=laptop"), button)
+    assert ticked(question) == ["drop_group", "end_key"]
+    assert OPENS in question.one(id="kept").text
+    assert "reaches nothing" in question.one(id="dropped").text
+    assert (await web.office.peer("laptop"))["state"] == "disabled"
+
+    device = await admin.press(question, button)
+    assert "Needs a new file" in device.text
+    assert await group_of(web, "laptop") == "(lost)"
+    assert (await web.office.peer("laptop"))["public_key"] != key
+
+
+async def test_an_active_persons_laptop_keeps_both_and_the_gain_is_found_in_the_history(web, admin):
+    question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
+    assert ticked(question) == []
+
+    assert "This has opened payroll." in (await admin.press(question, "Give it to Ivy")).text
+    assert "laptop of Ivy" in (await admin.open("/history?search=payroll")).text
+
+
+async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
+    await web.office.ask("person_suspend", who="Lea")
+    question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
+    await admin.press(question, "Give it to Ivy")
+    peer = await web.office.peer("laptop")
+
+    await admin.press(question, "Give it to Ivy")
+
+    assert await web.office.peer("laptop") == peer
+
+
+async def test_a_list_of_assignments_offers_the_same(web, admin):
+    await web.office.ask("person_suspend", who="Lea")
+    form = await admin.open("/people/assign")
+    preview = await admin.press(form, "Preview", list="laptop,Ivy\npc,Ben")
+    assert ticked(preview) == ["drop_group_0", "end_key_0"]
+    assert OPENS not in preview.text
+
+    preview = await admin.press(preview, "Assign devices", drop_group_0=None)
+    assert f"{OPENS} laptop of Ivy" in preview.text
+    assert (await web.office.peer("laptop"))["state"] == "disabled"
+
+    await admin.press(preview, "Assign devices")
+    assert await group_of(web, "laptop") == "finance"
+    assert "Needs a new file" in (await admin.open("/device?name=laptop")).text
+
+
+@pytest.mark.parametrize(
+    "way", ["person", "cleared", "device", "add", "invite new", "invite known", "invite device"]
+)
+async def test_each_way_into_finance_asks_first(web, admin, way):
+    await web.office.ask("person_set", who="Lea", group="staff")
+    await add(web, "tablet", group="staff")
+    ids = {it["name"]: it["id"] for it in (await web.office.ask("person_list"))["people"]}
+    url, button, typed = {
+        "person": (f"/person?id={ids['Ann']}", "Save", {"group": "finance"}),
+        "cleared": (f"/person?id={ids['Lea']}", "Save", {"group": ""}),
+        "device": ("/device?name=tablet", "Save", {"group": "finance"}),
+        "add": ("/add", "Add device", {"name": "new", "group": "finance"}),
+        "invite new": (
+            "/invitations/new?new=Zoe",
+            "Create link",
+            {"name": "new", "group": "finance"},
+        ),
+        "invite known": (
+            f"/invitations/new?person={ids['Ann']}",
+            "Create link",
+            {"name": "new", "group": "finance"},
+        ),
+        "invite device": (
+            f"/invitations/new?person={ids['Ivy']}",
+            "Create link",
+            {"name": "new", "device_group": "finance"},
+        ),
+    }[way]
+    before = web.office.tunnels.digest()
+
+    question = await admin.press(await admin.open(url), button, **typed)
+    assert question.one("h1").text == "Open payroll?"
+    assert OPENS in question.text
+    assert web.office.tunnels.digest() == before
+
+    assert (await admin.press(question, "Confirm")).one("h1").text != "Open payroll?"
+    assert web.office.tunnels.digest() != before
+
+
+async def test_a_change_that_opens_nothing_guarded_is_not_asked_about(web, admin):
+    saved = await admin.press(await person_page(admin, "Lea"), "Save", group="staff")
+    assert "Lea was saved" in saved.text
+    assert (await invite(admin, "new=Zoe", name="new", group="staff")).all(id="link")
+
+
+async def test_a_confirmation_holds_only_for_the_gains_that_were_shown(web, admin):
+    question = await admin.press(await person_page(admin, "Ann"), "Save", group="finance")
+    await web.office.tunnel("access_allow", group="finance", to=["payroll"], ports=["22/tcp"])
+
+    again = await admin.press(question, "Confirm")
+
+    assert "22/tcp" in again.text
+    assert await group_of(web, "pc") == "staff"
+
+
+async def test_a_list_of_invitations_names_the_gain(web, admin):
+    form = await admin.open("/invitations/many")
+    preview = await admin.press(form, "Preview", list="zoe@example.com", group="finance")
+    assert OPENS in preview.text
+    assert "zoe@example.com" in (await admin.press(preview, "Create links")).text
+    assert (await web.office.tunnel("invitations"))["invitations"]
+
+
+async def test_a_team_is_dissolved(web, admin):
+    await add(web, "kiosk", group="staff")
+    groups = await admin.open("/groups")
+    assert groups.rows == ["finance", "staff", "Without a group"]
+    assert (
+        "1 personLea 1 device payroll (443/tcp), office except payroll Guarded: payroll"
+        in groups.text
+    )
+    staff = await admin.follow(groups, "staff")
+    assert staff.rows == ["Ann", "Ben"]
+    assert "kiosk" in staff.one(id="unowned").text
+    everybody = {each.attrs["name"]: "yes" for each in staff.all("input", type="checkbox")}
+    assert "Tick the people" in (await admin.press(staff, "Move", group="finance")).text
+
+    question = await admin.press(staff, "Move", group="finance", **everybody)
+    assert f"{OPENS} pc of Ann, mac of Ben" in question.text
+    assert await group_of(web, "pc") == "staff"
+
+    assert "2 people moved to finance" in (await admin.press(question, "Confirm")).text
+    assert [await group_of(web, each) for each in ("pc", "mac")] == ["finance", "finance"]
+    history = await admin.open("/history?search=payroll")
+    assert history.text.count("pc of Ann, mac of Ben") == 1
+
+
+async def test_nobody_moves_if_one_of_them_cannot(web, admin):
+    await web.office.tunnel("set", name="mac", allowed_ips=["10.77.0.20", "192.168.9.0/24"])
+    staff = await admin.open("/group?name=staff")
+    everybody = {each.attrs["name"]: "yes" for each in staff.all("input", type="checkbox")}
+
+    refusal = await admin.press(staff, "Move", group="finance", **everybody)
+
+    assert "a device of Ben cannot be changed here" in refusal.text
+    assert await group_of(web, "pc") == "staff"
+
+
+async def test_a_group_in_another_case_is_named_as_such_and_its_device_is_not_green(web, admin):
+    saved = await admin.press(await person_page(admin, "Ann"), "Save", group="Staff")
+    web.office.connect((await web.office.peer("pc"))["public_key"])
+
+    device = await admin.open("/device?name=pc")
+    for page in (saved, device, await admin.open("/group?name=Staff"), await admin.open("/access")):
+        assert "The groups Staff and staff differ only in case" in page.text
+    for page in (device, await admin.open("/")):
+        assert not page.all("span", **{"class": "badge good"})
+        assert "Connected, reaches nothing" in page.text
