@@ -12,9 +12,10 @@ from nefia.api.remarks.tunnels import TunnelListWarning, TunnelWarning
 class AccessNotApplied(StatusWarning, tag="access_not_applied"):
     """The kernel lacks a change of the access rules or of the peers' groups."""
 
+    headline = "{service}: a change of access is not in force"
     remedy = (
-        "Read the error in `nefia cluster status` on the leader, and repair nftables there. If the "
-        "change cannot wait, move the hub with `nefia cluster transfer-leader`."
+        "Repair nftables on the leader, where `nefia cluster why` has the error. If the change "
+        "cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
     says = (
         "{service}: a change of access is not in force, since {error}. Until it is, the earlier "
@@ -29,6 +30,10 @@ class PeopleUngrouped(TunnelWarning, tag="access_people_ungrouped"):
     reach what the tunnel's default opens."""
 
     headline = "{service}: devices without a group get the default access"
+    says = "{service}: devices of {people} have no group, and get the default access"
+    advice = (
+        "give them one with nefia tunnel set, or set openid.fallback_group for the next sign-in"
+    )
     remedy = (
         "Give the devices a group with `nefia tunnel set`, or set `openid.fallback_group` for the "
         "next sign-in."
@@ -39,19 +44,13 @@ class PeopleUngrouped(TunnelWarning, tag="access_people_ungrouped"):
     count: int
     """The number of all of them."""
 
-    def __str__(self) -> str:
-        return self._says(
-            f"devices of {self.people} have no group, and get the default access; give them one "
-            "with nefia tunnel set, or set openid.fallback_group for the next sign-in"
-        )
-
 
 class _DeviceList(TunnelListWarning):
     """Devices that share one problem."""
 
     problem: ClassVar[str]
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         more = f" and {self.count - len(self.first)} more" if self.count > len(self.first) else ""
         return f"{self.service}: {self.problem.format(', '.join(self.first) + more)}"
 
@@ -65,12 +64,10 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
         "Give each device a group with `nefia tunnel set` or `nefia person set`, or disable the "
         "device."
     )
+    advice = "give each a group with nefia tunnel set or nefia person set, or disable it"
     scope = "cluster"
     impact = Impact.LIMITATION
-    problem = (
-        "these devices have lost their group, and reach nothing: {}; give each a group with nefia "
-        "tunnel set or nefia person set, or disable it"
-    )
+    problem = "these devices have lost their group, and reach nothing: {}"
 
 
 class GroupPinned(_DeviceList, tag="access_group_pinned"):
@@ -79,10 +76,11 @@ class GroupPinned(_DeviceList, tag="access_group_pinned"):
 
     headline = "{service}: devices ignore their person's claims"
     remedy = "Run `nefia tunnel set NAME --unset group` for each device, or give it a group."
+    advice = "run nefia tunnel set NAME --unset group, or give each a group"
     scope = "cluster"
     problem = (
         "an older version has pinned these devices to no group, so they ignore their person's "
-        "claims: {}; run nefia tunnel set NAME --unset group, or give each a group"
+        "claims: {}"
     )
 
 
@@ -92,10 +90,11 @@ class GroupCopied(_DeviceList, tag="access_group_copied"):
 
     headline = "{service}: confirm the groups that an older version has copied"
     remedy = "Confirm or change each device's group with `nefia tunnel set NAME --group GROUP`."
+    advice = "confirm or change it with nefia tunnel set NAME --group GROUP"
     scope = "cluster"
     problem = (
         "these devices keep a group that an older version has copied from a former person or from "
-        "the claims: {}; confirm or change it with nefia tunnel set NAME --group GROUP"
+        "the claims: {}"
     )
 
 
@@ -108,10 +107,11 @@ class GroupMissing(_DeviceList, tag="access_group_missing"):
         "Give each device a group with `nefia tunnel set`, or give its person one with `nefia "
         "person set`."
     )
+    advice = "give each a group with nefia tunnel set, or the person with nefia person set"
     scope = "cluster"
     problem = (
         "these devices get the default access, although another device of their person has a "
-        "group: {}; give each a group with nefia tunnel set, or the person with nefia person set"
+        "group: {}"
     )
 
 
@@ -123,10 +123,10 @@ class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):
         "Compare the group's name with `nefia tunnel access show`. Correct the peers' group, or "
         "add a rule for it."
     )
+    advice = "see nefia tunnel access show, and correct the peers' group or add a rule for it"
     scope = "cluster"
-    see = "nefia tunnel access show"
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return self._says("the group {} has no access rules and reaches nothing")
 
 
@@ -159,10 +159,10 @@ class NamesDiffer(StatusWarning, tag="access_name_differs_in_dns"):
     )
     scope = "cluster"
     subject_fields = ("service", "name")
-    says = (
-        "{service}: {dns_name} is {in_dns}, but in the access rules {name} is {in_rules}; once "
-        "the rules have the server's addresses, let DNS follow them with nefia tunnel dns name "
-        "{name}"
+    says = "{service}: {dns_name} is {in_dns}, but in the access rules {name} is {in_rules}"
+    advice = (
+        "once the rules have the server's addresses, let DNS follow them with nefia tunnel dns "
+        "name {name}"
     )
     service: Public[str]
     name: Public[str]

@@ -30,8 +30,8 @@ class AlertRefused(StatusWarning, tag="alert_refused"):
     says = "the alert channel {target} has not reached everybody: {what}"
     headline = "the alert channel {target} has not reached everybody"
     remedy = (
-        "Repair the mailbox or chat, and run nefia alerts test. If it is gone for good, add the "
-        "URL without it, and remove the channel. nefia cluster history shows what was missed."
+        "Repair the mailbox or chat, and run `nefia alerts test`. If it is gone for good, add the "
+        "URL without it, and remove the channel. `nefia cluster history` shows what was missed."
     )
     scope = "cluster"
     is_replicated = True

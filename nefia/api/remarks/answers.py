@@ -32,18 +32,21 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
     after_move: bool
     """True if no device has connected since the tunnel started on that node."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         if self.after_move:
             return (
                 f"{self.service}: no device has connected since the hub started on {self.leader}, "
-                f"although it had {self.devices} just before; check whether that node's switch "
-                "port or hypervisor drops the virtual IP"
+                f"although it had {self.devices} just before"
             )
         return (
             f"{self.service}: {self.devices} devices fell silent together, and no device is heard "
-            "any more; check the internet connection, the router and the switch port of "
-            f"{self.leader}"
+            "any more"
         )
+
+    def advised(self) -> str:
+        if self.after_move:
+            return "check whether that node's switch port or hypervisor drops the virtual IP"
+        return f"check the internet connection, the router and the switch port of {self.leader}"
 
 
 class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
@@ -53,9 +56,9 @@ class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
 
     headline = "{service}: {devices} devices outside the site have gone silent"
     remedy = (
-        "Connect from outside, as with a phone on its mobile network. If that works, this notice "
-        "ends. If not, check the internet connection, the public name, and whether the router "
-        "still forwards the tunnel's UDP port to the virtual IP."
+        "Try to connect from outside, as with a phone on its mobile network. If that works, this "
+        "notice ends. If not, check the internet connection, the public name, and whether the "
+        "router still forwards the tunnel's UDP port to the virtual IP."
     )
     alerts = True
     scope = "cluster"
@@ -68,7 +71,7 @@ class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
     after_move: bool
     """True if the silent devices have not followed a move of the hub."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         what = "have not followed the hub's move" if self.after_move else "fell silent together"
         count = f"{self.devices} of {self.devices + self.still_heard}"
         return (
@@ -87,8 +90,8 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     subject_fields = ("service", "target")
     headline = "{service}: its clients get no answer from {target}"
     remedy = (
-        "Fix the cause that `nefia cluster status` names. If it names none, run "
-        "`nefia tunnel test` with a host of that network, and check the step that fails."
+        "Fix the cause that `nefia cluster why` names. If it names none, run `nefia tunnel test` "
+        "with a host of that network, and check the step that fails."
     )
     service: Public[str]
     target: Public[str]
@@ -96,16 +99,20 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     why: str
     """The cause, or empty if none is known."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         where = self.target
         if where.endswith("/0"):
             where = f"the internet or other distant networks ({where})"
-        return f"{self.service}: its clients get no answer from {where}; {self.why or _NEXT_STEP}"
+        return f"{self.service}: its clients get no answer from {where}"
+
+    def advised(self) -> str:
+        return self.why or _NEXT_STEP
 
 
 class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     """A name server that clients are given answers none of their repeated queries."""
 
+    says = "{service}: the name server {address} answers none of its clients"
     scope = "cluster"
     impact = Impact.PARTIAL_OUTAGE
     needs_traffic = True
@@ -120,12 +127,8 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     why: Public[str]
     """The cause, or empty if none is known."""
 
-    def __str__(self) -> str:
-        advice = f"it may be down or out of reach, and {_NEXT_STEP}"
-        return (
-            f"{self.service}: the name server {self.address} answers none of its clients; "
-            f"{self.why or advice}"
-        )
+    def advised(self) -> str:
+        return self.why or f"it may be down or out of reach, and {_NEXT_STEP}"
 
 
 class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
@@ -136,6 +139,9 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     impact = Impact.OUTAGE
     needs_traffic = True
     headline = "{service}: the packets of its clients are lost"
+    says = (
+        "{service}: its clients send packets to UDP port {port}, but those or the replies are lost"
+    )
     remedy = (
         "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
         "the route back to the devices."
@@ -145,18 +151,15 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     why: str
     """The cause, or empty if none is known."""
 
-    def __str__(self) -> str:
-        advice = "check whether a firewall, rp_filter or a wrong route drops them"
-        return (
-            f"{self.service}: its clients send packets to UDP port {self.port}, but those or the "
-            f"replies are lost; {self.why or advice}"
-        )
+    def advised(self) -> str:
+        return self.why or "check whether a firewall, rp_filter or a wrong route drops them"
 
 
 class HostsSilent(Notice, tag="tunnel_hosts_silent"):
     """A network answers nobody, but too few devices have tried too seldom to tell an outage."""
 
-    remedy = "Nothing, if those hosts are switched off. Otherwise run `nefia tunnel test`."
+    headline = "{service}: a client gets no answer from some hosts"
+    remedy = "Unless those hosts are switched off, run `nefia tunnel test`."
     impact = Impact.LIMITATION
     says = (
         "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
@@ -170,10 +173,12 @@ class HostsSilent(Notice, tag="tunnel_hosts_silent"):
 class NotWatched(Notice, tag="tunnel_answers_not_watched"):
     """The kernel refuses the table that counts the clients' questions and answers."""
 
-    remedy = "Run `modprobe -a nf_tables nft_limit` on this node."
+    headline = "{service}: nefia cannot tell whether its clients get answers"
+    remedy = "Run `modprobe -a nf_tables nft_limit` on the leader."
     says = (
-        "{service}: nefia cannot tell whether its clients get answers, since nftables says: "
-        "{error}; run modprobe -a nf_tables nft_limit"
+        "{service}: nefia cannot tell whether its clients get answers, since nftables refuses: "
+        "{error}"
     )
+    advice = "run modprobe -a nf_tables nft_limit"
     service: Public[str]
     error: str

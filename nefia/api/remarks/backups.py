@@ -12,6 +12,7 @@ from nefia.base.text import format_duration
 class BackupOverdue(Notice, tag="backup_overdue"):
     """No complete backup has been recorded within the time of `nefia cluster backups --max-age`."""
 
+    headline = "a backup is overdue"
     remedy = (
         "See `nefia cluster backups`, and the log of the backup's job on the member with the CA "
         "key. Repair the cause, and run the job once."
@@ -26,7 +27,7 @@ class BackupOverdue(Notice, tag="backup_overdue"):
     newer_lacks: Public[tuple[str, ...]]
     """What the newest backup lacks, as in `last_backup` of the status."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         text = f"there has been no complete backup for {format_duration(self.max_age_seconds)}"
         if self.last_at:
             text += f"; the last complete one on record was made at {self.last_at}"

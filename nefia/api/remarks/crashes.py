@@ -13,8 +13,8 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
 
     headline = "service {service} keeps failing"
     remedy = (
-        "`nefia cluster history` shows the first errors, and `journalctl -u nefia-guard` on the "
-        "leader has the service's output. Repair the cause. The notice ends by itself once the "
+        "Repair the cause; `journalctl -u nefia-guard` on the leader has the service's output. "
+        "`nefia cluster history` shows the first errors. The notice ends by itself once the "
         "service has run without a failure for ten minutes, or longer after a slow loop."
     )
     alerts = True
@@ -31,7 +31,7 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
     must_run_ms: int | None = None
     """If the service runs again, how long it has to run in all for the notice to end."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         how = f"{self.failures} times within {rough_duration(self.within_ms)}: {self.error}"
         if self.must_run_ms is None:
             return f"service {self.service} keeps failing after it has started, {how}"

@@ -14,12 +14,12 @@ from nefia.base.text import listed
 class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
     """This node's certificate, or one above it, begins in the future."""
 
+    headline = "the certificate is not valid yet"
+    says = "the certificate {subject} is not valid yet"
+    advice = "check this machine's clock"
     remedy = "Synchronize the clocks of that machine and of the issuer with NTP."
     lasts_seconds = 0.0
     subject: Public[str]
-
-    def __str__(self) -> str:
-        return f"the certificate {self.subject} is not valid yet; is this machine's clock right?"
 
 
 class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
@@ -46,14 +46,14 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
     headline = "the certificate has expired"
     remedy = (
         "Check that machine's clock, and start all daemons, so that the member with the CA key "
-        "renews the certificate. If nefia cannot renew it, that node also warns with "
-        "`certificate_needs_operator`, and says why."
+        "renews the certificate. If nefia cannot renew it, `nefia cluster why` on that node says "
+        "why."
     )
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         when = f"{self.expires_at:%Y-%m-%d %H:%M} UTC"
         return f"the certificate {self.subject} has expired ({when}): no new connection can be made"
 
@@ -68,9 +68,10 @@ class CertificateProvisional(StatusWarning, tag="certificate_provisional"):
     )
     lasts_seconds = 0.0
     expires_at: datetime
-    says = (
-        "this node has a provisional certificate, with which it gets no pushed files; it is "
-        "replaced once a leader and the member with the CA key are reachable"
+    says = "this node has a provisional certificate, with which it gets no pushed files"
+    advice = (
+        "start all members: it is replaced once a leader and the member with the CA key are "
+        "reachable"
     )
 
 
@@ -83,15 +84,14 @@ class MembersExpired(StatusWarning, tag="members_expired"):
     )
     scope = "cluster"
     members: Public[tuple[str, ...]]
-    says = (
-        "the certificate has expired on {members}; unless it is renewed within a minute, run "
-        "nefia cluster why there"
-    )
+    says = "the certificate has expired on {members}"
+    advice = "unless it is renewed within a minute, run nefia cluster why there"
 
 
 class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True):
     """This node's certificate has expired, and nefia cannot renew it. `why` prints the commands."""
 
+    headline = "the certificate must be renewed by hand"
     remedy = (
         "Issue a new certificate by hand, and copy it to that node. `nefia cluster why` there "
         "prints the commands, with that node's name and paths."
@@ -107,10 +107,8 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
     is_own_ca: bool
     """False if nefia has not issued the certificate."""
     needs_new_ca: bool
-    says = (
-        "this node's certificate cannot be renewed automatically: {reason}; nefia cluster why "
-        "prints the commands"
-    )
+    says = "this node's certificate cannot be renewed automatically: {reason}"
+    advice = "nefia cluster why prints the commands"
 
     def steps(self) -> list[str]:
         """Return sentences, each followed by its commands, which are indented."""
@@ -161,20 +159,22 @@ _REPLACE_CA = (
 class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
     """The CA of this node's certificate has less than a year left."""
 
+    headline = "the CA expires within a year"
     subject: Public[str]
     expires_at: datetime
     says = "the CA {subject} expires on {expires_at:%Y-%m-%d}"
     advice = _REPLACE_CA
+    remedy = (
+        "When all members run, replace the CA with `nefia cert rotate-ca`, or by hand if it is not "
+        "nefia's own. A member that is down then would be locked out."
+    )
 
 
 class CaExpiring(StatusWarning, tag="ca_expiring"):
     """The CA of this node's certificate has under 30 days and a third of its life left."""
 
     headline = "the CA expires soon"
-    remedy = (
-        "When all members run, replace the CA with `nefia cert rotate-ca`, or by hand if it is not "
-        "nefia's own. A member that is down then would be locked out."
-    )
+    remedy = CaEndsWithinYear.remedy
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -207,43 +207,37 @@ class ClockOverruled(StatusWarning, tag="clock_overruled"):
 
     headline = "the clock is wrong"
     remedy = "Synchronize all clocks with NTP."
+    advice = "synchronize all clocks with NTP"
     ahead_hours: int
     """It is negative if this machine's clock is behind."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         hours = abs(self.ahead_hours)
         side = "ahead of" if self.ahead_hours > 0 else "behind"
         by = f"{round(hours / 24)} days" if hours >= 48 else f"{hours} h"
         return (
             f"this machine's clock is {by} {side} those of most voters, whose time it uses for "
-            "certificates; synchronize all clocks with NTP"
+            "certificates"
         )
 
 
 class CertificatesRefused(StatusWarning, tag="certificates_refused"):
     """The mTLS files have changed and are invalid."""
 
+    says = "the new certificates are refused: {reason}; the previous certificates are still in use"
     remedy = "Run `nefia config check` on that node, and correct the files before its next restart."
     reason: str
-
-    def __str__(self) -> str:
-        return (
-            f"the new certificates are refused: {self.reason}; "
-            "the previous certificates are still in use"
-        )
 
 
 class RenewalFailed(StatusWarning, tag="certificate_renewal_failed"):
     """The last attempt to renew this node's certificate has failed. It is repeated."""
 
+    says = "the renewal of this node's certificate has failed: {reason}"
     remedy = (
-        "Read the reason in `nefia cluster status` on that node, and check that the member with "
-        "the CA key runs. The renewal is repeated by itself."
+        "Check that the member with the CA key runs. `nefia cluster why` on that node has the "
+        "reason. The renewal is repeated by itself."
     )
     reason: str
-
-    def __str__(self) -> str:
-        return f"the renewal of this node's certificate has failed: {self.reason}"
 
 
 class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
@@ -283,28 +277,24 @@ class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
 class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
     """This node's step of a CA rotation has failed. It is repeated."""
 
+    says = "the CA rotation has failed: {reason}"
     remedy = (
-        "Read the reason in `nefia cluster status` on that node, and repair it. The step is "
-        "repeated by itself."
+        "Repair the cause on that node, where `nefia cluster why` names it. The step is repeated "
+        "by itself."
     )
     reason: str
-
-    def __str__(self) -> str:
-        return f"the CA rotation has failed: {self.reason}"
 
 
 class RotationInProgress(StatusWarning, tag="ca_rotation_in_progress"):
     """This node has steps of a CA rotation left, and waits for nobody."""
 
+    says = "the CA rotation is in progress, so the old CA is still trusted"
     remedy = (
         "Keep all members running. If the warning stays for more than some minutes, run `nefia "
         "cluster status` on each."
     )
     scope = "cluster"
     lasts_seconds = 600.0  # A rotation that works needs no attention.
-
-    def __str__(self) -> str:
-        return "the CA rotation is in progress, so the old CA is still trusted"
 
 
 class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
@@ -334,6 +324,7 @@ class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
 class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
     """Members have become unreachable before they were seen to finish a CA rotation."""
 
+    headline = "{members} may not have finished the CA rotation"
     says = "the CA rotation is finished here, but {members} may not have finished it"
     advice = "start each such member. If one is gone for good, remove it"
     remedy = (
@@ -362,7 +353,8 @@ class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
     """This node could not open the workers' socket. It tries again at each reload."""
 
     remedy = "Create that directory or correct its permissions, and reload nefia on that node."
-    says = "workers cannot connect in {directory}: {error}; fix that, and reload nefia"
+    says = "workers cannot connect in {directory}: {error}"
+    advice = "fix that, and reload nefia"
     directory: Public[str]
     error: str
 
@@ -371,14 +363,14 @@ class StatementRefused(StatusWarning, tag="statement_refused"):
     """This node cannot verify or record the cluster's push (`config`) or CA rotation (`ca`)."""
 
     remedy = (
-        "Read the reason in `nefia cluster status` on that node. If it pins another operator key "
-        "than the others, correct that with `nefia cert operator-key`."
+        "Repair the cause on that node, where `nefia cluster why` names it. If it pins another "
+        "operator key than the others, correct that with `nefia cert operator-key`."
     )
     subject_fields = ("kind",)
     kind: Public[str]
     reason: str
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return f'the cluster\'s "{self.kind}" is not accepted here: {self.reason}'
 
 
@@ -387,15 +379,16 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
 
     headline = "the pushed configuration is not installed"
     remedy = (
-        "Read the reason in `nefia cluster status` on that node, and repair it, or push a "
-        "corrected configuration. The node tries again by itself."
+        "Repair the cause on that node, where `nefia cluster why` names it, or push a corrected "
+        "configuration. The node tries again by itself."
     )
     follows_from = ("node_unfit",)
+    explains = ("node_unfit",)
     version: int
     """The version of the push."""
     reason: str
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"this node starts no service, since it lacks version {self.version} of the pushed "
             f"configuration: {self.reason}"
@@ -405,20 +398,19 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
 class ReloadFailed(StatusWarning, tag="reload_failed"):
     """nefia.yaml was invalid at the last reload."""
 
+    headline = "nefia.yaml is invalid, so the last reload changed nothing"
     remedy = (
         "Run `nefia config check` on that node, correct nefia.yaml, and reload again. Until then, "
         "do not restart the daemon: it would not start."
     )
+    advice = "run nefia config check, fix the file, and reload again"
     errors: list[str]
     """One sentence for each mistake."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         first, *more = self.errors
         others = f" and {len(more)} more" if more else ""
-        return (
-            f"the last reload changed nothing, since nefia.yaml is invalid: {first}{others}; "
-            "run nefia config check, fix the file, and reload again"
-        )
+        return f"the last reload changed nothing, since nefia.yaml is invalid: {first}{others}"
 
 
 class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
@@ -428,7 +420,7 @@ class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
     remedy = "Restart the daemons one by one, or undo the change in nefia.yaml."
     reason: Public[str]
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return f"the last reload changed nothing: {self.reason}"
 
 
@@ -443,7 +435,7 @@ class RestartNeeded(StatusWarning, tag="restart_needed"):
     lasts_seconds = 300.0  # An operator is probably about to restart it.
     keys: Public[list[str]]
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"{listed(self.keys)} changed in nefia.yaml, and will be in force once the daemon is "
             "restarted"
@@ -453,8 +445,9 @@ class RestartNeeded(StatusWarning, tag="restart_needed"):
 class NameLookupFails(Notice, tag="name_lookup_fails"):
     """A member's host name is no longer resolved, so its last addresses are used."""
 
+    headline = "the host name {host} is no longer resolved"
+    says = "{reason}"
+    advice = "check this node's name servers and /etc/hosts"
+    remedy = "Check that node's name servers and /etc/hosts."
     host: Public[str]
     reason: str
-
-    def __str__(self) -> str:
-        return f"{self.reason}; check this node's name servers and /etc/hosts"

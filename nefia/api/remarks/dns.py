@@ -26,10 +26,8 @@ class DnsCannotRun(StatusWarning, tag="tunnel_dns_cannot_run"):
 class DnsPortClosed(Notice, tag="tunnel_dns_port_closed"):
     """A standby's firewall drops queries from the tunnel, or any node's drops those over TCP."""
 
-    says = (
-        "{service}: the firewall of {node} seems to drop the devices' DNS queries; admit port 53 "
-        "from {interface}, as docs/guides/dns.md shows"
-    )
+    says = "{service}: the firewall of {node} seems to drop the devices' DNS queries"
+    advice = "admit port 53 from {interface}, as docs/guides/dns.md shows"
     remedy = (
         "Add a rule such as `ufw allow in on wg0 to any port 53`. If a hook of the tunnel adds "
         "the rule, put this code into `ignore_warnings`."
@@ -46,8 +44,9 @@ class DnsDropped(StatusWarning, tag="tunnel_dns_dropped"):
 
     says = (
         "{service}: its devices cannot resolve names, since the firewall of {node} drops their "
-        "queries; admit port 53 from {interface}, as docs/guides/dns.md shows"
+        "queries"
     )
+    advice = "admit port 53 from {interface}, as docs/guides/dns.md shows"
     headline = "{service}: its devices cannot resolve names"
     remedy = "Add a rule such as `ufw allow in on wg0 to any port 53`, on every node."
     impact = Impact.PARTIAL_OUTAGE
@@ -61,6 +60,7 @@ class DnsFirewallUnknown(Notice, tag="tunnel_dns_firewall_unknown"):
     """Whether this node's firewall admits the devices' queries depends on a rule that nefia cannot
     read, or that covers only some devices."""
 
+    headline = "{service}: nefia cannot tell whether {node} admits DNS"
     says = "{service}: nefia cannot tell whether the firewall of {node} admits DNS from {interface}"
     remedy = (
         "Run `nefia tunnel test DEVICE` while that node leads. To end this notice, put a rule for "
@@ -116,7 +116,7 @@ class DnsDenied(StatusWarning, tag="tunnel_dns_denied"):
     address: Public[str]
     """The hub's address in the tunnel."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return _denial(self.service, self.group, self.devices, self.address)
 
 
@@ -124,6 +124,7 @@ class GroupWithoutDns(Notice, tag="tunnel_dns_group_closed"):
     """Like `tunnel_dns_denied`, for a group that reaches nothing at all, or that has been closed
     since before the upgrade to 0.8.0."""
 
+    headline = "{service}: a group cannot use the hub's DNS"
     remedy = _ABOUT_GROUPS
     scope = "cluster"
     impact = Impact.LIMITATION
@@ -136,7 +137,7 @@ class GroupWithoutDns(Notice, tag="tunnel_dns_group_closed"):
     address: Public[str]
     """The hub's address in the tunnel."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return _denial(self.service, self.group, self.devices, self.address)
 
 
@@ -159,6 +160,7 @@ class UpstreamsFail(StatusWarning, tag="tunnel_dns_fails"):
 class UpstreamFails(StatusWarning, tag="tunnel_dns_upstream_fails"):
     """One upstream of the hub's name server does not work, but another one does."""
 
+    headline = "{service}: the upstream name server {address} fails"
     says = "{service}: the upstream name server {address} {why}; another one still answers"
     remedy = _REMEDY
     scope = "cluster"
@@ -194,10 +196,11 @@ class UpstreamsDiffer(StatusWarning, tag="tunnel_dns_upstreams_differ"):
 class UpstreamOffline(Notice, tag="tunnel_dns_upstream_offline"):
     """An upstream has never resolved names of the internet, so nefia does not expect it to."""
 
+    headline = "{service}: {address} resolves no names of the internet"
     says = "{service}: the upstream name server {address} {why}, so it may know only its own names"
     remedy = (
-        "Nothing, if the office has no internet. Otherwise check that the name server allows "
-        "recursion for each node's own address, and that it reaches its own forwarders."
+        "Unless the office has no internet, check that the name server allows recursion for each "
+        "node's own address, and that it reaches its own forwarders."
     )
     scope = "cluster"
     subject_fields = ("service", "address")

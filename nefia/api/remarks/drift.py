@@ -14,7 +14,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
 
     headline = "the members' configurations differ"
     remedy = (
-        "Run `nefia config push` on the node with the right configuration. `nefia cluster status` "
+        "Run `nefia config push` on the node with the right configuration. `nefia cluster why` "
         "names what a push does not copy."
     )
     scope = "cluster"
@@ -26,13 +26,15 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     unpushed: Public[tuple[str, ...]] = ()
     needs_restart: bool = False
 
-    def __str__(self) -> str:
-        found = "; ".join(
+    def fact(self) -> str:
+        return "; ".join(
             f"configuration {'' if node == self.seen_by else f'of {node} '}differs from leader "
             f"{self.leader}: {keys}"
             for node, keys in self.keys.items()
         )
-        sentences = [found]
+
+    def advised(self) -> str:
+        sentences = []
         if self.push_helps:
             sentences.append(
                 "Run nefia config push on the node with the right configuration, or make it equal "
@@ -44,12 +46,13 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
                 "version, or add the path to the service's files: and push"
             )
         if self.needs_restart:
-            which = "the keys below cluster.raft" if sentences[1:] else "these keys"
+            which = "the keys below cluster.raft" if sentences else "these keys"
             sentences.append(
                 f"A push does not copy {which}: make them equal in each nefia.yaml, and restart "
                 "the daemons one by one"
             )
-        return ". ".join(sentences)
+        said = ". ".join(sentences)
+        return said[:1].lower() + said[1:]
 
 
 class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
@@ -60,11 +63,15 @@ class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
         "Run `nefia cert operator-key` on a node with the right key, and the line that it prints "
         "on the others."
     )
+    advice = (
+        "run nefia cert operator-key on a node with the right key, and the line that it prints on "
+        "the others"
+    )
     scope = "cluster"
     groups: Public[tuple[tuple[str, ...], ...]]
     unpinned: Public[tuple[str, ...]]
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         found = [
             f"{'another' if number else 'one'} on {', '.join(group)}"
             for number, group in enumerate(self.groups)
@@ -72,6 +79,5 @@ class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
         found += [f"none on {', '.join(self.unpinned)}"] if self.unpinned else []
         return (
             f"the members pin different operator keys ({'; '.join(found)}), so some will refuse "
-            "a push or a new CA. Run nefia cert operator-key on a node with the right key, and the "
-            "line that it prints on the others"
+            "a push or a new CA"
         )

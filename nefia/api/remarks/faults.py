@@ -35,8 +35,8 @@ class NotAVoter(Fault, tag="not_a_voter"):
 
     says = "{node} is not a voter: its state is {state}"
     remedy = (
-        "A learner becomes a voter by itself once it has caught up, so keep it running, and check "
-        "its link to the leader. Any other node must be added with `nefia cluster add-peer`; "
+        "Keep a learner running, since it becomes a voter by itself once it has caught up, and "
+        "check its link to the leader. Any other node must be added with `nefia cluster add-peer`; "
         "`nefia cluster why` on that node says what to do first."
     )
     lasts_seconds = 600.0  # A new member first receives the whole state.
@@ -48,11 +48,13 @@ class NotAVoter(Fault, tag="not_a_voter"):
 class MemberUnreachable(Fault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
+    headline = "{node} is down, or cut off"
     remedy = (
         "If that machine is up, `nefia cluster why` there names a full disk, a lack of CPU or a "
         "stopped daemon. Otherwise check its power and network. If it is gone for good, replace it."
     )
     scope = "cluster"
+    explains = ("no_leader",)
     node: Public[str]
     address: Public[str] = ""
     """Its Raft address."""
@@ -65,7 +67,7 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     link_error: Public[str] = ""
     """Why the last attempt to connect has failed."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         who = f"{self.node} ({self.address})" if self.address else self.node
         silence = "" if self.silent_ms is None else f" for {rough_duration(self.silent_ms)}"
         if self.is_connected:
@@ -96,6 +98,7 @@ class LogInRepair(Fault, tag="log_in_repair"):
         "`nefia cluster why` there."
     )
     scope = "cluster"
+    explains = ("node_unfit",)
     node: Public[str]
 
 
@@ -104,11 +107,12 @@ class DiskHangs(Fault, tag="disk_hangs"):
 
     remedy = "Check that machine's storage, and look for a running fsfreeze or backup."
     follows_from = ("disks_stalled",)
+    explains = ("node_unfit",)
     node: Public[str]
     pending_ms: int
     """The age of the write."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         pending = rough_duration(self.pending_ms)
         return f"the disk of {self.node} hangs: a write has been pending for {pending}"
 
@@ -126,7 +130,7 @@ class NodeUnfit(Fault, tag="node_unfit"):
     node: Public[str]
     cause: Coded
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return f"{self.node} is not eligible to lead: {self.cause.message}"
 
 
@@ -135,8 +139,8 @@ class ServiceDown(Fault, tag="service_down"):
 
     headline = "service {service} is down"
     remedy = (
-        "`nefia service list` shows the error, and the leader's log has more. Repair the cause; "
-        "nefia keeps trying to start the service."
+        "Repair the cause; nefia keeps trying to start the service. `nefia service list` shows the "
+        "error, and the leader's log has more."
     )
     scope = "cluster"
     impact = Impact.OUTAGE
@@ -147,7 +151,7 @@ class ServiceDown(Fault, tag="service_down"):
     leader: Public[str]
     error: str = ""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         error = f": {self.error}" if self.error else ""
         return f"service {self.service} is down ({self.state} on {self.leader}){error}"
 
@@ -158,6 +162,7 @@ class ServiceDown(Fault, tag="service_down"):
 class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
     """A switchover or a changed configuration stops a worker, and its jobs may finish first."""
 
+    headline = "{service} waits for its running jobs"
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
     remedy = (
         "Wait for the jobs, which takes the worker's `stop_timeout` at most. If the switchover "

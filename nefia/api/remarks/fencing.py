@@ -12,8 +12,8 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
 
     headline = "a service of kind {kind} is only weakly fenced"
     remedy = (
-        "`nefia cluster status` on that node says why each mechanism is unavailable. Make one of "
-        "them work, for example by running nefia with its shipped systemd unit."
+        "Make one of the fencing mechanisms work, for example by running nefia with its shipped "
+        "systemd unit. `nefia cluster why` on that node says why each is unavailable."
     )
     subject_fields = ("kind",)
     kind: Public[str]
@@ -21,7 +21,7 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
     mechanisms: list[Fencing]
     """Those that work without the guard. None of them is `ok`."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         why = "; ".join(f"{each.by}: {each.reason}" for each in self.mechanisms)
         return f"if nefia freezes here, a service of kind {self.kind} may run on two nodes ({why})"
 
@@ -29,6 +29,7 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
 class FencingFailed(StatusWarning, tag="fencing_failed"):
     """Services that should be gone may still run on this node."""
 
+    headline = "fencing has failed, so services may run twice"
     says = "fencing has failed, and {services} may still run on this node: {cause}"
     advice = (
         "if they still run, reboot this node now. Processes in state D point to a hung disk or "

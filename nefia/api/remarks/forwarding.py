@@ -11,14 +11,18 @@ from nefia.base.container import how_to_turn_on
 class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
     """nefia or `prepare-host` has turned forwarding on, and no firewall drops by default."""
 
+    headline = "neighbours can route IPv{version} through this machine"
     says = (
         "this machine forwards IPv{version} for the hub, and no firewall drops forwarded packets "
-        "by default, so its neighbours can route through it too. If it has containers or a second "
-        "network, give it such a firewall; nefia admits the tunnel in ufw, iptables and firewalld"
+        "by default, so its neighbours can route through it too"
+    )
+    advice = (
+        "if it has containers or a second network, give it such a firewall; nefia admits the "
+        "tunnel in ufw, iptables and firewalld"
     )
     remedy = (
-        "Nothing, if the machine has one network and no containers. Otherwise enable ufw or "
-        "firewalld, after you have opened nefia's ports."
+        "If the machine has containers or a second network, open nefia's ports, and enable ufw or "
+        "firewalld."
     )
     version: int
     """4 or 6."""
@@ -27,6 +31,7 @@ class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
 class DockerFirewallOff(Notice, tag="docker_firewall_off"):
     """Docker runs, but has not made `FORWARD` drop by default, since forwarding was on already."""
 
+    headline = "Docker's firewall is off"
     says = (
         "Docker's firewall is off, since forwarding was on before Docker started. Neighbours may "
         "reach containers' unpublished ports, and this machine's other networks"
@@ -53,31 +58,33 @@ class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
     """The hub is a gateway, by its setting or its hooks, but the kernel does not forward."""
 
     headline = "{service}: forwarding is off"
+    says = "{service}: peers are routed, but forwarding is off"
     remedy = (
-        "Set the sysctls that `nefia cluster status` names to 1 on each server, and keep them in "
+        "Set the sysctls that `nefia cluster why` names to 1 on each server, and keep them in "
         "/etc/sysctl.d."
     )
     impact = Impact.OUTAGE
     sysctls: Public[list[str]]
     """The settings that must be 1."""
 
-    def __str__(self) -> str:
-        step = how_to_turn_on(self.sysctls)
-        return self._says(f"peers are routed, but forwarding is off ({step})")
-
     def actual_impact(self) -> Impact:
         is_only_ipv6 = all(each.startswith("net.ipv6.") for each in self.sysctls)
         return Impact.PARTIAL_OUTAGE if is_only_ipv6 else self.impact
+
+    def advised(self) -> str:
+        return how_to_turn_on(self.sysctls)
 
 
 class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
     """Networks are routed to peers, but the kernel does not forward. That may be intended."""
 
+    says = "{service}: only the hub reaches the networks behind its peers"
+    remedy = (
+        "If other hosts need those networks, set the sysctls that `nefia cluster why` names to 1 "
+        "on each server."
+    )
     service: Public[str]
     sysctls: Public[list[str]]
 
-    def __str__(self) -> str:
-        return (
-            f"{self.service}: only the hub reaches the networks behind its peers; for other hosts, "
-            f"{how_to_turn_on(self.sysctls)}"
-        )
+    def advised(self) -> str:
+        return f"for other hosts, {how_to_turn_on(self.sysctls)}"

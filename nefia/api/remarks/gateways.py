@@ -9,24 +9,40 @@ from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 class GatewaySendsFromNode(Notice, tag="gateway_sends_from_node"):
     """A gateway with NAT has no `nat_source`, so its connections end at every failover."""
 
+    headline = "{service}: open connections end at every failover"
+    says = (
+        "{service}: open connections end at every failover, since the gateway has no nat_source "
+        "and sends from the leader's own address"
+    )
+    remedy = (
+        "To keep them, let your firewalls admit the virtual IP as they admit the nodes, and then "
+        "run `nefia tunnel gateway SERVICE --nat-source VIRTUAL_IP`."
+    )
     service: Public[str]
     virtual_ips: list[str]
     """The addresses that `nat_source` could name. Empty if no service has one."""
 
-    def __str__(self) -> str:
-        first = "" if self.virtual_ips else "add an address service before it, and "
+    def advised(self) -> str:
+        first = "" if self.virtual_ips else "add an address service before it, "
         ips = ",".join(self.virtual_ips) or "VIRTUAL_IP"
         return (
-            f"{self.service}: open connections end at every failover, since the gateway has no "
-            f"nat_source and sends from the leader's own address. To keep them, {first}let your "
-            f"firewalls admit {ips} as they admit the nodes. Then run nefia tunnel gateway "
-            f"{self.service} --nat-source {ips}"
+            f"to keep them, {first}let your firewalls admit {ips} as they admit the nodes, and "
+            f"then run nefia tunnel gateway {self.service} --nat-source {ips}"
         )
 
 
 class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
     """A gateway sends by a link on which its `nat_source` has no virtual IP."""
 
+    headline = "{service}: connections that leave by {interface} end at every failover"
+    says = (
+        "{service}: connections that leave by {interface} end at every failover, since nat_source "
+        "has no virtual IP in that link's network ({network})"
+    )
+    remedy = (
+        "Add a virtual IP in that network to `nefia tunnel gateway SERVICE --nat-source`. If there "
+        "is none, first add an address service before the tunnel."
+    )
     service: Public[str]
     interface: Public[str]
     network: str
@@ -34,19 +50,19 @@ class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
     sources: list[str]
     """The present `nat_source`."""
 
-    def __str__(self) -> str:
+    def advised(self) -> str:
         ips = ",".join([*self.sources, "ADDRESS"])
         return (
-            f"{self.service}: connections that leave by {self.interface} end at every failover, "
-            f"since nat_source has no virtual IP in {self.network}. Run nefia tunnel gateway "
-            f"{self.service} --nat-source {ips}, where ADDRESS is a virtual IP in that network. "
-            f"If there is none, first add an address service before {self.service}"
+            f"run nefia tunnel gateway {self.service} --nat-source {ips}, where ADDRESS is a "
+            "virtual IP in that network. If there is none, first add an address service before "
+            f"{self.service}"
         )
 
 
 class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
     """A NAT rule other than the gateway's has given open connections the leader's own address."""
 
+    headline = "{service}: some open connections would end at a failover"
     says = (
         "{service}: {count} open connections would end at a failover, since NAT has given them "
         "{address}, which is not a virtual IP"
@@ -56,6 +72,10 @@ class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
         "as in PostUp or ufw. If one translates them before the gateway does, remove that rule for "
         "{service}"
     )
+    remedy = (
+        "Unless you have just changed `nat` or `nat_source`, look for another MASQUERADE or SNAT "
+        "rule, as in `PostUp` or ufw. If one translates the tunnel's packets, remove it."
+    )
     service: Public[str]
     address: Public[str]
     count: int
@@ -64,10 +84,13 @@ class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
 class GatewayUnclamped(Notice, tag="gateway_mss_not_clamped"):
     """The kernel does not let a gateway clamp TCP's MSS, as in an unprivileged container."""
 
+    headline = "{service}: TCP's MSS is not clamped"
     says = (
-        "{service}: TCP's MSS is not clamped, since nftables says: {error}. Downloads to a network "
-        "behind a peer can hang if the server drops ICMP; clamp it on that peer"
+        "{service}: TCP's MSS is not clamped, since nftables refuses: {error}. Downloads to a "
+        "network behind a peer can hang if the server drops ICMP"
     )
+    advice = "clamp it on that peer"
+    remedy = "Clamp TCP's MSS on each peer that has a network behind it."
     service: Public[str]
     error: str
 
@@ -76,8 +99,8 @@ class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
     """This node cannot read a gateway's open connections, or could not take them over."""
 
     remedy = (
-        "Read the error in `nefia cluster status` on that node, and check that its kernel has the "
-        "module nf_conntrack_netlink."
+        "Check that the kernel of that node has the module nf_conntrack_netlink. `nefia cluster "
+        "why` there has the error."
     )
     says = "{service}: open connections may not survive a failover, since {error}"
     service: Public[str]
@@ -106,19 +129,21 @@ class ConnectionCopyBehind(StatusWarning, tag="connection_copy_behind"):
 class ConnectionsOverCap(Notice, tag="connections_over_cap"):
     """Some open connections are not copied, since a device or the tunnel has too many."""
 
+    headline = "{service}: {count} connections would not survive a failover"
+    advice = "raise net.netfilter.nf_conntrack_max on all nodes, since the caps grow with it"
+    remedy = "Raise `net.netfilter.nf_conntrack_max` on all nodes, since the caps grow with it."
     service: Public[str]
     count: int
     """The connections that a standby lacks for that reason."""
     devices: str
     """The names of the first few devices that are at their own cap. Empty if none is."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         cause = "there are more than the standbys may copy"
         if self.devices:
             cause = f"{self.devices} reached the cap for one device"
         return (
-            f"{self.service}: {self.count} connections would not survive a failover, since "
-            f"{cause}. The caps grow with net.netfilter.nf_conntrack_max; raise it on all nodes"
+            f"{self.service}: {self.count} connections would not survive a failover, since {cause}"
         )
 
 
@@ -133,8 +158,9 @@ class ConnectionsRefused(StatusWarning, tag="connections_refused"):
     scope = "cluster"
     says = (
         "{service}: the conntrack table is nearly full, so new connections from {devices} are "
-        "refused; find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"
+        "refused"
     )
+    advice = "find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"
     service: Public[str]
     devices: Public[str]
     """The names of the first few refused devices, or `all devices`."""
@@ -148,10 +174,8 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
         "its container."
     )
     impact = Impact.OUTAGE
-    says = (
-        "{service}: what its peers send is not masqueraded, since nftables refuses: {error}; "
-        "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
-    )
+    says = "{service}: what its peers send is not masqueraded, since nftables refuses: {error}"
+    advice = "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
     service: Public[str]
     error: str
 
@@ -161,9 +185,10 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
 
     headline = "{service}: a firewall blocks its peers"
     remedy = (
-        "`nefia cluster status` on the leader prints the firewall command. Run it on each node, "
-        "and save it with your rules."
+        "Run the firewall command that `nefia cluster why` prints on the leader. Do so on each "
+        "node, and save it with your rules."
     )
+    advice = "admit them on each node, and save that with your rules: {command}"
     impact = Impact.OUTAGE
     service: Public[str]
     firewall: Public[str]
@@ -173,21 +198,22 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
     error: str
     """Why nefia has failed to admit them. It is empty for a chain that nefia leaves alone."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         what = f"has refused to admit them ({self.error})" if self.error else "drops their packets"
-        return (
-            f"{self.service}: its peers reach no other network, since {self.firewall} {what}. "
-            f"Admit them on each node, and save that with your rules: {self.command}"
-        )
+        return f"{self.service}: its peers reach no other network, since {self.firewall} {what}"
 
 
 class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     """Since the ruleset last changed, a firewall has dropped each new connection of the peers."""
 
     headline = "{service}: a firewall drops all connections of its peers"
+    says = (
+        "{service}: a firewall has dropped all {packets} attempts of its peers to reach other "
+        "networks"
+    )
     remedy = (
         "Unless you deny that traffic on purpose, admit it in the leader's firewall. `nefia "
-        "cluster status` there prints the commands."
+        "cluster why` there prints the commands."
     )
     impact = Impact.SUSPECTED_OUTAGE
     service: Public[str]
@@ -196,13 +222,9 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     commands: dict[str, str]
     """For each firewall that may be the cause, the shell command that admits them."""
 
-    def __str__(self) -> str:
-        remedies = [f"Admit them in {name}: {command}" for name, command in self.commands.items()]
-        return (
-            f"{self.service}: a firewall has dropped all {self.packets} attempts of its peers to "
-            "reach other networks. That is a fault unless you deny them on purpose. "
-            f"{' . '.join(remedies) or 'See nft list ruleset'}"
-        )
+    def advised(self) -> str:
+        steps = [f"admit them in {name}: {command}" for name, command in self.commands.items()]
+        return f"unless you deny them on purpose, {' ; and '.join(steps) or 'see nft list ruleset'}"
 
 
 class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
@@ -214,9 +236,9 @@ class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
         "restart SERVICE` helps until the next reload of the firewall."
     )
     impact = Impact.OUTAGE
-    says = (
-        "{service}: the NAT that its hooks set up is gone, so its peers reach no other network. "
-        "Run nefia tunnel gateway {service}, and nefia keeps it in force; nefia service restart "
+    says = "{service}: the NAT that its hooks set up is gone, so its peers reach no other network"
+    advice = (
+        "run nefia tunnel gateway {service}, and nefia keeps it in force; nefia service restart "
         "{service} helps until the next firewall reload"
     )
     service: Public[str]

@@ -11,8 +11,11 @@ class HookLinkMissing(StatusWarning, tag="hook_link_missing"):
 
     says = (
         "{hook} of {service} names the interface {interface}, which {node} does not have, so "
-        "clients may not get through while {node} leads; make the hook fit all machines, as "
-        "with -s NETWORK ! -o %i in a NAT rule, and change PostDown alike"
+        "clients may not get through while {node} leads"
+    )
+    advice = (
+        "make the hook fit all machines, as with -s NETWORK ! -o %i in a NAT rule, and change "
+        "PostDown alike"
     )
     headline = "{node} lacks the interface {interface} that {service} needs"
     remedy = (
@@ -35,10 +38,8 @@ class DemotionFailed(StatusWarning, tag="demotion_failed"):
         "Switch the service off by hand on that node, repair its `on_demote`, and then restart "
         "nefia there."
     )
-    says = (
-        "{service} may still be on here, since its on_demote failed after a crash "
-        "({error}). Switch it off by hand, and restart nefia to end this warning"
-    )
+    says = "{service} may still be on here, since its on_demote failed after a crash ({error})"
+    advice = "switch it off by hand, and restart nefia to end this warning"
     service: Public[str]
     error: str
 
@@ -46,17 +47,16 @@ class DemotionFailed(StatusWarning, tag="demotion_failed"):
 class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
     """The disk cannot store the record that makes `on_demote` run after a power loss."""
 
+    headline = "on_demote may not run after a power loss"
+    says = (
+        "the on_promote of {services} is not recorded in {directory}: {error}. After a power loss, "
+        "on_demote may not run on this node"
+    )
+    advice = "free or repair that disk; the daemon keeps trying"
     remedy = "Free or repair the disk with that directory. The daemon keeps trying."
     services: Public[list[str]]
     directory: Public[str]
     error: str
-
-    def __str__(self) -> str:
-        return (
-            f"the on_promote of {', '.join(self.services)} is not recorded in {self.directory}: "
-            f"{self.error}. After a power loss, on_demote may not run on this node. Free or "
-            "repair that disk; the daemon keeps trying"
-        )
 
 
 class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
@@ -67,6 +67,7 @@ class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
         "config check` shows what is missing."
     )
     follows_from = ("node_unfit",)
+    explains = ("node_unfit",)
     service: Public[str]
     cause: str
 

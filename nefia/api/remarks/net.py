@@ -33,10 +33,9 @@ class ListensOnLoopback(StatusWarning, tag="listens_on_loopback"):
         "Write 0.0.0.0 or the machine's IP address in that node's `bind_addr`, and restart its "
         "daemon. `advertise_addr` may keep the name."
     )
-    says = (
-        "no other machine can reach port {port}, because {host} in {key} is {ip} on this machine; "
-        "write 0.0.0.0:{port} or this machine's IP address there"
-    )
+    explains = ("no_leader", "member_unreachable")
+    says = "no other machine can reach port {port}, because {host} in {key} is {ip} on this machine"
+    advice = "write 0.0.0.0:{port} or this machine's IP address there"
     key: Public[str]
     """The key in nefia.yaml."""
     host: Public[str]
@@ -54,8 +53,8 @@ class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
     )
     says = (
         "the peers of {interface} can reach the members' ports and link-local addresses, since "
-        "nftables refuses to close them ({error}); use Linux 5.12 or later with nf_tables, or "
-        "close them in your firewall"
+        "nftables refuses to close them ({error})"
     )
+    advice = "use Linux 5.12 or later with nf_tables, or close them in your firewall"
     interface: Public[str]
     error: str

@@ -16,12 +16,15 @@ from nefia.base.text import format_duration, format_size
 class ClocksDiffer(Notice, tag="clocks_differ"):
     """The clocks of two members are over a second apart. No other two are further apart."""
 
+    advice = "synchronize all clocks with NTP"
+    remedy = "Synchronize all clocks with NTP."
+    follows_from = ("clocks_strand_clients", "clock_overruled")
     behind: Public[str]
     ahead: Public[str]
     seconds: int
 
-    def __str__(self) -> str:
-        return f"{_skew(self.behind, self.ahead, self.seconds)}; synchronize all clocks with NTP"
+    def fact(self) -> str:
+        return _skew(self.behind, self.ahead, self.seconds)
 
 
 class ClocksStrandClients(StatusWarning, tag="clocks_strand_clients"):
@@ -29,15 +32,16 @@ class ClocksStrandClients(StatusWarning, tag="clocks_strand_clients"):
 
     headline = "the clock of {behind} is behind that of {ahead}"
     remedy = "Synchronize all clocks with NTP."
+    advice = "synchronize all clocks with NTP"
     scope = "cluster"
     behind: Public[str]
     ahead: Public[str]
     seconds: int
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"{_skew(self.behind, self.ahead, self.seconds)}, so a hub that moves to {self.behind} "
-            "cannot call its idle clients for up to that long; synchronize all clocks with NTP"
+            "cannot call its idle clients for up to that long"
         )
 
 
@@ -59,7 +63,7 @@ class LowDisk(StatusWarning, tag="low_disk"):
     path: Public[str] = ""
     """The data directory. Empty if an older version has reported it."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         if self.size_bytes >= 2**30:
             room = f"{self.free_bytes / 2**30:.1f} of {self.size_bytes / 2**30:.1f} GiB"
         else:
@@ -82,7 +86,7 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
     changes_fail: bool
     """True if the leader's disk is among them, or the others are no majority."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"{'changes fail, because ' if self.changes_fail else ''}the disk has stalled on "
             f"{', '.join(self.nodes)}; check that storage, and look for a running fsfreeze or "
@@ -113,10 +117,13 @@ class LostEntries(StatusWarning, tag="entries_lost"):
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
-    remedy = "Run `nefia cluster status` on that member, and follow its warning `entries_lost`."
+    remedy = (
+        "Run `nefia cluster why` on that member, and follow its warning about the lost entries."
+    )
     scope = "cluster"
     follows_from = ("entries_lost",)
-    says = "{node} knows of acknowledged entries that a node has lost; see its status"
+    says = "{node} knows of acknowledged entries that a node has lost"
+    advice = "see its status"
     node: Public[str]
 
 
@@ -127,13 +134,15 @@ class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
     )
     scope = "cluster"
     follows_from = ("fencing_failed",)
-    says = "{node} could not fence its services, and may still run some; see its status"
+    says = "{node} could not fence its services, and may still run some"
+    advice = "see its status"
     node: Public[str]
 
 
 class LogWasRepaired(Notice, tag="log_was_repaired"):
     """This node has found corruption in its log at its start, and the others have repaired it."""
 
+    headline = "a corrupt log was repaired"
     says = "this node's log was corrupt, and was repaired from the other members"
     remedy = "Check that machine's disk. No data is lost."
     alerts = True
@@ -157,9 +166,17 @@ class CpuStarved(StatusWarning, tag="cpu_starved"):
     )
     says = (
         "{node} gets too little CPU time: its daemon has waited {late_ms} ms for the processor, "
-        "again and again, so it answers late; look for a CPU limit or an overloaded machine"
+        "again and again, so it answers late"
     )
+    advice = "look for a CPU limit or an overloaded machine"
     scope = "cluster"
+    explains = (
+        "node_unfit",
+        "member_unreachable",
+        "slow_voters",
+        "leader_stuck",
+        "no_standby_ready",
+    )
     node: Public[str]
     late_ms: int
     """A typical wait when the warning began."""
@@ -174,8 +191,9 @@ class CpuScarce(Notice, tag="cpu_scarce"):
     lasts_seconds = 60.0
     says = (
         "{node} is short of CPU time: its daemon often waits long for the processor, so changes "
-        "and switchovers are slow; look for a CPU limit or an overloaded machine"
+        "and switchovers are slow"
     )
+    advice = "look for a CPU limit or an overloaded machine"
     node: Public[str]
 
 
@@ -190,6 +208,10 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
         "Check the links and the load of those voters. If they are just far away, raise the "
         "timeouts below `cluster.raft` on all nodes."
     )
+    advice = (
+        "check their links and their load. If they are just far away, raise the timeouts on all "
+        "nodes"
+    )
     scope = "cluster"
     follows_from = ("member_unreachable", "disks_stalled")
     answer_ms: dict[str, int]
@@ -197,11 +219,11 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
     limit_ms: int
     """The longest that a majority may take."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         took = ", ".join(f"{voter} after {ms} ms" for voter, ms in self.answer_ms.items())
         return (
             f"voters answer late: {took}. If a majority takes more than {self.limit_ms} ms (0.8 of "
-            "leader_lease), the lease runs out again and again. Raise the timeouts on all nodes"
+            "leader_lease), the lease runs out again and again"
         )
 
 
@@ -227,20 +249,23 @@ class LeaderStuck(StatusWarning, tag="leader_stuck"):
 class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
     """Only small messages pass between each of these pairs of members."""
 
+    headline = "large messages between members are lost"
     remedy = (
         "Test the path between those members with `ping -M do -s SIZE`, and lower the MTU of their "
         "interfaces to what passes. A full conntrack table, or a firewall that drops new "
         "connections, looks the same."
     )
+    advice = (
+        "suspect the MTU, and test it with ping -M do -s SIZE. A full conntrack table looks the "
+        "same"
+    )
     scope = "cluster"
+    explains = ("leader_stuck", "no_standby_ready")
     links: Public[list[list[str]]]
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         links = ", and between ".join(" and ".join(pair) for pair in self.links)
-        return (
-            f"large messages are lost between {links}, although small ones pass. Suspect the MTU, "
-            "and test it with ping -M do -s SIZE. A full conntrack table looks the same"
-        )
+        return f"large messages are lost between {links}, although small ones pass"
 
 
 class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
@@ -253,7 +278,7 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
     wait_seconds: float
     """How long services wait here after a crash of the leader."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         why = self.port_error or f"UDP from {self.leader} to this node's Raft port does not arrive"
         return (
             f"{why}, so a brief network interruption may cause a failover, and after a crash of "
@@ -270,7 +295,7 @@ class StopBudgetTooShort(StatusWarning, tag="stop_budget_too_short"):
     """The time between `leader_lease` and `heartbeat_timeout`."""
     needed_seconds: float
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"serve has {format_duration(self.budget_seconds)} between leader_lease and "
             f"heartbeat_timeout to stop, and needs {format_duration(self.needed_seconds)}; after "
@@ -286,17 +311,18 @@ class LeaseTooShort(StatusWarning, tag="lease_too_short"):
         "Raise the timeouts below `cluster.raft` on all nodes. Without those keys, the defaults "
         "apply."
     )
+    advice = "raise the timeouts on all nodes"
     lease_seconds: float
     times: int
     """How often it has run out, or nearly, in the last `within_seconds`."""
     within_seconds: float
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"leader_lease ({format_duration(self.lease_seconds)}) is too short for this machine "
             f"or network: it ran out, or nearly did, {self.times} times within "
             f"{format_duration(self.within_seconds)}, and the services are interrupted whenever it "
-            "runs out. Raise the timeouts on all nodes"
+            "runs out"
         )
 
 
@@ -308,39 +334,46 @@ class ServicesInterrupted(StatusWarning, tag="services_interrupted"):
         "Check that node's links to the others and its load, or raise the timeouts below "
         "`cluster.raft` on all nodes."
     )
+    advice = "check its links to the other nodes and its load, or raise the timeouts"
     times: int
     """How often that has happened in the last `within_seconds`."""
     within_seconds: float
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"this node has lost its majority {self.times} times within "
-            f"{format_duration(self.within_seconds)}, and each time services stopped. Check its "
-            "links to the other nodes and its load, or raise the timeouts"
+            f"{format_duration(self.within_seconds)}, and each time services stopped"
         )
 
 
 class LeaseReturned(Notice, tag="lease_returned"):
     """The lease ran out and came back without an election."""
 
+    headline = "the lease ran out and came back"
+    remedy = (
+        "Check that the Raft port is open for UDP on all nodes. If it recurs, look for lost "
+        "packets or an overloaded machine, or raise the timeouts below `cluster.raft`."
+    )
+    follows_from = ("services_interrupted", "lease_too_short")
     times: int
     """How often that has happened in the last `within_seconds`."""
     within_seconds: float
     udp_works: bool
     """False if no member has answered by UDP."""
 
-    def __str__(self) -> str:
-        advice = (
-            "If it recurs, look for lost packets or an overloaded machine, or raise the timeouts"
-            if self.udp_works
-            else "No member answered by UDP: open the Raft port for UDP on all nodes, so that the "
-            "lease survives a brief network interruption"
-        )
+    def fact(self) -> str:
         return (
             "this node's lease ran out and came back without an election, "
             f"{'once' if self.times == 1 else f'{self.times} times'} within "
-            f"{format_duration(self.within_seconds)}. That restarts commands, hooks and units. "
-            f"{advice}"
+            f"{format_duration(self.within_seconds)}. That restarts commands, hooks and units"
+        )
+
+    def advised(self) -> str:
+        if self.udp_works:
+            return "if it recurs, look for lost packets or overload, or raise the timeouts"
+        return (
+            "no member answered by UDP: open the Raft port for UDP on all nodes, so that the lease "
+            "survives a brief network interruption"
         )
 
 
@@ -357,9 +390,9 @@ class SplitBrain(StatusWarning, tag="split_brain"):
     lasts_seconds = 0.0
     says = (
         "split brain: the nodes that nefia cluster recover left out have a leader (according to "
-        "{peers}), so the services may run twice. Stop their daemons, and keep them off until "
-        "their data directories are emptied"
+        "{peers}), so the services may run twice"
     )
+    advice = "stop their daemons, and keep them off until their data directories are emptied"
     peers: Public[tuple[str, ...]]
     """The nodes that report the other leader."""
 
@@ -374,9 +407,9 @@ class ReplacedClusterRuns(StatusWarning, tag="replaced_cluster_runs"):
     lasts_seconds = 0.0
     says = (
         "a running peer ({peers}) belongs to the cluster that nefia restore has replaced, so the "
-        "services may run twice. Stop its daemon, and keep it off until its data directory is "
-        "emptied"
+        "services may run twice"
     )
+    advice = "stop its daemon, and keep it off until its data directory is emptied"
     peers: Public[tuple[str, ...]]
 
 
@@ -411,6 +444,7 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
         "one, and move its data away; then add the node to the kept cluster."
     )
     scope = "cluster"
+    explains = ("service_down", "no_leader")
     own: Public[str]
     """The id of this cluster."""
     other: Public[str | None]
@@ -511,7 +545,8 @@ class TooLittleMemory(StatusWarning, tag="too_little_memory"):
     remedy = "Give that machine more memory, or lower `state_limit` on all nodes."
     scope = "cluster"
     lasts_seconds = 0.0
-    says = "{node} is too small: {cause}. Give it more memory or lower state_limit"
+    says = "{node} is too small: {cause}"
+    advice = "give it more memory or lower state_limit"
     node: Public[str]
     cause: AnyCause
 
@@ -531,14 +566,17 @@ class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
     awaits_upgrade: bool
     """True while a member's version knows no limit."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         own = f"state_limit is {format_size(self.configured_bytes)} in this node's nefia.yaml"
         if self.awaits_upgrade:
             return f"{own}, and takes effect once all members are upgraded"
         in_force = format_size(self.in_force_bytes) if self.in_force_bytes else "none"
-        return (
-            f"{own}, but {in_force} is in force: write the same value on all nodes and reload them"
-        )
+        return f"{own}, but {in_force} is in force"
+
+    def advised(self) -> str:
+        if self.awaits_upgrade:
+            return "finish the upgrade"
+        return "write the same value on all nodes and reload them"
 
 
 class NoStateLimit(StatusWarning, tag="no_state_limit"):
@@ -546,14 +584,15 @@ class NoStateLimit(StatusWarning, tag="no_state_limit"):
 
     headline = "the state has no limit, and may exhaust the memory"
     remedy = "Set `state_limit` in nefia.yaml on all nodes, and reload them."
+    advice = "set state_limit in nefia.yaml"
     used_bytes: int
     memory_bytes: int
     """The memory that this node may use."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"the state counts {format_size(self.used_bytes)} and has no limit, and this node has "
-            f"{format_size(self.memory_bytes)} of memory: set state_limit in nefia.yaml"
+            f"{format_size(self.memory_bytes)} of memory"
         )
 
 
@@ -574,6 +613,7 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
         "`nefia cluster why` there. If a service has failed on a server and is repaired, `nefia "
         "cluster transfer-leader --to NODE` clears that server's record."
     )
+    advice = "run nefia cluster why there"
     scope = "cluster"
     follows_from = (
         "member_unreachable",
@@ -585,41 +625,48 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     causes: dict[str, AnyCause]
     """The cause for each other voter, by its id."""
 
-    def __str__(self) -> str:
-        said = _each(self.causes)
-        return f"no other node is ready to take over ({said}); run nefia cluster why there"
+    def fact(self) -> str:
+        return f"no other node is ready to take over ({_each(self.causes)})"
 
 
 class NoStandby(Notice, tag="no_standby"):
     """All other voters are witnesses or drained."""
 
+    follows_from = ("drain_forgotten",)
+    headline = "no other node is meant to take over"
+    remedy = (
+        "If a server is drained and its maintenance is over, run `nefia cluster resume NODE`. "
+        "Otherwise add a second server."
+    )
     causes: dict[str, AnyCause]
     """The cause for each other voter, by its id."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return f"no other node is meant to take over ({_each(self.causes)})"
 
 
 class DrainForgotten(Notice, tag="drain_forgotten"):
     """Drains have left no standby for a day. The services stop if the leader fails."""
 
-    remedy = "Once their maintenance is over, run nefia cluster resume NODE for these nodes."
+    remedy = "Once their maintenance is over, run `nefia cluster resume NODE` for these nodes."
     alerts = True
     scope = "cluster"
     lasts_seconds = 0.0
     nodes: Public[tuple[str, ...]]
     """The drained servers."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return f"no node has been able to take over for a day; drained: {', '.join(self.nodes)}"
 
 
 class TooFewVoters(Notice, tag="too_few_voters"):
     """A failover needs three voters."""
 
+    headline = "there is no failover without three voters"
+    remedy = "Add members with `nefia cluster invite` until there are three."
     voters: int
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         size = "two voters" if self.voters == 2 else "one voter"
         return (
             f"with {size} there is no failover, which needs three voters; one of them may be a "
@@ -628,7 +675,10 @@ class TooFewVoters(Notice, tag="too_few_voters"):
 
 
 class StandbyNotReady(Notice, tag="standby_not_ready"):
+    headline = "{node} is not ready to take over"
     says = "{node} is not ready to take over: {cause}"
+    remedy = "If that lasts, run `nefia cluster why` on that node."
+    follows_from = (*NoStandbyReady.follows_from, NoStandbyReady.code(), "cpu_starved")
     node: Public[str]
     cause: AnyCause
 
@@ -636,10 +686,12 @@ class StandbyNotReady(Notice, tag="standby_not_ready"):
 class NodeSuspect(Notice, tag="node_suspect"):
     """The node has failed recently, so others are preferred for this much longer."""
 
+    follows_from = ("member_unreachable", "node_unfit")
+    headline = "{node} has failed recently"
     node: Public[str]
     seconds: int
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"{self.node} has failed recently, so other nodes are preferred; that ends by itself "
             f"in about {format_duration(self.seconds)}"
@@ -649,10 +701,11 @@ class NodeSuspect(Notice, tag="node_suspect"):
 class TakeoverDelayed(Notice, tag="takeover_delayed"):
     """The node would do better than the leader, but has failed repeatedly and has to wait."""
 
+    headline = "{node} has to wait before it takes over"
     node: Public[str]
     seconds: int
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return (
             f"{self.node} fails fewer checks, but has failed repeatedly: it takes over in about "
             f"{format_duration(self.seconds)} if it then still fails fewer checks"
@@ -660,7 +713,9 @@ class TakeoverDelayed(Notice, tag="takeover_delayed"):
 
 
 class WeightedCheckFails(Notice, tag="weighted_check_fails"):
+    headline = "a check of {services} fails on {node}"
     says = PriorityLowered.says
+    remedy = "Unless that is intended, repair what the service's `can_run` checks on that node."
     node: Public[str]
     services: Public[str]
     """The services whose `can_run` fails, in words."""
@@ -675,6 +730,7 @@ class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
         "`interface`."
     )
     follows_from = ("node_unfit",)
+    explains = ("node_unfit",)
     scope = "cluster"
     says = "{service} cannot run on {node}: {problem}"
     service: Public[str]
@@ -706,20 +762,28 @@ class VirtualIpOnOtherLink(_OtherNetwork, StatusWarning, tag="virtual_ip_on_othe
         "a routed address on `interface: lo`."
     )
     scope = "cluster"
-    says = _DIFFERS + (
-        "clients cannot follow the virtual IP from one to the other. Correct `interface`, or give "
-        "the nodes addresses in one network there. Put a routed address on `interface: lo`"
+    says = _DIFFERS + "clients cannot follow the virtual IP from one to the other"
+    advice = (
+        "correct its interface, or give the nodes addresses in one network there. Put a routed "
+        "address on interface: lo"
     )
 
 
 class VirtualIpNeedsRoute(_OtherNetwork, Notice, tag="virtual_ip_needs_route"):
+    headline = "the virtual IP of {service} must be routed to the leader"
     says = _DIFFERS + "the virtual IP works only if it is routed to the leader"
+    remedy = (
+        "Check that something routes the virtual IP to the leader, as docs/guides/cloud-and-bgp.md "
+        "shows."
+    )
 
 
 class SourceFailed(StatusWarning, tag="conditions_unknown"):
     """A part of the daemon has failed to say what is wrong, so other warnings may be missing."""
 
-    says = "warnings may be missing, because {source} has raised {kind}; see this node's log"
+    headline = "warnings may be missing"
+    says = "warnings may be missing, because {source} has raised {kind}"
+    advice = "see this node's log, and report the bug"
     remedy = "That is a bug in nefia. Report it, with the error from that node's log."
     source: Public[str]
     """The function."""
@@ -733,5 +797,5 @@ class PendingWarning(Notice, tag="pending_warning"):
     warning: Coded
     """The warning that it would become."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return self.warning.message

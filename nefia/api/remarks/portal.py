@@ -21,16 +21,17 @@ class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
     """The certificate that the portal serves expires soon, or has expired."""
 
     remedy = "Renew the portal's certificate file, and then run `nefia config push`."
+    advice = "renew {file}, then nefia config push"
     scope = "cluster"
     service: Public[str]
     file: Public[str]
     days: int
     """The whole days that are left. It is negative once the certificate has expired."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         when = {0: "within a day", 1: "in 1 day"}.get(self.days, f"in {self.days} days")
         what = "has expired" if self.days < 0 else f"expires {when}"
-        return f"{self.service}: its certificate {what}; renew {self.file}, then nefia config push"
+        return f"{self.service}: its certificate {what}"
 
 
 class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
@@ -46,9 +47,11 @@ class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
     why: str
     """Why the last attempt has failed. Empty if none has."""
 
-    def __str__(self) -> str:
-        cause = f": {self.why}; to try again now, run nefia portal renew" if self.why else ""
-        return f"{self.service}: it has no certificate yet{cause}"
+    def fact(self) -> str:
+        return f"{self.service}: it has no certificate yet" + (f": {self.why}" if self.why else "")
+
+    def advised(self) -> str:
+        return "to try again now, run nefia portal renew" if self.why else ""
 
 
 class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_renewed"):
@@ -60,10 +63,8 @@ class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_ren
         "which shows the CA's answer."
     )
     scope = "cluster"
-    says = (
-        "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}; to "
-        "try again now, run nefia portal renew"
-    )
+    says = "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}"
+    advice = "to try again now, run nefia portal renew"
     service: Public[str]
     expires_at: Public[str]
     why: str
@@ -73,7 +74,7 @@ class PortalSilent(StatusWarning, tag="portal_silent"):
     """The portal's process has stopped reporting that it serves."""
 
     remedy = (
-        "nefia restarts the portal by itself. If that recurs, read the leader's log, and check its "
+        "If it recurs after nefia has restarted the portal, read the leader's log, and check its "
         "load and memory."
     )
     says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
@@ -88,8 +89,6 @@ class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
         "Look for a flood of requests, or for a slow OpenID provider. Tunnels are not affected."
     )
     scope = "cluster"
-    says = (
-        "{service}: all its connections were in use, and it has dropped requests; look for a "
-        "flood, or for a slow OpenID provider"
-    )
+    says = "{service}: all its connections were in use, and it has dropped requests"
+    advice = "look for a flood, or for a slow OpenID provider"
     service: Public[str]

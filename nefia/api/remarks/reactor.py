@@ -44,10 +44,8 @@ class ReactorCertificateExpires(StatusWarning, tag="reactor_certificate_expires"
     file: Public[str]
     expires_at: Public[str]
 
-    says = (
-        "{service}: beacons accept its certificate only until {expires_at}; renew {file}, then "
-        "nefia config push"
-    )
+    says = "{service}: beacons accept its certificate only until {expires_at}"
+    advice = "renew {file}, then nefia config push"
 
 
 class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):

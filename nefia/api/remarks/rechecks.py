@@ -22,9 +22,10 @@ class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
         "offline access at the provider."
     )
     scope = "cluster"
-    says = (
-        "the provider cannot be asked about {people}, for lack of a refresh token; have them sign "
-        "in again, and if this warning stays, allow the portal offline access at the provider"
+    says = "the provider cannot be asked about {people}, for lack of a refresh token"
+    advice = (
+        "have them sign in again, and if this warning stays, allow the portal offline access at "
+        "the provider"
     )
 
 
@@ -72,9 +73,9 @@ class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
         "the client or the tunnel's key."
     )
     scope = "cluster"
-    says = (
-        "without a new sign-in to the portal, access ends for {people}, the first at {until}; tell "
-        "them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
+    says = "without a new sign-in to the portal, access ends for {people}, the first at {until}"
+    advice = (
+        "tell them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
         "rechecks lists all of them"
     )
     until: Public[str]
@@ -84,7 +85,9 @@ class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
 class RecheckLapsed(Notice, tag="recheck_lapsed"):
     """The provider cannot be asked about some people, who have not signed in in time."""
 
+    headline = "some people have no access until they sign in again"
     says = "access has ended for {people}, until they sign in to the portal again"
+    remedy = "Tell the people in `nefia portal rechecks` to sign in to the portal."
     people: str
     """The first of them, each with the person's id."""
     count: int
@@ -99,8 +102,9 @@ class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
     scope = "cluster"
     says = (
         "the suspension or restriction of {people} belongs to another issuer, so it does not apply "
-        "when they sign in at the present issuer; carry it over with nefia person move"
+        "when they sign in at the present issuer"
     )
+    advice = "carry it over with nefia person move"
 
 
 class RecheckOverdue(StatusWarning, tag="recheck_overdue"):
@@ -108,9 +112,7 @@ class RecheckOverdue(StatusWarning, tag="recheck_overdue"):
 
     remedy = "Check that the portal runs, and read what it logs. With many people, raise `recheck`."
     scope = "cluster"
-    says = (
-        "no recheck of all people has finished for {duration}; see whether the portal runs and "
-        "what it logs, or raise recheck"
-    )
+    says = "no recheck of all people has finished for {duration}"
+    advice = "see whether the portal runs and what it logs, or raise recheck"
     duration: Public[str]
     """The time since the last round, such as `1h5m`."""

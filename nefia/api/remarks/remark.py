@@ -37,14 +37,15 @@ class Remark(Worded):
 
     level: ClassVar[Level]
     headline: ClassVar[str] = ""
-    """A template for the title of its alert. Declare one if the first clause of its sentence is too
-    long for a title, or does not make the point."""
+    """A template for its title in an alert and in the portal, with public fields only. Declare one
+    if the first clause of its fact is too long, does not make the point, or has a hidden field."""
     advice: ClassVar[str] = ""
     """A template for what to do in this very case, such as a command with its arguments. It ends
     the message, after a semicolon."""
     remedy: ClassVar[str] = ""
     """What to do in general, in plain sentences with commands in backticks. Here and in `advice`,
-    the harmless step comes first, and a destructive step says when it applies."""
+    the harmless step comes first, and a destructive step says when it applies. Status prints the
+    first sentence of the advice, or else of the remedy."""
     alerts: ClassVar[bool] = False
     """Whether somebody is told when it begins and when it ends."""
     impact: ClassVar[Impact] = Impact.NONE
@@ -62,7 +63,11 @@ class Remark(Worded):
     subject_fields: ClassVar[tuple[str, ...]] = ("node", "service")
     """The fields that tell two such conditions apart. Any that the class lacks is skipped."""
     follows_from: ClassVar[tuple[str, ...]] = ()
-    """The codes of the conditions that explain it. While one of those holds, it does not alert."""
+    """The codes of the conditions that explain it. While one of those holds, it does not alert,
+    and status folds it under that one."""
+    explains: ClassVar[tuple[str, ...]] = ()
+    """The codes that status folds under it, although they alert by themselves. For status, this
+    overrides `follows_from`: the alert of `node_unfit` is enough, but names no action."""
 
     def fact(self) -> str:
         """Return what is wrong, with its names and figures. Override it if `says` does not do."""

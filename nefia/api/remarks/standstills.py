@@ -9,10 +9,8 @@ from nefia.api.remarks.remark import StatusWarning
 class MemberNotStoring(StatusWarning, tag="member_not_storing"):
     """The member answers the leader, but has stopped storing the entries that it is sent."""
 
-    says = (
-        "{node} cannot take over, because it stores no new entries of the log; see the log of its "
-        "daemon"
-    )
+    says = "{node} cannot take over, because it stores no new entries of the log"
+    advice = "see the log of its daemon"
     remedy = (
         "Read the log of that member's daemon. If it refuses an entry, upgrade it to the newest "
         "version of nefia that any member runs. If it logs nothing, check the link between it and "
@@ -26,11 +24,12 @@ class MemberNotApplying(StatusWarning, tag="member_not_applying"):
     """The member has committed entries in its log, but has stopped applying them to its state."""
 
     says = (
-        "{node} cannot run the services, because it does not apply the committed entries of its "
-        "log; see the log of its daemon"
+        "{node} cannot run the services, because it does not apply the committed entries of its log"
     )
+    advice = "see the log of its daemon"
     headline = "{node} cannot run the services"
     remedy = "Read the log of that member's daemon, check its disk, and then restart the daemon."
     scope = "cluster"
     follows_from = ("node_unfit",)
+    explains = ("node_unfit",)
     node: Public[str]

@@ -19,6 +19,7 @@ class TasksDead(Notice, tag="tasks_dead"):
         "expired, check whether it has done its work all the same. Then run `nefia queue retry "
         "ID`. If the task is no longer needed, run `nefia queue remove ID` instead."
     )
+    advice = "nefia queue show {task} prints its output"
     alerts = True
     scope = "cluster"
     is_replicated = True
@@ -34,12 +35,9 @@ class TasksDead(Notice, tag="tasks_dead"):
     expires_in_seconds: int
     """When the retention of the last of these tasks ends, and with it this notice."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         task = _named(self.task, self.host, self.queue)
-        return (
-            f"{task} has failed its last attempt{_likewise(self.other_hosts)}; "
-            f"nefia queue show {self.task} prints its output"
-        )
+        return f"{task} has failed its last attempt{_likewise(self.other_hosts)}"
 
     def has_lapsed(self, age_seconds: float) -> bool:
         return age_seconds >= self.expires_in_seconds
@@ -63,12 +61,10 @@ class JobFailed(TasksDead, tag="job_failed"):
     exit_code: int
     """That of the task."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         task = _named(self.task, self.host, self.queue)
-        return (
-            f"the scheduled {task} has failed (exit code {self.exit_code})"
-            f"{_likewise(self.other_hosts)}; nefia queue show {self.task} prints its output"
-        )
+        failed = f"has failed (exit code {self.exit_code})"
+        return f"the scheduled {task} {failed}{_likewise(self.other_hosts)}"
 
 
 class JobNotRun(Notice, tag="job_not_run"):
@@ -94,7 +90,7 @@ class JobNotRun(Notice, tag="job_not_run"):
     waited_ms: int
     """For how long the job has been due."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         task = _named(self.task, self.host, self.queue)
         return (
             f"a scheduled job has been due for {rough_duration(self.waited_ms)}: {task} has waited "

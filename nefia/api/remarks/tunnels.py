@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from heapq import nsmallest
-from typing import ClassVar, Self
+from typing import Self
 
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
@@ -12,14 +12,12 @@ from nefia.base.text import MAX_LISTED_KEYS
 
 
 class TunnelWarning(StatusWarning):
-    """A warning whose sentence begins with the tunnel's name, and ends with the command `see`."""
+    """A warning whose sentence begins with the tunnel's name."""
 
     service: Public[str]
 
-    see: ClassVar[str] = "nefia tunnel list"
-
     def _says(self, clause: str) -> str:
-        return f"{self.service}: {clause}; see {self.see}"
+        return f"{self.service}: {clause}"
 
 
 class TunnelListWarning(TunnelWarning):
@@ -43,14 +41,12 @@ class TunnelListWarning(TunnelWarning):
 class PeersNotSet(TunnelWarning, tag="tunnel_peers_not_set"):
     """`wg` or `ip` fails, so changes of the peers do not reach the hub."""
 
+    says = "{service}: its peers cannot be set: {error}"
     remedy = (
-        "Read the error in `nefia cluster status` on the leader. If a change of the peers cannot "
-        "wait, move the hub with `nefia cluster transfer-leader`."
+        "Repair the cause on the leader, where `nefia cluster why` names it. If a change of the "
+        "peers cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
     error: str
-
-    def __str__(self) -> str:
-        return self._says(f"its peers cannot be set: {self.error}")
 
 
 class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
@@ -61,9 +57,10 @@ class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
         "Correct those peers, whose conflicts `nefia cluster why` on the leader names. If a peer "
         "is no longer in use, remove it instead."
     )
+    advice = "see nefia tunnel list, and correct those peers"
     scope = "cluster"
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return self._says("{}")
 
 
@@ -79,7 +76,7 @@ class EndpointsUnresolved(TunnelListWarning, tag="tunnel_endpoints_unresolved"):
     first: list[str]
     """The first of the endpoints. Its name may lead to somebody's home, so alerts hide it."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         return self._says("the endpoint {} cannot be resolved")
 
 
@@ -91,88 +88,82 @@ class RoutesMissing(TunnelListWarning, tag="tunnel_routes_missing"):
         "Look for another route to that network with `ip route` on the leader. If nothing needs "
         "that route, remove it. Otherwise change the peer's networks."
     )
+    advice = "look for another route to it"
 
-    def __str__(self) -> str:
-        return self._says("{} cannot be routed into the tunnel (look for another route to it)")
+    def fact(self) -> str:
+        return self._says("{} cannot be routed into the tunnel")
 
 
 class NatMissing(TunnelWarning, tag="tunnel_lacks_nat"):
     """The kernel cannot protect the hub's `source` from a masquerade rule."""
 
+    says = "{service}: a masquerade rule would override the tunnel's source"
+    advice = "load the kernel module nft_nat"
     remedy = "Load the kernel module nft_nat on each server."
-
-    def __str__(self) -> str:
-        return self._says(
-            "a masquerade rule would override `source`; load the kernel module nft_nat"
-        )
 
 
 class SourceMissing(TunnelWarning, tag="tunnel_source_missing"):
     """Clients use an IP version for which `source` has no address, and may miss a failover."""
 
     headline = "{service}: idle IPv{ip_version} clients may not follow a failover"
+    says = (
+        "{service}: its source has no IPv{ip_version} address, so idle clients that use "
+        "IPv{ip_version} ({peers}) may not follow a failover"
+    )
+    advice = "make source a list with a virtual IP of each version"
     remedy = "Make the tunnel's `source` a list with a virtual IP of each IP version."
     scope = "cluster"
     ip_version: int
     peers: Public[str]
     """The first of their names, in words."""
 
-    def __str__(self) -> str:
-        return (
-            f"{self.service}: `source` has no IPv{self.ip_version} address, so idle clients that "
-            f"use IPv{self.ip_version} ({self.peers}) may not follow a failover; make `source` a "
-            "list with a virtual IP of each version"
-        )
-
 
 class TunnelNeedsRestart(TunnelWarning, tag="tunnel_needs_restart"):
     """The tunnel's file has changes that a reload cannot apply."""
 
+    says = "{service}: the changes in [Interface] need a restart"
+    advice = "when a short interruption is acceptable, run nefia service restart {service}"
     remedy = "Run `nefia service restart SERVICE` when a short interruption is acceptable."
-
-    def __str__(self) -> str:
-        return self._says("the changes in [Interface] need nefia service restart")
 
 
 class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
     """In the last hour, nefia has undone a change by wg that the tunnel's file did not have."""
 
+    headline = "{service}: nefia has undone a change by wg"
+    advice = "to change peers, edit the tunnel's file or use nefia tunnel"
+    remedy = "To change peers, edit the tunnel's file or use `nefia tunnel`."
     service: Public[str]
     removed: str
     """The peers that nefia has taken out again, or ""."""
     restored: str
     """The peers that nefia has put back or reset, or ""."""
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         done = []
         if self.removed:
             done.append(f"removed {self.removed}")
         if self.restored:
             done.append(f"restored {self.restored}")
-        return (
-            f"{self.service}: nefia has undone a change by wg, and {', and '.join(done)}; "
-            "to change peers, edit the tunnel's file or use nefia tunnel"
-        )
+        return f"{self.service}: nefia has undone a change by wg, and {', and '.join(done)}"
 
 
 class EndpointsNotKept(TunnelWarning, tag="tunnel_endpoints_not_kept"):
     """The next hub will not know where some peers are."""
 
     headline = "{service}: idle devices may have to reconnect after a failover"
+    says = "{service}: idle devices may have to reconnect, since {problem}"
     remedy = (
-        "Read the cause in `nefia cluster status` on the leader. Until it is repaired, idle "
-        "devices may have to reconnect by themselves after a failover."
+        "Repair the cause, which `nefia cluster why` on the leader names. Until then, idle devices "
+        "may have to reconnect by themselves after a failover."
     )
     scope = "cluster"
     problem: Public[str]
-
-    def __str__(self) -> str:
-        return self._says(f"idle devices may have to reconnect, since {self.problem}")
 
 
 class TunnelsNearlyFull(TunnelWarning, tag="tunnels_nearly_full"):
     """The tunnels have used most of a limit on peers."""
 
+    says = "{service}: the tunnels have {count} of at most {limit} {what}"
     remedy = (
         "Look for unused peers with `nefia tunnel list`. If a peer is no longer in use, remove it "
         "with `nefia tunnel remove`."
@@ -183,14 +174,13 @@ class TunnelsNearlyFull(TunnelWarning, tag="tunnels_nearly_full"):
     what: Public[str]
     """What is counted in `count` and `limit`, in words."""
 
-    def __str__(self) -> str:
-        return self._says(f"the tunnels have {self.count} of at most {self.limit} {self.what}")
-
 
 class FileNamesLockedOut(Notice, tag="tunnel_file_names_locked_out"):
     """A tunnel's file still has peers that are removed or have expired."""
 
+    headline = "a tunnel's file still names removed peers"
     says = "{file} still names {peers}: they are removed or expired, so no hub admits them"
+    remedy = "When convenient, take those peers out of the file, and run `nefia config push`."
     file: Public[str]
     peers: Public[str]
     """The first of their names, in words."""

@@ -13,10 +13,8 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
     subject_fields = ("unit",)
     unit: Public[str]
 
-    says = (
-        "{unit} may still use its old files, since its reload has failed; see journalctl -u "
-        "{unit}, fix the files, and reload nefia"
-    )
+    says = "{unit} may still use its old files, since its reload has failed"
+    advice = "see journalctl -u {unit}, fix the files, and reload nefia"
 
 
 class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
@@ -33,9 +31,9 @@ class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
     parts: Public[tuple[str, ...]]
     """The other units."""
 
-    says = (
-        "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed; add "
-        "each to services: with kind: systemd and unit: NAME, before {unit} or in its place"
+    says = "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed"
+    advice = (
+        "add each to services: with kind: systemd and unit: NAME, before {unit} or in its place"
     )
 
 
@@ -93,14 +91,21 @@ class UnitFileChanged(Notice, tag="unit_file_changed"):
         "run systemctl daemon-reload on each node. When a short interruption is acceptable, run "
         "systemctl restart {unit} on the leader"
     )
+    remedy = (
+        "Run `systemctl daemon-reload` on each node. When a short interruption is acceptable, run "
+        "`systemctl restart UNIT` on the leader."
+    )
 
 
 class UnitUngated(Notice, tag="unit_ungated"):
     """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
 
+    headline = "{unit} would start on every node at the next boot"
     unit: Public[str]
 
     says = (
         "{unit} was removed from services: but is enabled, so it starts on this node at the next "
-        "boot; to prevent that, run systemctl disable {unit} on each node"
+        "boot"
     )
+    advice = "to prevent that, run systemctl disable {unit} on each node"
+    remedy = "To prevent that, run `systemctl disable UNIT` on each node."

@@ -33,17 +33,17 @@ class StrayAddress(StatusWarning, tag="stray_address"):
         "Find out what adds the virtual IP on that node, such as keepalived or the network "
         "configuration, and switch that off."
     )
+    advice = "find out what adds it, such as keepalived or the network configuration"
     address: Public[str]
     """The first of `count` virtual IPs."""
     interface: Public[str]
     count: int
 
-    def __str__(self) -> str:
+    def fact(self) -> str:
         more = f" and {self.count - 1} more" if self.count > 1 else ""
         return (
             f"{self.interface} had the virtual IP {self.address}{more} although this node did not "
-            "run its service, so nefia removed it; find out what adds it, such as keepalived or "
-            "the network configuration"
+            "run its service, so nefia removed it"
         )
 
 
@@ -51,14 +51,12 @@ class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
     """nefia cannot look for stray virtual IPs on this node, or cannot remove one."""
 
     headline = "a stray virtual IP cannot be ruled out or removed"
+    says = "{error}"
     remedy = (
         "Look for the virtual IP with `ip address` on that node. If it is there and the node does "
         "not lead, remove it by hand."
     )
     error: Public[str]
-
-    def __str__(self) -> str:
-        return self.error
 
 
 class AddressRestored(StatusWarning, tag="address_restored"):
@@ -70,10 +68,8 @@ class AddressRestored(StatusWarning, tag="address_restored"):
         "hook that adds routes through it."
     )
     subject_fields = ("address",)
-    says = (
-        "something else removed the virtual IP {address}, and nefia put it back with its "
-        "`routes`; a route that a hook has added may be gone, so restart that hook"
-    )
+    says = "something else removed the virtual IP {address}, and nefia put it back with its routes"
+    advice = "a route that a hook has added may be gone, so restart that hook"
     address: Public[str]
 
 
@@ -81,8 +77,8 @@ class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
     """Connection tracking is not being replicated."""
 
     remedy = (
-        "Read the error in `nefia cluster status` on that node, and check its conntrackd and the "
-        "interface that carries the flows."
+        "Check conntrackd on that node, and the interface that carries the flows. `nefia cluster "
+        "why` there has the error."
     )
     says = "connections may not survive a failover, since {error}"
     error: str
