@@ -28,6 +28,7 @@ from nefia.base.text import without_controls
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, reading, streaming
 from nefia.cli.output import cell, is_data, show, show_event, with_code
+from nefia.cli.silence import telling_of_silence
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -113,7 +114,8 @@ def why(setup: Setup) -> None:
     It covers all members. It needs only the local daemon, so it also works when the cluster has no
     leader.
     """
-    status = setup.call(GetStatus())
+    with telling_of_silence():
+        status = setup.call(GetStatus())
     verdict = ask_verdict(setup, status)
     result = {
         "why": [each.text for each in verdict.explanation],

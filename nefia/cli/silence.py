@@ -1,0 +1,34 @@
+"""Tells the reader early that the daemon does not answer, while the command keeps waiting."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from nefia.base.container import is_container
+from nefia.cli.output import note
+
+SILENT_SECONDS = 3.0
+
+
+@contextmanager
+def telling_of_silence() -> Iterator[None]:
+    """Put this around a request that a working daemon answers at once, with or without a leader."""
+    timer = threading.Timer(SILENT_SECONDS, _tell)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+def _tell() -> None:
+    look = "read the container's log" if is_container() else "run systemctl status nefia"
+    note(
+        f"The daemon has not answered for {SILENT_SECONDS:g} s. It may be frozen, or short of CPU "
+        "or memory.\n"
+        "Meanwhile, run nefia status on another node to see whether clients are served, and "
+        f"{look} here. Still waiting..."
+    )
