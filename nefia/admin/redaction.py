@@ -18,7 +18,7 @@ from nefia.api.eligibility import Fitness
 from nefia.api.history import HistoryEvent, LastFailover, Switchover
 from nefia.api.legacy.history import happening_of, read_unfitness
 from nefia.api.members import Members
-from nefia.api.public import HIDDEN, public, public_data
+from nefia.api.public import HIDDEN, in_words, public, public_data, whole
 from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.api.status import Status
 
@@ -77,19 +77,21 @@ def _fitness(fitness: F) -> F:
     if not fitness.unfit_because:
         return fitness
     cause = public(fitness.cause or read_unfitness(fitness.unfit_because).coded())
-    return replace(fitness, unfit_because=cause.message, cause=cause)
+    said = whole(cause.message) or "only the nefia command shows why"
+    return replace(fitness, unfit_because=said, cause=replace(cause, message=said))
 
 
 def _failover(last: LastFailover) -> LastFailover:
     causes = [*map(public, last.causes)]
     if causes and causes == last.causes:
         return last
-    said = ", then ".join(each.message for each in causes) or HIDDEN
-    return replace(last, causes=causes, detail=f"{last.old} to {last.new}: {said}")
+    said = ", then ".join(filter(None, (whole(each.message) for each in causes))) or HIDDEN
+    return replace(last, causes=causes, detail=whole(f"{last.old} to {last.new}: {said}"))
 
 
 def _event(event: HistoryEvent) -> HistoryEvent:
     what = public_data(happening_of(event))
     # Only a switchover has a reason that nefia has worded. The others are an operator's.
-    reason = what.reason if event.kind == Switchover.kind() else event.reason
-    return replace(event, detail=str(what), reason=reason, code=what.code(), data=what.data())
+    reason = whole(what.reason) if event.kind == Switchover.kind() else event.reason
+    detail = whole(str(what)) or (str(what) and in_words(what.code()))
+    return replace(event, detail=detail, reason=reason, code=what.code(), data=what.data())

@@ -24,9 +24,10 @@ from nefia.admin.why import STEP, LeaderServices, Sentence
 from nefia.api.action import Request
 from nefia.api.cluster import ServiceList
 from nefia.api.conditions import Condition, GetConditions, concerned_node, subject_of
+from nefia.api.folding import folded
 from nefia.api.judgement import judge
 from nefia.api.remarks import Coded, Impact, declaration_of
-from nefia.api.remarks.faults import ServiceDown, ServiceMissing
+from nefia.api.remarks.faults import MemberUnreachable, ServiceDown, ServiceMissing
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError
@@ -150,6 +151,8 @@ def _merged(status: Status, own: list[Coded], recorded: list[Condition]) -> list
     for other in others.values():
         if declaration_of(other).scope == "node" and other.node_id == node:
             continue  # This node no longer sees it, so it is over.
+        if other.code == MemberUnreachable.code() and other.node_id == node:
+            continue  # A node that can read this is either back, or has an old copy of the record.
         conditions.append(replace(other, is_seen_here=False))
     return sorted(conditions, key=lambda each: _urgency(each, status))
 
@@ -177,11 +180,10 @@ def _blindness(status: Status, services: LeaderServices) -> str:
     node = status.node_id
     if not _is_member(status):
         return f"{node} is not a member, so it cannot tell whether clients are served."
+    if status.leader_id is None and why.isolation(status):
+        return f"{node} is cut off, so only another node can tell whether clients are served."
     if status.leader_id is None:
-        return (
-            f"All clients are affected, unless only {node} is cut off: "
-            "without a leader, no service runs and nothing can be changed."
-        )
+        return f"All clients are affected, unless only {node} is cut off."
     if status.services and services is None:
         return f"{node} cannot tell whether clients are served."
     return ""
@@ -197,7 +199,7 @@ def _who_is_affected(
         return "unknown", blindness
     if found.impact is Impact.NONE:
         if any(each.is_problem for each in conditions):
-            return "nobody", "No client is known to be affected, but the cluster needs attention."
+            return "nobody", "No client is known to be affected."
         return "nobody", "No member is known to have a fault or a warning."
     if not found.conditions:
         return "clients", _why_not_running(found.services)
@@ -228,14 +230,10 @@ def _of_services(conditions: Iterable[Coded]) -> str:
 
 def _first_remedy(conditions: Sequence[Condition]) -> str:
     """Return the remedy of the most urgent condition. A cause comes before its consequences."""
-    pressing = [
-        each
-        for each in conditions
-        if each.remedy and each.level != "ignored" and declaration_of(each).alerts
-    ]
-    codes = {each.code for each in pressing}
-    for each in pressing:
-        if codes.isdisjoint(declaration_of(each).follows_from):
-            where = f" on {each.node_id}" if each.node_id else ""
-            return f"What to do about {each.code}{where}: {each.remedy}"
+    for fold in folded(conditions):
+        first = fold.causes[0]
+        is_pressing = first.is_problem or (first.level == "notice" and declaration_of(first).alerts)
+        if is_pressing and first.remedy:
+            where = f" on {first.node_id}" if first.node_id else ""
+            return f"What to do about {first.code}{where}: {first.remedy}"
     return ""

@@ -27,8 +27,9 @@ from nefia.api.remarks.daemon import (
     RenewByHand,
 )
 from nefia.api.remarks.faults import LogInRepair, NodeUnfit, NoLeader, NotAVoter, rough_duration
+from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
 from nefia.api.services import ServiceStatus
-from nefia.api.status import SnapshotOffer, Status
+from nefia.api.status import NOTHING_LISTENS, SnapshotOffer, Status
 
 LAG_ENTRIES = 1000
 """A node that has more committed entries left to apply is reported as lagging."""
@@ -105,6 +106,12 @@ def _reported_faults(status: Status) -> list[Coded]:
     return [each for each in status.faults if key(each) not in shown]
 
 
+def isolation(status: Status) -> Fault | None:
+    """Return the fault on this node's own side that keeps the members from connecting to it."""
+    kinds: tuple[type[Fault], ...] = (OwnAddressMissing, RaftPortUnreachable)
+    return next(filter(None, (it.read(kind) for it in status.faults for kind in kinds)), None)
+
+
 def silent_voters(status: Status) -> list[str]:
     """Return the ids of the voters that do not answer this node."""
     return [peer.id for peer in found.silent_voters(status)]
@@ -159,7 +166,7 @@ def _removed(status: Status) -> Sentences:
     yield _fault(NotAVoter, f"{node} was removed from the cluster.")
     if status.locked_out:
         yield _step(
-            "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
+            "Stop its daemon: its key is revoked. To rejoin it needs a new key from the node that "
             f"has the CA key: run nefia cert issue --node {node} --replace and then add-peer, or "
             f"move its nefia.yaml and *.pem files away and run nefia cluster invite {node}."
         )
@@ -237,13 +244,15 @@ def _leaderless(status: Status) -> Sentences:
     heard_ms = status.last_contact_ms
     since = "since it started" if heard_ms is None else f"for {rough_duration(heard_ms)}"
     # The node may be alone in a network partition while a majority runs the services.
-    services = "The services may be down: " if status.services else ""
+    services = "The services may be down: " if status.services and not isolation(status) else ""
     yield _fault(NoLeader, f"{services}{node} has had no leader {since}.")
     if evidence.may_resume:
         yield "It led until its lease ran out, and leads again at once if a majority answers."
     obstacles = [*_obstacles(status)]
     yield from obstacles
     yield from _unreachable_voters(status)
+    if isolation(status):
+        return  # That fault says what to do, and no votes can arrive.
     yield from _votes(status)
     if len(_reached(status)) < evidence.quorum:
         yield _step(_restore_quorum(status))
@@ -300,11 +309,23 @@ def _restore_quorum(status: Status) -> str:
             if is_stuck
             else "Start all daemons: the member with the CA key then renews the others."
         )
+    first = "Start the daemons that are down, or fix the network between the nodes."
+    if _hears_nothing(status):
+        first = (
+            f"Check the network and the firewall of {status.node_id}, and then whether the other "
+            "machines are on."
+        )
     return (
-        "Start the daemons that are down, or fix the network between the nodes. The cluster then "
-        "recovers by itself. If the nodes have new addresses, correct advertise_addr and peers on "
-        "each node, and restart it. If a majority is permanently lost, see nefia cluster recover."
+        f"{first} The cluster then recovers by itself. If the nodes have new addresses, correct "
+        "advertise_addr and peers on each node, and restart it. If a majority is permanently lost, "
+        "see nefia cluster recover."
     )
+
+
+def _hears_nothing(status: Status) -> bool:
+    """No other machine answers at all, not even with a refusal. So the fault may well be here."""
+    voters = [each for each in status.evidence.peers if each.id in status.evidence.voters]
+    return not any(it.connected or it.said_goodbye or NOTHING_LISTENS in it.error for it in voters)
 
 
 def _votes(status: Status) -> Iterator[str]:
@@ -416,9 +437,9 @@ def _corrupt_log(status: Status) -> Sentences:
         yield "The list of members is lost too. The leader will send it without your help."
     elif is_irreparable:
         yield _step(
-            "Too few other nodes exist to repair it. Delete nothing, stop the daemons, and run "
-            "nefia cluster recover to continue with what is left; --plan shows what is lost. If "
-            "nothing is left, run nefia restore with a backup."
+            "Too few other nodes exist to repair it, so stop the daemons, delete nothing, and see "
+            "what is lost with nefia cluster recover --plan. If you accept that, run it without "
+            "--plan. If nothing is left, run nefia restore with a backup."
         )
     elif silent and status.leader_id is None:
         yield f"The repair may have to wait until {_listed(silent)} can be reached."
@@ -463,9 +484,9 @@ def _stalled_repair(status: Status) -> str:
             "leader, stop the daemons and run nefia cluster recover."
         )
     return (
-        "All members are running. If no leader comes within a minute and no snapshot is being "
-        "sent, restart the daemons. After that, only nefia cluster recover helps: delete nothing, "
-        "stop the daemons, and run it."
+        "All members are running, so wait a minute for a leader. If none comes and no snapshot is "
+        "being sent, restart the daemons. If that fails too, only nefia cluster recover helps: "
+        "delete nothing, stop the daemons, and run it."
     )
 
 

@@ -19,12 +19,13 @@ from nefia.alerts.phrases import headline_of, safe, sentence_of
 from nefia.alerts.situation import Clients, Situation, is_crashing
 from nefia.api.history import Failover
 from nefia.api.judgement import is_vital
-from nefia.api.public import public_data
+from nefia.api.public import public_data, whole
 from nefia.api.remarks import Impact
+from nefia.api.remarks.causes import stalled_on
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import DisksStalled
 from nefia.api.status import Status
-from nefia.base.text import format_duration, format_second, printable
+from nefia.base.text import first_sentence, format_duration, format_second, printable
 from nefia.state.cluster.conditions import LocatedCondition
 
 MAX_LIST_CHARACTERS = 200
@@ -210,10 +211,12 @@ def _moves(failovers: Sequence[Failover]) -> Iterator[str]:
 
 
 def _move(failover: Failover) -> str:
-    causes = ", then ".join(safe(str(public_data(each))) for each in failover.causes)
-    said = f"The services moved from {failover.old} to {failover.new} ({causes})"
+    said = f"The services moved from {failover.old} to {failover.new}"
     if failover.old == failover.new:
-        said = f"The services were interrupted on {failover.new} ({causes})"
+        said = f"The services were interrupted on {failover.new}"
+    told = (whole(str(public_data(each))) for each in failover.causes)
+    if causes := ", then ".join(filter(None, told)):
+        said += f" ({safe(causes)})"
     if failover.downtime_ms is None:
         said += "; they were down for an unknown time, as when all machines have been off"
     elif not failover.down:
@@ -265,6 +268,8 @@ def _machine(situation: Situation, located: LocatedCondition) -> _Item:
         )
     elif fault and fault.is_stopped:
         said = f"{node} is down: its daemon was stopped. Start the daemon, or the machine."
+    elif fault and fault.dials_in:
+        said = f"{node} is up, but {situation.leader} cannot connect to it. {fault.first_step()}"
     else:
         remedy = MemberUnreachable.remedy.replace("`", "")
         said = f"{node} is down, or cut off from {situation.leader}. {remedy}"
@@ -329,7 +334,10 @@ def _brief(situation: Situation, located: LocatedCondition) -> str:
         return f"{said} ({names})" if names else said
     if located.key not in situation.holding:
         return f"{node} was away"
-    return f"{node} is silent in maintenance" if node in situation.drained else f"{node} is down"
+    if node in situation.drained:
+        return f"{node} is silent in maintenance"
+    fault = situation.holding[located.key].condition.read(MemberUnreachable)
+    return f"{node} is cut off" if fault and fault.dials_in else f"{node} is down"
 
 
 def _listed(names: Iterable[str]) -> str:
@@ -354,7 +362,7 @@ def quorum_lost(cluster: str, status: Status, seconds: float) -> Message:
     if silent := ", ".join(each.id for each in status.evidence.peers if not each.connected):
         sentences.append(f"It does not reach {silent}: check the power and the network there.")
     for stalled in status.find(DisksStalled):
-        sentences.append(f"The disk has stalled on {', '.join(stalled.nodes)}: check that storage.")
+        sentences.append(first_sentence(f"{stalled_on(stalled.nodes)}: check both"))
     sentences.append(f"For more, run nefia cluster why on {status.node_id}.")
     return Message(_title(cluster, headline), " ".join(sentences), "failure")
 

@@ -7,7 +7,8 @@ from msgspec.structs import asdict
 
 from nefia.api.action import Read, ReadResult
 from nefia.api.judgement import impact_of
-from nefia.api.remarks import Coded, declaration_of
+from nefia.api.remarks import Coded, Remark, declaration_of
+from nefia.api.remarks.node import PendingWarning
 
 
 def concerned_node(condition: Coded, reporter: str) -> str:
@@ -23,6 +24,12 @@ def subject_of(condition: Coded, reporter: str) -> tuple[str, ...]:
     names = [reporter] if kind.scope == "node" else []
     names += (str(condition.data[it]) for it in kind.subject_fields if it in condition.data)
     return tuple(dict.fromkeys(names))
+
+
+def remark_of(condition: Coded) -> Remark | None:
+    """Return the data, if this version can read it. A pending warning gives that of its warning."""
+    remark = condition.read(declaration_of(condition)) if condition.code else None
+    return remark_of(remark.warning) if isinstance(remark, PendingWarning) else remark
 
 
 class Condition(Coded, kw_only=True):

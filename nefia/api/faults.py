@@ -78,7 +78,8 @@ def services_down(
     down = [
         _why_down(each, leader)
         for each in services
-        if each.wanted and each.state != "running" and not (ignore_moving and _is_moving(each))
+        if (each.wanted or each.awaits_jobs) and each.state != "running"
+        if not (ignore_moving and _is_moving(each))
     ]
     return [*down, *(ServiceMissing(name, leader) for name in missing)]
 
@@ -128,7 +129,8 @@ def unreachable(peer: PeerLink) -> MemberUnreachable:
         silent_ms=peer.heard_ms if peer.connected else peer.since_ms,
         is_connected=peer.connected,
         is_stopped=peer.said_goodbye,
-        link_error=peer.error.removeprefix(f"{peer.address}: "),
+        link_error=peer.error.removeprefix(f"{peer.address}: ").removeprefix(f"{peer.address} "),
+        dials_in=bool(peer.dials_in) and not (peer.connected or peer.said_goodbye),
     )
 
 

@@ -3,23 +3,30 @@
 "web failed: ..." may end with a program's output, which may hold a secret. In the finished
 sentence, that output cannot be told from nefia's own words. So the sentence is made again from its
 data, with `HIDDEN` for each text whose field is not marked `Public`. A new field is thus hidden by
-default.
+default. A reader never sees `HIDDEN` in a sentence: "web failed" does without its reason, and a
+sentence that lacks a name gives way to its title.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Any, cast
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from nefia.api.conditions import remark_of
+from nefia.api.fields import HIDDEN as HIDDEN
 from nefia.api.fields import public_fields
 from nefia.api.remarks import Cause, Coded, Remark, declared, kind_of
 from nefia.api.remarks.causes import ChecksFail, Requested
 from nefia.api.services import Fencing
 
-HIDDEN = "[shown only by the nefia command]"
 _CAUSES = declared(Cause)
+_HIDDEN_REASON = re.compile(
+    rf"([:;]|, since|, because) {re.escape(HIDDEN)}( and \d+ more)?(?=$| ?[.;)])"
+    rf"| \({re.escape(HIDDEN)}\)"
+)
 
 
 def public(coded: Coded) -> Coded:
@@ -27,8 +34,47 @@ def public(coded: Coded) -> Coded:
     kind = _CAUSES.get(coded.code) if coded.level == "cause" else kind_of(coded.code)
     if remark := kind and coded.read(kind):
         remark = cast(Remark, public_data(remark))
-        return replace(remark.coded(), level=coded.level)
-    return Coded(coded.code, coded.level, HIDDEN)
+        return replace(remark.coded(), level=coded.level, message=_message(remark))
+    return Coded(coded.code, coded.level, HIDDEN if coded.level == "cause" else _unread(coded))
+
+
+def _message(remark: Remark) -> str:
+    if isinstance(remark, Cause):  # It is a part of another sentence, which can do without it.
+        return whole(str(remark)) or HIDDEN
+    return "; ".join(filter(None, (_fact(remark), whole(remark.advised()))))
+
+
+def public_fact(coded: Coded) -> str:
+    """Return what is wrong, as far as anybody may read it."""
+    remark = remark_of(coded)
+    return _fact(public_data(remark)) if remark else _unread(coded)
+
+
+def public_title(coded: Coded) -> str:
+    """Return the point of `public_fact` in a few words."""
+    remark = remark_of(coded)
+    if remark and remark.headline:
+        return str(public_data(remark).filled(remark.headline))
+    return re.split(r"; |\. ", public_fact(coded))[0]
+
+
+def _fact(remark: Remark) -> str:
+    return whole(remark.fact()) or remark.filled(remark.headline) or in_words(remark.code())
+
+
+def _unread(coded: Coded) -> str:
+    """Only a later version knows its code, or its data have not fitted into the history."""
+    return in_words(coded.code) or "an older version reports a problem"
+
+
+def in_words(code: str) -> str:
+    return code.replace("_", " ")
+
+
+def whole(sentence: str) -> str:
+    """Return a public sentence without its hidden reasons, or "" if it lacks more than those."""
+    said = _HIDDEN_REASON.sub("", sentence)
+    return "" if HIDDEN in said else said
 
 
 def public_data(value: Any, is_public: bool = False) -> Any:

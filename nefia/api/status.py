@@ -16,6 +16,9 @@ from nefia.api.services import Flows, ServiceStatus
 
 R = TypeVar("R", bound=Remark)
 
+NOTHING_LISTENS = "nothing listens there"
+"""The end of a link's `error` if the machine has refused the connection."""
+
 
 class Healing(Struct):
     """The entries that this node has lost to corruption."""
@@ -56,6 +59,8 @@ class PeerLink(Struct, kw_only=True):
     """Why the last attempt failed, or the last connection ended."""
     said_goodbye: bool
     """Its daemon was stopped."""
+    dials_in: bool | None = None
+    """It has a connection to this node that it has made itself. Absent before 0.9.0."""
     parted: bool = False
     """`nefia cluster recover` has separated it from this node."""
 

@@ -342,3 +342,15 @@ def _steps(text: bytes) -> bytes:
     if b"\\" in text:
         text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
     return b"".join(text.translate(_STEPS, _NO_STRUCTURE).split(b'"')[::2])
+
+
+def first_sentence(text: str) -> str:
+    """Return it with a capital and a period, unless it begins with a command."""
+    said = re.split(r"(?<=\S)\. (?=[A-Z]|nefia )", text)[0].removesuffix(".")
+    if not said.startswith("nefia "):
+        said = said[:1].upper() + said[1:]
+    return said and f"{said}."
+
+
+def names_node(text: str, node_id: str) -> bool:
+    return node_id in re.split(r"[\s,;:'()]", text)

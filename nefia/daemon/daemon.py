@@ -79,6 +79,7 @@ from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
+from nefia.daemon.own_address import why_nobody_connects
 from nefia.daemon.portal_socket import PortalSocket
 from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
@@ -704,6 +705,9 @@ class Daemon:
         yield from self._known_addresses.notices()
         if self._on_loopback is not None and not self._is_local_trial():
             yield self._on_loopback
+        if self._node is not None and self._node.leader_id is None:
+            facts = self._node.conditions.read_facts()
+            yield why_nobody_connects(facts, self._config.cluster, self._resolver.known)
         yield CpuScarce(self._config.node_id) if self._starvation.is_scarce else None
         yield self._reloader.warning
         yield self._worker_socket.warning

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from nefia.api.status import NOTHING_LISTENS
 from nefia.base.errors import NewerFormat, PeerUnreachable, TLSFailed
 from nefia.base.streams import certificate_of, tls_failure, without_tls
 from nefia.net.channel import (
@@ -83,7 +84,7 @@ async def reach(
         try:
             stream = await context.network.dial(address)
         except ConnectionRefusedError as error:
-            raise PeerRefused(f"{address}: nothing listens there", hint=_REFUSED) from error
+            raise PeerRefused(f"{address}: {NOTHING_LISTENS}", hint=_REFUSED) from error
         except OSError as error:
             raise PeerUnreachable(f"{address}: {error.strerror or error}") from error
         max_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES

@@ -8,6 +8,7 @@ also owns the connection for calls and the datagrams, and chooses among the peer
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from contextlib import suppress
 
 import trio
@@ -60,6 +61,8 @@ class PeerStatus:
     said_goodbye: bool
     parted: bool
     """True if the peer belongs to another lineage of the cluster."""
+    dials_in: bool
+    """True if a lane from the peer to this node works."""
 
 
 class Link:
@@ -208,7 +211,8 @@ class Link:
             message += ", although the existing connections work; suspect the MTU or the CPU"
         return PeerUnreachable(message)
 
-    def status(self) -> PeerStatus:
+    def status(self, inbound: Sequence[Channel]) -> PeerStatus:
+        """`inbound` are the lanes that the peer has dialled."""
         up = len(self.channels)
         failing = self._addresses if up < len(self._lanes) else []
         return PeerStatus(
@@ -220,6 +224,8 @@ class Link:
             error="; ".join(filter(None, map(self._errors.get, failing))),
             said_goodbye=self.liveness.said_goodbye and not self._refuses,
             parted=self._parted and not up,
+            # After a loss of power, they may stay open for longer than this node's own lanes.
+            dials_in=any(up or each.heard_at > self._since for each in inbound),
         )
 
     # Addresses.

@@ -247,4 +247,7 @@ class Mesh:
         return self._acceptor.garbage
 
     def status(self) -> dict[str, PeerStatus]:
-        return {peer: link.status() for peer, link in sorted(self._links.items())}
+        return {
+            peer: link.status([each.channel for each in self._acceptor.lanes_of(peer)])
+            for peer, link in sorted(self._links.items())
+        }

@@ -153,6 +153,7 @@ def _peer(raft: Raft, peer: PeerStatus, now: float) -> PeerLink:
         heard_ms=_ms(now - heard_at),
         error=peer.error,
         said_goodbye=peer.said_goodbye,
+        dials_in=peer.dials_in,
         parted=peer.parted,
     )
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 from starlette.responses import JSONResponse, Response
 
 from nefia.api.hub import machines as api
-from nefia.portal import words
+from nefia.portal import conditions, words
 from nefia.portal.site import Problem
 from nefia.portal.visit import Visit
 
 
 async def machines(visit: Visit) -> Response:
-    return visit.page("machines", cluster=await visit.site.ask(api.PortalMachines(visit.secret)))
+    cluster = await visit.site.ask(api.PortalMachines(visit.secret))
+    problems, notices = conditions.entries(cluster)
+    return visit.page("machines", cluster=cluster, problems=problems, notices=notices)
 
 
 async def hub(visit: Visit) -> Response:

@@ -175,7 +175,7 @@ def test_an_outage_comes_first():
 
 
 def test_a_cause_comes_before_its_consequence():
-    history = [recorded(example(MemberNotFenced)), recorded(example(FencingFailed), "node-3")]
+    history = [recorded(MemberNotFenced("node-3")), recorded(example(FencingFailed), "node-3")]
     assert "fencing_failed on node-3" in verdict_of(FOLLOWER, [RUNNING], history).next_step
 
 

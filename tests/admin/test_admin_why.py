@@ -41,10 +41,11 @@ HAS_AMNESIA = (
     "It does not count toward a majority until the other voters have committed a new entry and it"
     " has stored that entry."
 )
+HANGS = "disk of node-1 hangs, or CPU time is too short there: a write has been pending for"
 IRREPARABLE = (
-    "Too few other nodes exist to repair it. Delete nothing, stop the daemons, and run nefia "
-    "cluster recover to continue with what is left; --plan shows what is lost. If nothing is left, "
-    "run nefia restore with a backup."
+    "Too few other nodes exist to repair it, so stop the daemons, delete nothing, and see what is "
+    "lost with nefia cluster recover --plan. If you accept that, run it without --plan. If nothing "
+    "is left, run nefia restore with a backup."
 )
 NO_OLD_DATA = (
     "If this machine was reverted to a snapshot or restored from an image, never add it with its "
@@ -112,8 +113,7 @@ CASES: dict[str, tuple[Status, list[str]]] = {
         status(BOTH, write_out_ms=3200),
         [
             "node-2 (10.99.0.2:9700) is the leader.",
-            "The disk of node-1 hangs: a write has been pending for 3.2s. It can neither vote nor"
-            " lead.",
+            f"The {HANGS} 3.2s. It can neither vote nor lead.",
         ],
     ),
     "no majority in reach": (
@@ -181,8 +181,7 @@ CASES: dict[str, tuple[Status, list[str]]] = {
         status(BOTH, **NONE, write_out_ms=61_000),
         [
             "node-1 has had no leader for 12s.",
-            "The disk of node-1 hangs: a write has been pending for 1m1s. It can neither vote nor"
-            " lead.",
+            f"The {HANGS} 1m1s. It can neither vote nor lead.",
         ],
     ),
     "the leader": (
@@ -230,7 +229,7 @@ CASES: dict[str, tuple[Status, list[str]]] = {
         ),
         [
             "node-1 is the leader.",
-            "The disk of node-1 hangs: a write has been pending for 1s.",
+            f"The {HANGS} 1s.",
             "It keeps the services until other voters show that they could store changes.",
             "The cluster survives the failure of 1 voter.",
         ],
@@ -260,7 +259,7 @@ CASES: dict[str, tuple[Status, list[str]]] = {
         status(BOTH, state="Removed", **NONE, locked_out=True),
         [
             "node-1 was removed from the cluster.",
-            "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
+            "Stop its daemon: its key is revoked. To rejoin it needs a new key from the node that "
             "has the CA key: run nefia cert issue --node node-1 --replace and then add-peer, or "
             "move its nefia.yaml and *.pem files away and run nefia cluster invite node-1.",
             NO_OLD_DATA,
@@ -361,7 +360,7 @@ class TestDegradations:
             ),
             (
                 status(BOTH, write_out_ms=1500),
-                ["the disk of node-1 hangs: a write has been pending for 1.5s"],
+                [f"the {HANGS} 1.5s"],
             ),
             (status(BOTH, warning="the certificate ends soon"), ["the certificate ends soon"]),
             (status(BOTH, healing=GAP), ["node-1 is repairing its corrupt log"]),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from random import Random
 
 import pytest
@@ -12,10 +11,11 @@ from msgspec.structs import replace
 from nefia.alerts import wording
 from nefia.alerts.message import MAX_BODY_CHARACTERS, Message
 from nefia.alerts.news import News
-from nefia.alerts.phrases import LEFT_OUT, headline_of, sentence_of
+from nefia.alerts.phrases import headline_of, sentence_of
 from nefia.alerts.situation import Situation
 from nefia.api.history import DevicesBack, Failover
 from nefia.api.judgement import impact_of
+from nefia.api.public import HIDDEN
 from nefia.api.remarks import Coded, Impact, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
@@ -59,8 +59,9 @@ def test_a_failover_and_its_dead_machine() -> None:
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
         "node-1 is down, or cut off from node-2. If that machine is up, nefia cluster why there "
-        "names a full disk, a lack of CPU or a stopped daemon. Otherwise check its power and "
-        "network. If it is gone for good, replace it. [member_unreachable]\n\n"
+        "names a stopped daemon, a firewall, a changed address, a full disk or a lack of CPU. "
+        "Otherwise check its power and network. If it is gone for good, replace it. "
+        "[member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )
@@ -124,7 +125,7 @@ def test_no_output_of_a_program_is_sent() -> None:
         ],
     )
     assert "hunter2" not in message.title + message.body
-    assert "node-3: of_a_later_version. Run nefia cluster why." in message.body
+    assert "node-3: of a later version. Run nefia cluster why." in message.body
     assert "service db is down (waiting on node-2). " in message.body
 
 
@@ -151,14 +152,6 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
         assert ("may NOT be served" in began.body) == (impact is Impact.SUSPECTED_OUTAGE)
         assert (began.tone == "failure") == impact.is_outage
         assert (ended.title == "office: all clear") != kind.needs_traffic
-
-
-def test_a_hidden_text_leaves_no_broken_sentence() -> None:
-    broken = re.compile(r"(since|because|^node-3:) \[\.\.\.\]|says;|, run\.|Run this")
-    for each in (each for group in rounds() for each in group):
-        sentence = told(begun=[LocatedCondition("node-3", each.coded())]).body.split("\n\n")[1]
-        sentence = sentence.partition(each.remedy.replace("`", ""))[0]
-        assert not broken.search(sentence), sentence
 
 
 def test_a_storm_is_one_message_that_counts_the_rest() -> None:
@@ -204,7 +197,7 @@ def test_each_condition_has_a_whole_title_and_a_sentence_that_says_something():
             "node-1" if kind.scope == "node" else "", example(kind, "office").coded()
         )
         is_only_code = headline_of(located).removeprefix("node-1: ") == code.replace("_", " ")
-        if is_only_code or sentence_of(located).removeprefix("node-1: ").startswith(LEFT_OUT):
+        if is_only_code or HIDDEN in sentence_of(located):
             lacking.append(code)
     assert lacking == []
 
@@ -260,7 +253,7 @@ def test_silent_devices_may_also_be_switched_off():
 def test_the_host_name_of_a_peer_is_not_sent():
     [warning] = EndpointsUnresolved.of("wg0", ["ann.dyndns.example:51820"])
     body = told(begun=[LocatedCondition("", warning.coded())]).body
-    assert "wg0: the endpoint [...] cannot be resolved" in body
+    assert "wg0: the endpoint of a peer cannot be resolved" in body
 
 
 @pytest.mark.parametrize(

@@ -51,22 +51,25 @@ class TestStatus:
             "Node ID:    node-1\nState:      Candidate\nIs Leader:  false\nLeader ID:  -\n"
         )
         assert result.exit_code == 0
-        fault, code, verdict, step = result.stderr.splitlines()
-        assert (fault, code) == ("fault: no leader is known", "  code: no_leader")
-        assert verdict.startswith("verdict: All clients are affected, unless only node-1 is cut")
-        assert step.startswith("What to do about no_leader")
+        assert result.stderr.splitlines() == [
+            "verdict: All clients are affected, unless only node-1 is cut off.",
+            "fault: no leader is known",
+            "  Start the machines that are down, or repair the network between them.",
+            "  code: no_leader",
+            "For more, run nefia why.",
+        ]
 
     def test_a_follower_names_a_dead_member(self, tmp_path: Path) -> None:
         status = statuses.status([statuses.peer("node-2"), statuses.gone("node-3")])
         result, _ = ask(tmp_path, "status", statuses.sent(status), "cluster", "status")
         assert result.exit_code == 0
         assert len(result.stdout.splitlines()) == 4
-        assert result.stderr.startswith("fault: node-3 (10.99.0.3:9700) has been unreachable")
+        assert "\nfault: node-3 (10.99.0.3:9700) has been unreachable" in result.stderr
 
     def test_passes_the_daemons_hint_on_beside_it(self, tmp_path: Path) -> None:
         waiting = STATUS | {"hint": "run nefia cluster init"}
         result, _ = ask(tmp_path, "status", waiting, "cluster", "status")
-        assert result.stderr == "hint: run nefia cluster init\n"
+        assert result.stderr.endswith("\nhint: run nefia cluster init\n")
         assert len(result.stdout.splitlines()) == 4
 
     def test_wide_adds_the_rest(self, tmp_path: Path) -> None:

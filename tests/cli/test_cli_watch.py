@@ -358,10 +358,10 @@ class TestCodes:
         result, _ = ask(tmp_path, "status", status(BOTH, WARNING, NOTICE), "cluster", "status")
         assert len(result.stdout.splitlines()) == 4
         assert result.stderr == (
-            f"warning: {WARNING}\n  code: low_disk\nnotice: {NOTICE}\n  code: {NOTICE.code()}\n"
-            "verdict: No client is known to be affected, but the cluster needs attention. "
+            "verdict: No client is known to be affected.\n"
+            f"warning: {WARNING}\n  Free space on that disk, or enlarge it.\n  code: low_disk\n"
+            f"notice: {NOTICE}\n  {NOTICE.first_step()}\n  code: {NOTICE.code()}\n"
             "For more, run nefia why.\n"
-            f"What to do about low_disk on node-1: {WARNING.remedy}\n"
         )
 
     def test_why(self, tmp_path: Path) -> None:

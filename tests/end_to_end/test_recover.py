@@ -118,7 +118,7 @@ def test_a_single_node_with_a_corrupt_log_continues_with_the_rest(workdir: Path)
 
         alone.start()
         why = until(lambda: alone.cli("cluster", "why").stdout, "an answer")
-        assert "Too few other nodes exist to repair it." in why
+        assert "Too few other nodes exist to repair it" in why
         assert "nefia cluster recover" in why
         alone.kill()
         assert "The log of node-1 is corrupt" in recover(alone)

@@ -442,7 +442,7 @@ async def test_a_reload_claims_nothing_that_takes_a_restart(inner: FakeGuardServ
     edit(tunnel, "10.77.0.1/24", "10.78.0.1/24\nListenPort = 7")
     await tunnel.reload()
     assert await tunnel.file() == before
-    assert "need nefia service restart" in tunnel.status().warning
+    assert "run nefia service restart" in tunnel.status().warning
 
 
 @simulated

@@ -46,7 +46,7 @@ async def test_missing_services_are_counted_instead_of_their_keys(services):
 async def test_the_leader_and_members_name_the_forgotten_node(services):
     cluster = services.cluster
     [problem] = degradations(received(await cluster.ask("n1", "status")))
-    assert problem.startswith("configuration of n2 differs from leader n1: services[0].address.")
+    assert problem.startswith("configuration of n2 differs from leader n1: services[0].address;")
     answer = await cluster.ask("n3", "members")
     assert [each["config_drift"] for each in answer["members"]] == [
         None,
@@ -147,7 +147,7 @@ async def test_a_witness_differs_only_by_its_timeouts(nodes):
     assert "n3 differs from leader n1: cluster.raft" in str(
         nodes.up["n1"].node.drift_monitor.warning
     )
-    assert "A push does not copy these keys" in str(nodes.up["n1"].node.drift_monitor.warning)
+    assert "a push does not copy these keys" in str(nodes.up["n1"].node.drift_monitor.warning)
 
 
 async def test_a_member_of_an_earlier_version_gets_only_the_report_that_it_knows(

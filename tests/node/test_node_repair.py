@@ -285,7 +285,7 @@ async def test_why_names_the_missing_entries_and_where_they_are(nursery: trio.Nu
         for each in degradations(received(await cluster.ask("n1", "status")))
     )
     for name in ALL:
-        advice = "restart the daemons. After that, only nefia cluster recover helps"
+        advice = "restart the daemons. If that fails too, only nefia cluster recover helps"
         assert advice in await why(cluster, name)
         assert "election should start" not in await why(cluster, name)
 

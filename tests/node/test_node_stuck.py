@@ -46,7 +46,7 @@ async def test_the_leader_gives_way_behind_a_black_hole(services, nodes, kind):
     nodes.net.handshake_bytes = 2 * MTU if kind == "handshakes too" else 0
     black_hole(nodes, "n1", "n2", "n3", both=kind != "outbound")
     nodes.begin("n1", "queue_push", payload=LARGE)
-    links = "between n1 and n2, and between n1 and n3, although small ones pass. Suspect the MTU"
+    links = "between n1 and n2, and between n1 and n3, although small ones pass; suspect the MTU"
     await nodes.until(lambda: links in warning(nodes, "n1"), 4)
     assert serving(services) == {"n1"}
     await nodes.until(lambda: serving(services) == {"n2"}, 5)

@@ -69,7 +69,7 @@ async def test_a_removed_token_is_drift(three, etc):
     await configure(three, n1=digests(etc))
     for name in ("n1", "n2"):
         assert drift(three, name).keys == {"n2": f"{etc}/tokens.txt"}
-        assert "Run nefia config push" in str(drift(three, name))
+        assert "run nefia config push" in str(drift(three, name))
 
 
 async def test_another_variable_is_drift(three, etc):
@@ -148,8 +148,8 @@ async def test_a_push_is_advised_for_the_scripts_that_it_copies(
         found = digests(etc, run=[str(script)], files=[str(script)] * is_listed)
         await configure(three, **{name: found})
     said = str(drift(three, "n2"))
-    assert ("Run nefia config push" in said) == push_helps
-    assert (f"To make {script} equal, copy" in said) != push_helps
+    assert ("run nefia config push" in said) == push_helps
+    assert (f"make {script} equal, copy" in said) != push_helps
     assert "restart" not in said
 
 

@@ -1,7 +1,8 @@
-"""Every door of a node shows the same conditions. A new condition joins these tests by itself.
+"""Every door of a node shows the same conditions, and the same impact on the clients.
 
-The nodes are real, on simulated time. The portal and the status page ask them directly. The command
-line and MCP block on a socket, so they get the answers that the node has just given.
+A new condition joins these tests by itself. The nodes are real, on simulated time. The portal, the
+status page and the alerts ask them directly. The command line and MCP block on a socket, so they
+get the answers that the node has just given.
 """
 
 from __future__ import annotations
@@ -13,6 +14,11 @@ from functools import partial
 import pytest
 import trio
 
+from nefia.alerts.news import News
+from nefia.alerts.situation import situation_of
+from nefia.alerts.wording import report
+from nefia.api.public import HIDDEN
+from nefia.api.remarks import Impact
 from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup
 from nefia.cli.mcp.server import build
@@ -32,6 +38,20 @@ NEVER_RECORDED = [
 GROUPS = [*rounds(), [*map(example, NEVER_RECORDED)]]
 TEXT_DOORS = ("status", "status --check", "why", "cluster watch")
 JSON_DOORS = ("status", "why", "cluster watch")
+FELT = [each for group in GROUPS for each in group if each.actual_impact() is not Impact.NONE]
+OPENINGS = {
+    "all": r"Clients( of \S+)? are (affected|NOT served)",
+    "some": r"Some clients( of \S+)? are (affected|not served)",
+    "perhaps": r"Clients( of \S+)? may (be affected|NOT be served)",
+    "nobody": r"No client is known to be affected|n1 leads\.",
+}
+"""How each door may say who is affected."""
+SAID_FOR = {
+    Impact.LIMITATION: "some",
+    Impact.SUSPECTED_OUTAGE: "perhaps",
+    Impact.PARTIAL_OUTAGE: "some",
+    Impact.OUTAGE: "all",
+}
 
 
 @pytest.fixture
@@ -89,7 +109,45 @@ async def codes_by_door(web, node, directory):
     if node == cluster.leader:
         page = await (await web.admin()).open("/machines")
         found["the portal"] = {*re.findall(r'data-code="(\w+)"', page.response.text)}
+        assert_readable(page)
     return found
+
+
+def assert_readable(page):
+    """Only the label of an entry may have a code."""
+    text = re.sub(r"Code: \w+", "", page.one(id="warnings").text)
+    assert "`" not in text
+    assert HIDDEN not in text
+    assert "{" not in text
+    assert {code for code in DECLARED if "_" in code} & {*re.findall(r"\w+", text)} == set()
+
+
+async def openings_by_door(web, state_dir):
+    """Return the sentence in which each door of the leader says who is affected."""
+    cluster = web.office.cluster
+    found = {}
+    with FakeDaemon(state_dir, is_exact=True, **await answers_of(cluster, "n1")):
+        place = "--state-dir", str(state_dir)
+        found["status"] = run("status", *place).stderr.removeprefix("verdict: ")
+        found["why"] = run("why", *place).stdout
+        setup = Setup()
+        setup.state_dir = str(state_dir)
+        server = build(setup, read_only=True, names="dotted")
+        status = (await server.call_tool("nefia.cluster.status", {})).structured_content
+        found["MCP"] = status["verdict"]["summary"]
+    found["the status page"] = (await Source(partial(cluster._answer, "n1")).overview()).why[0]
+    page = await (await web.admin()).open("/machines")
+    found["the portal"] = page.one(id="summary").text
+    situation = await situation_of(cluster.up["n1"].node)
+    found["the alerts"] = report(situation, News(utc_ms=0)).body
+    return found
+
+
+async def assert_all_doors_say(web, who, directory):
+    directory.mkdir()
+    found = await openings_by_door(web, directory)
+    others = {door: said for door, said in found.items() if not re.match(OPENINGS[who], said)}
+    assert others == {}, found["status"]
 
 
 async def agreed_codes(web, node, directory):
@@ -123,6 +181,24 @@ async def test_each_condition_is_at_every_door(
     for node in ("n1", "n2", "n3"):
         knowable = injected if node == reporter else recorded
         assert await agreed_codes(three, node, tmp_path) >= knowable, node
+    situation = await situation_of(unformed.cluster.up["n1"].node)
+    assert {each.condition.code for each in situation.open} >= recorded, "the alerts"
+
+
+@pytest.mark.parametrize("impact", mostly_for_release([*SAID_FOR], landing=2))
+async def test_each_condition_has_the_same_impact_at_every_door(three, unformed, impact, tmp_path):
+    held = reporting(unformed.cluster.up["n1"])
+    for number, each in enumerate(each for each in FELT if each.actual_impact() is impact):
+        held[:] = [each]
+        await assert_all_doors_say(three, SAID_FOR[impact], tmp_path / str(number))
+
+
+@pytest.mark.release
+async def test_no_door_says_that_the_other_conditions_affect_anybody(three, unformed, tmp_path):
+    held = reporting(unformed.cluster.up["n1"])
+    for number, group in enumerate(GROUPS):
+        held[:] = [example(DECLARED["low_disk"]), *(each for each in group if each not in FELT)]
+        await assert_all_doors_say(three, "nobody", tmp_path / str(number))
 
 
 @pytest.mark.release

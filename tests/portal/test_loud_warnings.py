@@ -26,7 +26,8 @@ async def test_a_warning_is_shown_without_what_a_program_has_printed(web):
     warning = PeersNotSet("wg0", "wg: hunter2")
     cluster.up[cluster.leader].node.conditions.add_source(lambda: [warning])
     text = (await (await web.admin()).open("/")).text
-    assert str(PeersNotSet("wg0", "[shown only by the nefia command]")) in text
+    assert "wg0: its peers cannot be set" in text
+    assert "shown only" not in text
     assert "hunter2" not in text
 
 

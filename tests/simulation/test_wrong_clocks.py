@@ -82,7 +82,7 @@ def test_clocks_from_before_the_ca_keep_no_member_out() -> None:
         await it.comes_back(ALL, is_right=False)
         await trio.sleep(15)
         assert it.certificates() == before
-        assert "is this machine's clock right?" in it.status("n2").warning
+        assert "check this machine's clock" in it.status("n2").warning
 
     play(script)
 

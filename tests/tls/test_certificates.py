@@ -208,7 +208,7 @@ class TestTime:
         [
             ("both", None),
             ("expired", "CN=node-1 has expired"),
-            ("not-yet-valid", "CN=node-1 is not valid yet; is this machine's clock right"),
+            ("not-yet-valid", "CN=node-1 is not valid yet; check this machine's clock"),
         ],
     )
     def test_is_a_warning(self, recipe: str, warning: str | None, tmp_path: Path) -> None:

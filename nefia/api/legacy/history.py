@@ -30,6 +30,7 @@ W = TypeVar("W", bound=Worded)
 _RELEASED: dict[type[Worded], tuple[str, ...]] = {
     causes.Unrecognized: (),
     causes.ChecksFail: (),
+    causes.DiskStalled: ("its disk has stalled", causes.DiskStalled.says),
     causes.BySwitchover: ("switchover ({cause})", "switchover{cause}"),
     causes.LacksMemory: (
         "it has {memory_bytes} of memory, and the state_limit of {limit_bytes} needs "

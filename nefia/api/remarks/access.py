@@ -14,7 +14,7 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
 
     headline = "{service}: a change of access is not in force"
     remedy = (
-        "Repair nftables on the leader, where `nefia cluster why` has the error. If the change "
+        "Repair nftables on the leader. `nefia cluster why` there has the error. If the change "
         "cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
     says = (
@@ -90,7 +90,7 @@ class GroupCopied(_DeviceList, tag="access_group_copied"):
 
     headline = "{service}: confirm the groups that an older version has copied"
     remedy = "Confirm or change each device's group with `nefia tunnel set NAME --group GROUP`."
-    advice = "confirm or change it with nefia tunnel set NAME --group GROUP"
+    advice = "confirm or change each device's group with nefia tunnel set NAME --group GROUP"
     scope = "cluster"
     problem = (
         "these devices keep a group that an older version has copied from a former person or from "

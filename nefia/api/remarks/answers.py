@@ -90,8 +90,8 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     subject_fields = ("service", "target")
     headline = "{service}: its clients get no answer from {target}"
     remedy = (
-        "Fix the cause that `nefia cluster why` names. If it names none, run `nefia tunnel test` "
-        "with a host of that network, and check the step that fails."
+        "Run `nefia tunnel test` with a host of that network, and check the step that fails. "
+        "`nefia cluster why` may already name the cause."
     )
     service: Public[str]
     target: Public[str]

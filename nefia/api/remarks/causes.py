@@ -6,6 +6,7 @@ needs a new feature level, because the members below it could not make its sente
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, TypeAlias
@@ -151,7 +152,18 @@ class ClockWrong(Cause, tag="clock_wrong"):
 
 
 class DiskStalled(Cause, tag="own_disk_stalled"):
-    says = "its disk has stalled"
+    """Its writes do not finish, and it has not reported a lack of CPU time."""
+
+    says = "its disk has stalled, or it lacks CPU time"
+
+
+def stalled_on(nodes: Iterable[str]) -> str:
+    """Say why the writes of members do not finish that have not reported a lack of CPU time.
+
+    They may lack it all the same. Some kernels count the time that a hypervisor takes away as the
+    daemon's own work, and a member with almost no CPU time can report nothing.
+    """
+    return f"the disk has stalled on {', '.join(nodes)}, or CPU time is too short there"
 
 
 class LacksCpu(Cause, tag="lacks_cpu"):
@@ -175,7 +187,7 @@ class NoWorkingMajority(Cause, tag="no_working_majority"):
         if lost := ", ".join(self.black_holes):
             causes.append(f"large messages from {self.node} to {lost} are lost")
         if self.stalled:
-            causes.append(f"the disk has stalled on {', '.join(self.stalled)}")
+            causes.append(stalled_on(self.stalled))
         return ", and ".join(causes) or f"{self.node} reaches no majority that can store entries"
 
 

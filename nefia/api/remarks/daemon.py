@@ -18,6 +18,7 @@ class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
     says = "the certificate {subject} is not valid yet"
     advice = "check this machine's clock"
     remedy = "Synchronize the clocks of that machine and of the issuer with NTP."
+    explains = ("no_leader", "member_unreachable")
     lasts_seconds = 0.0
     subject: Public[str]
 
@@ -49,6 +50,7 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
         "renews the certificate. If nefia cannot renew it, `nefia cluster why` on that node says "
         "why."
     )
+    explains = ("no_leader", "member_unreachable")
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -83,6 +85,7 @@ class MembersExpired(StatusWarning, tag="members_expired"):
         "minute, run `nefia cluster why` on those members."
     )
     scope = "cluster"
+    explains = ("no_leader", "member_unreachable")
     members: Public[tuple[str, ...]]
     says = "the certificate has expired on {members}"
     advice = "unless it is renewed within a minute, run nefia cluster why there"
@@ -96,6 +99,7 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
         "Issue a new certificate by hand, and copy it to that node. `nefia cluster why` there "
         "prints the commands, with that node's name and paths."
     )
+    explains = ("certificate_expired", "ca_expired")
     reason: str
     node: Public[str]
     host: Public[str]
@@ -149,6 +153,9 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"  scp {source} {shlex.quote(f'{host}:{target}')}"
 
+    def first_step(self) -> str:
+        return f"Run nefia why on {self.node}, which prints the commands."
+
 
 _REPLACE_CA = (
     "when all members run, replace the CA with nefia cert rotate-ca, or by hand if it is not "
@@ -193,6 +200,7 @@ class CaExpired(StatusWarning, tag="ca_expired"):
         "Check the clocks. If they are right, make a new CA, and issue a new certificate for each "
         "node. `nefia cluster why` on each node prints that node's commands."
     )
+    explains = ("no_leader", "member_unreachable", "certificate_expired", "members_expired")
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -247,6 +255,7 @@ class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
         "Start all members, since one may not know yet that the node was added. If that node was "
         "removed, stop its daemon or invite it again."
     )
+    explains = ("no_leader", "member_unreachable", "certificate_expired")
     reason: str
     says = "the members refuse to renew this node's certificate: {reason}"
 
@@ -279,7 +288,7 @@ class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
 
     says = "the CA rotation has failed: {reason}"
     remedy = (
-        "Repair the cause on that node, where `nefia cluster why` names it. The step is repeated "
+        "Repair the cause on that node. `nefia cluster why` there names it. The step is repeated "
         "by itself."
     )
     reason: str
@@ -346,6 +355,7 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
         "`nefia cluster invite`."
     )
     scope = "cluster"
+    explains = ("member_unreachable",)
     members: Public[list[str]]
 
 
@@ -363,7 +373,7 @@ class StatementRefused(StatusWarning, tag="statement_refused"):
     """This node cannot verify or record the cluster's push (`config`) or CA rotation (`ca`)."""
 
     remedy = (
-        "Repair the cause on that node, where `nefia cluster why` names it. If it pins another "
+        "Repair the cause on that node. `nefia cluster why` there names it. If it pins another "
         "operator key than the others, correct that with `nefia cert operator-key`."
     )
     subject_fields = ("kind",)
@@ -379,8 +389,8 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
 
     headline = "the pushed configuration is not installed"
     remedy = (
-        "Repair the cause on that node, where `nefia cluster why` names it, or push a corrected "
-        "configuration. The node tries again by itself."
+        "Repair the cause on that node, or push a corrected configuration. `nefia cluster why` "
+        "there names the cause. The node tries again by itself."
     )
     follows_from = ("node_unfit",)
     explains = ("node_unfit",)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from nefia.api.fields import Public
+from nefia.api.fields import HIDDEN, Public
 from nefia.api.remarks.remark import Coded, Fault, Impact
 from nefia.base.text import format_duration
 
@@ -35,7 +35,7 @@ class NotAVoter(Fault, tag="not_a_voter"):
 
     says = "{node} is not a voter: its state is {state}"
     remedy = (
-        "Keep a learner running, since it becomes a voter by itself once it has caught up, and "
+        "Keep a learner running: it becomes a voter once it has caught up. If that takes long, "
         "check its link to the leader. Any other node must be added with `nefia cluster add-peer`; "
         "`nefia cluster why` on that node says what to do first."
     )
@@ -50,8 +50,9 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
 
     headline = "{node} is down, or cut off"
     remedy = (
-        "If that machine is up, `nefia cluster why` there names a full disk, a lack of CPU or a "
-        "stopped daemon. Otherwise check its power and network. If it is gone for good, replace it."
+        "If that machine is up, `nefia cluster why` there names a stopped daemon, a firewall, a "
+        "changed address, a full disk or a lack of CPU. Otherwise check its power and network. If "
+        "it is gone for good, replace it."
     )
     scope = "cluster"
     explains = ("no_leader",)
@@ -66,14 +67,25 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     """True if its daemon was stopped."""
     link_error: Public[str] = ""
     """Why the last attempt to connect has failed."""
+    dials_in: bool = False
+    """True if it connects to this node, although this node cannot connect to it."""
 
     def fact(self) -> str:
         who = f"{self.node} ({self.address})" if self.address else self.node
         silence = "" if self.silent_ms is None else f" for {rough_duration(self.silent_ms)}"
         if self.is_connected:
             return f"{who} is connected, but has not answered{silence or ' yet'}"
+        if self.dials_in:
+            return f"{who} is up, but has accepted no connection{silence}"
         cause = "its daemon was stopped" if self.is_stopped else self.link_error
         return f"{who} has been unreachable{silence}" + (f": {cause}" if cause else "")
+
+    def first_step(self) -> str:
+        if self.dials_in:
+            return f"Run nefia why on {self.node}, which tells a firewall from a changed address."
+        if self.is_stopped:
+            return f"Unless {self.node} is just rebooting, start nefia there."
+        return f"Check that {self.node} has power and network, and run nefia why there."
 
 
 class VotersSilent(Fault, tag="voters_silent"):
@@ -105,7 +117,11 @@ class LogInRepair(Fault, tag="log_in_repair"):
 class DiskHangs(Fault, tag="disk_hangs"):
     """A write to the data directory does not finish."""
 
-    remedy = "Check that machine's storage, and look for a running fsfreeze or backup."
+    headline = "a write hangs on {node}"
+    remedy = (
+        "Look for failing storage, a running fsfreeze or backup, and a CPU limit on that machine. "
+        "On a virtual machine, `top` shows stolen time as `st`."
+    )
     follows_from = ("disks_stalled",)
     explains = ("node_unfit",)
     node: Public[str]
@@ -114,7 +130,10 @@ class DiskHangs(Fault, tag="disk_hangs"):
 
     def fact(self) -> str:
         pending = rough_duration(self.pending_ms)
-        return f"the disk of {self.node} hangs: a write has been pending for {pending}"
+        return (
+            f"the disk of {self.node} hangs, or CPU time is too short there: a write has been "
+            f"pending for {pending}"
+        )
 
 
 class NodeUnfit(Fault, tag="node_unfit"):
@@ -122,9 +141,9 @@ class NodeUnfit(Fault, tag="node_unfit"):
 
     headline = "{node} is not eligible to lead"
     remedy = (
-        "Repair the cause on that node, such as a failing check, or a service that its "
-        "configuration lacks. nefia keeps checking, and the node then becomes eligible by itself. "
-        "If you do not see the cause, run `nefia cluster why` there."
+        "Repair the cause on that node, which then becomes eligible by itself. It may be a failing "
+        "check, or a service that its configuration lacks. If you do not see the cause, run `nefia "
+        "cluster why` there."
     )
     scope = "cluster"
     node: Public[str]
@@ -152,15 +171,20 @@ class ServiceDown(Fault, tag="service_down"):
     error: str = ""
 
     def fact(self) -> str:
-        error = f": {self.error}" if self.error else ""
+        # The status page derives this fault from a status whose errors are hidden already.
+        error = "" if self.error in ("", HIDDEN) else f": {self.error}"
         return f"service {self.service} is down ({self.state} on {self.leader}){error}"
 
     def has_lasted(self, seconds: float) -> bool:
         return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
+    def first_step(self) -> str:
+        return f"Read journalctl -u nefia-guard on {self.leader}, and repair the cause."
+
 
 class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
-    """A switchover or a changed configuration stops a worker, and its jobs may finish first."""
+    """A switchover, `nefia service stop` or a changed configuration stops a worker, and its jobs
+    may finish first."""
 
     headline = "{service} waits for its running jobs"
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"

@@ -60,8 +60,8 @@ class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
     headline = "{service}: forwarding is off"
     says = "{service}: peers are routed, but forwarding is off"
     remedy = (
-        "Set the sysctls that `nefia cluster why` names to 1 on each server, and keep them in "
-        "/etc/sysctl.d."
+        "Turn forwarding on for each server, and keep that in /etc/sysctl.d. `nefia cluster why` "
+        "names the sysctls."
     )
     impact = Impact.OUTAGE
     sysctls: Public[list[str]]
@@ -80,8 +80,8 @@ class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
 
     says = "{service}: only the hub reaches the networks behind its peers"
     remedy = (
-        "If other hosts need those networks, set the sysctls that `nefia cluster why` names to 1 "
-        "on each server."
+        "If other hosts need those networks, turn forwarding on for each server. `nefia cluster "
+        "why` names the sysctls."
     )
     service: Public[str]
     sysctls: Public[list[str]]

@@ -169,6 +169,7 @@ class ConnectionsRefused(StatusWarning, tag="connections_refused"):
 class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
     """The kernel refuses the table that translates addresses for a gateway."""
 
+    headline = "{service}: the gateway has no NAT"
     remedy = (
         "Run `modprobe -a nft_chain_nat nft_nat nft_masq nft_ct` on each server, or on the host of "
         "its container."
@@ -185,8 +186,8 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
 
     headline = "{service}: a firewall blocks its peers"
     remedy = (
-        "Run the firewall command that `nefia cluster why` prints on the leader. Do so on each "
-        "node, and save it with your rules."
+        "Admit the peers' packets in the firewall of each node, and save that with your rules. "
+        "`nefia cluster why` on the leader prints the command."
     )
     advice = "admit them on each node, and save that with your rules: {command}"
     impact = Impact.OUTAGE

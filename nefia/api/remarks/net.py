@@ -1,9 +1,9 @@
-"""The warnings about the connections between members."""
+"""The faults and warnings about the connections between members."""
 
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import Fault, StatusWarning
 
 
 class ClonedNode(StatusWarning, tag="cloned_node"):
@@ -33,7 +33,7 @@ class ListensOnLoopback(StatusWarning, tag="listens_on_loopback"):
         "Write 0.0.0.0 or the machine's IP address in that node's `bind_addr`, and restart its "
         "daemon. `advertise_addr` may keep the name."
     )
-    explains = ("no_leader", "member_unreachable")
+    explains = ("no_leader", "raft_port_unreachable")
     says = "no other machine can reach port {port}, because {host} in {key} is {ip} on this machine"
     advice = "write 0.0.0.0:{port} or this machine's IP address there"
     key: Public[str]
@@ -58,3 +58,47 @@ class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
     advice = "use Linux 5.12 or later with nf_tables, or close them in your firewall"
     interface: Public[str]
     error: str
+
+
+class OwnAddressMissing(Fault, tag="own_address_missing"):
+    """This node has no leader, no member connects to it, and its machine lacks the address in its
+    `bind_addr` or `advertise_addr`."""
+
+    says = "{node} does not have its address {ip}, so no member can connect to it"
+    advice = (
+        "give this machine {ip} again, as a static address or a DHCP reservation. If it is to keep "
+        "another address, follow docs/operate/addresses.md. Behind NAT, check the port forwarding"
+    )
+    headline = "{node} does not have its address"
+    remedy = (
+        "Give that machine its address again, as a static address or a DHCP reservation. If it is "
+        "to keep another address, follow docs/operate/addresses.md. Behind NAT, check the port "
+        "forwarding."
+    )
+    explains = ("no_leader", "member_unreachable", "raft_port_unreachable")
+    alerts = False  # It has no leader to tell.
+    node: Public[str]
+    ip: Public[str]
+    """The missing address."""
+
+
+class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
+    """This node has no leader. It connects to other voters, but they do not connect to it."""
+
+    says = "{node} reaches {peers}, but no connection from there arrives"
+    headline = "no connection arrives at {node}"
+    advice = (
+        "open port {port} for TCP and UDP in this machine's firewall, and in any between the "
+        "members"
+    )
+    remedy = (
+        "Open that machine's Raft port for TCP and UDP, in its firewall and any in between. If it "
+        "is open, compare the address in `nefia cluster members` with the node's `bind_addr`."
+    )
+    explains = ("no_leader",)
+    alerts = False  # It has no leader to tell.
+    node: Public[str]
+    peers: Public[tuple[str, ...]]
+    """The voters that do not connect."""
+    port: int
+    """The port in its `advertise_addr`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 from nefia.api.fields import Public
-from nefia.api.remarks.causes import AnyCause, PriorityLowered
+from nefia.api.remarks.causes import AnyCause, PriorityLowered, TooFewVotes, stalled_on
 from nefia.api.remarks.remark import Coded, Impact, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
 from nefia.base.text import format_duration, format_size
@@ -76,10 +76,16 @@ class LowDisk(StatusWarning, tag="low_disk"):
 
 
 class DisksStalled(StatusWarning, tag="disks_stalled"):
-    """The disks of these members do not finish their writes."""
+    """These members do not finish their writes. A throttled processor can look the same."""
 
-    remedy = "Check the storage of those machines, and look for a running fsfreeze or backup."
+    headline = "writes do not finish on {nodes}"
+    remedy = (
+        "Look for failing storage, a running fsfreeze or backup, and a CPU limit on those "
+        "machines. On a virtual machine, `top` shows stolen time as `st`."
+    )
+    advice = "look there for failing storage, a running fsfreeze or backup, and a CPU limit"
     follows_from = ("node_unfit",)
+    explains = ("node_unfit",)
     scope = "cluster"
     impact = Impact.LIMITATION
     nodes: Public[tuple[str, ...]]
@@ -87,11 +93,7 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
     """True if the leader's disk is among them, or the others are no majority."""
 
     def fact(self) -> str:
-        return (
-            f"{'changes fail, because ' if self.changes_fail else ''}the disk has stalled on "
-            f"{', '.join(self.nodes)}; check that storage, and look for a running fsfreeze or "
-            "backup"
-        )
+        return f"{'changes fail, because ' if self.changes_fail else ''}{stalled_on(self.nodes)}"
 
     def actual_impact(self) -> Impact:
         return self.impact if self.changes_fail else Impact.NONE
@@ -118,12 +120,12 @@ class LostEntries(StatusWarning, tag="entries_lost"):
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
     remedy = (
-        "Run `nefia cluster why` on that member, and follow its warning about the lost entries."
+        "Run `nefia cluster status` on that member, and follow its warning about the lost entries."
     )
     scope = "cluster"
     follows_from = ("entries_lost",)
     says = "{node} knows of acknowledged entries that a node has lost"
-    advice = "see its status"
+    advice = "run nefia cluster status on {node}"
     node: Public[str]
 
 
@@ -135,7 +137,7 @@ class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
     scope = "cluster"
     follows_from = ("fencing_failed",)
     says = "{node} could not fence its services, and may still run some"
-    advice = "see its status"
+    advice = "run nefia cluster status on {node}"
     node: Public[str]
 
 
@@ -681,6 +683,9 @@ class StandbyNotReady(Notice, tag="standby_not_ready"):
     follows_from = (*NoStandbyReady.follows_from, NoStandbyReady.code(), "cpu_starved")
     node: Public[str]
     cause: AnyCause
+
+    def may_be_due_to(self, member: str) -> bool:
+        return member == self.node or isinstance(self.cause, TooFewVotes)
 
 
 class NodeSuspect(Notice, tag="node_suspect"):

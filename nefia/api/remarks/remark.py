@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from nefia.api.remarks.worded import Worded
+from nefia.base.text import first_sentence
 
 Level: TypeAlias = Literal["fault", "warning", "ignored", "notice", "cause"]
 R = TypeVar("R", bound="Remark")
@@ -76,6 +77,14 @@ class Remark(Worded):
     def advised(self) -> str:
         """Return what to do, or "". Override it if the template `advice` does not do."""
         return self.filled(self.advice)
+
+    def first_step(self) -> str:
+        """Return the one action that status prints, as a sentence, or ""."""
+        return first_sentence(self.advised() or self.remedy.replace("`", ""))
+
+    def may_be_due_to(self, member: str) -> bool:
+        """Return whether a condition of that member can be the cause of this one."""
+        return getattr(self, "node", member) == member
 
     def __str__(self) -> str:
         return "; ".join(filter(None, (self.fact(), self.advised())))

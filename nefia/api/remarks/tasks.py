@@ -48,6 +48,9 @@ class TasksDead(Notice, tag="tasks_dead"):
         has_new_death = self.task > former.task or self.other_hosts > former.other_hosts
         return has_new_death and not is_same_single_host
 
+    def first_step(self) -> str:
+        return f"Read its output with nefia queue show {self.task}."
+
 
 class JobFailed(TasksDead, tag="job_failed"):
     """The last run of a scheduled job has ended with an exit code other than 0. Its task is `done`

@@ -43,7 +43,7 @@ class PeersNotSet(TunnelWarning, tag="tunnel_peers_not_set"):
 
     says = "{service}: its peers cannot be set: {error}"
     remedy = (
-        "Repair the cause on the leader, where `nefia cluster why` names it. If a change of the "
+        "Repair the cause on the leader. `nefia cluster why` there names it. If a change of the "
         "peers cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
     error: str
@@ -54,8 +54,8 @@ class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
 
     headline = "{service}: some peers are left out"
     remedy = (
-        "Correct those peers, whose conflicts `nefia cluster why` on the leader names. If a peer "
-        "is no longer in use, remove it instead."
+        "Correct those peers. `nefia cluster why` on the leader names the conflict of each. If a "
+        "peer is no longer in use, remove it instead."
     )
     advice = "see nefia tunnel list, and correct those peers"
     scope = "cluster"
@@ -153,8 +153,8 @@ class EndpointsNotKept(TunnelWarning, tag="tunnel_endpoints_not_kept"):
     headline = "{service}: idle devices may have to reconnect after a failover"
     says = "{service}: idle devices may have to reconnect, since {problem}"
     remedy = (
-        "Repair the cause, which `nefia cluster why` on the leader names. Until then, idle devices "
-        "may have to reconnect by themselves after a failover."
+        "Repair the cause on the leader. `nefia cluster why` there names it. Until then, idle "
+        "devices may have to reconnect by themselves after a failover."
     )
     scope = "cluster"
     problem: Public[str]

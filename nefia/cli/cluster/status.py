@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any
 
 import click
 
-from nefia.admin.verdict import ask_verdict
+from nefia.admin.brief import POINTER, brief, has_news
+from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
 from nefia.api.conditions import Condition
 from nefia.api.status import Status
@@ -33,6 +35,7 @@ from nefia.cli.output import (
     show_table,
     with_code,
 )
+from nefia.cli.silence import telling_of_silence
 
 STATUS_LABEL_WIDTH = 12
 MEMBER_WIDTHS = (8, 17, 10)
@@ -66,11 +69,12 @@ Row = dict[str, object]
 def status(setup: Setup, check: bool) -> int:
     """Show this node's role and the current leader.
 
-    All members' faults and warnings go to stderr, with any notices. `nefia why` explains them.
+    Who is affected goes to stderr, with each cause and one action. `nefia why` has the details.
     -o wide adds the term, the lease, the services, the disk and more.
     """
     try:
-        answer = setup.answer(GetStatus())
+        with telling_of_silence():
+            answer = setup.answer(GetStatus())
     # The node has not started.
     except (AddressUnavailable, DataDamaged, DataInUse, DiskFailed) as error:
         if not check:
@@ -90,17 +94,25 @@ def status(setup: Setup, check: bool) -> int:
         }
         fields = _flattened(_widened(shown, answer.json | {"services": _services(node)}))
         show_fields({label_of(key): value for key, value in fields}, STATUS_LABEL_WIDTH)
-        for each in verdict.conditions:
-            if each not in failing:
-                _remark(each.level, _described(each))
-        # A monitor must not hear of every switchover.
-        if not verdict.is_ok or (verdict.affected != "nobody" and not check):
-            _remark("verdict", f"{verdict.summary} For more, run nefia why.")
-        if node.hint:
-            _remark("hint", node.hint)
-        elif verdict.next_step:
-            note(verdict.next_step)
+        if check:
+            _show_rest(verdict, node, failing)
+        elif has_news(verdict) or node.hint or sys.stderr.isatty():
+            for text in brief(verdict, node):
+                note(text)
     return EXIT_DEGRADED if failing else 0
+
+
+def _show_rest(verdict: Verdict, node: Status, failing: list[Condition]) -> None:
+    """For --check, print all that does not fail it. A monitor may keep only this output."""
+    for each in verdict.conditions:
+        if each not in failing:
+            _remark(each.level, _described(each))
+    if not verdict.is_ok:  # A monitor must not hear of every switchover.
+        _remark("verdict", f"{verdict.summary} {POINTER}")
+    if node.hint:
+        _remark("hint", node.hint)
+    elif verdict.next_step:
+        note(verdict.next_step)
 
 
 def _described(condition: Condition) -> str:
@@ -113,7 +125,8 @@ def _described(condition: Condition) -> str:
 @pass_setup
 def members(setup: Setup) -> None:
     """List all members, including unreachable ones."""
-    answer = setup.answer(GetMembers())
+    with telling_of_silence():
+        answer = setup.answer(GetMembers())
     if show_data(answer):
         return
     view = answer.result

@@ -102,10 +102,12 @@ async def test_no_route_shows_output_from_any_place_or_version() -> None:
         bodies = {path: (await get(port, path)).body.decode() for path in PATHS}
     assert [path for path, body in bodies.items() if SECRET in body] == []
     reasons = json.loads(bodies["/leader"])["reasons"]
-    assert reasons == [f"service vpn is down (waiting on node-1): {HIDDEN}"]
+    assert reasons == ["service vpn is down (waiting on node-1)"]
     overview = json.loads(bodies["/api/overview"])
     assert "node-1 is not eligible to lead: its checks fail: can_run of vpn" in overview["degraded"]
-    assert [each["description"] for each in overview["events"][:2]] == [f"vpn failed: {HIDDEN}"] * 2
+    assert [each["description"] for each in overview["events"][:2]] == ["vpn failed"] * 2
+    sentences = [*overview["why"], *(each["description"] for each in overview["events"])]
+    assert [each for each in sentences if HIDDEN in each] == []
 
 
 def test_what_quotes_no_program_stays_as_it_is() -> None:

@@ -1,0 +1,55 @@
+"""Finds out why no member connects to this node: its address is gone, or its port is closed."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Sequence
+from ipaddress import ip_address
+
+from nefia.api.remarks import Fault
+from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
+from nefia.api.status import Status
+from nefia.base.text import parse_address
+from nefia.config import ClusterConfig
+
+PATIENCE_TIMEOUTS = 2
+
+
+def why_nobody_connects(
+    status: Status, cluster: ClusterConfig, ips_of: Callable[[str], Sequence[str]]
+) -> Fault | None:
+    """Return a fault if this node has no leader, and the reason is on its own side.
+
+    A node that has a leader is reached well enough. Behind NAT, it never has its own address.
+    """
+    evidence = status.evidence
+    if status.leader_id is not None or status.state in ("Uninitialized", "Removed"):
+        return None
+    # After a start or a cut, the other side may take a few attempts to connect.
+    patience_ms = PATIENCE_TIMEOUTS * evidence.heartbeat_timeout_ms
+    voters = [each for each in evidence.peers if each.id in evidence.voters]
+    absent = [each for each in voters if not each.dials_in and each.since_ms >= patience_ms]
+    if not absent:
+        return None
+    advertised = cluster.advertise_addr or cluster.bind_addr
+    if not any(each.dials_in for each in voters):
+        for host, _ in map(parse_address, (cluster.bind_addr, advertised)):
+            ips = ips_of(host)
+            if ips and all(map(_is_missing, ips)):
+                return OwnAddressMissing(status.node_id, ips[0])
+    if reached := tuple(each.id for each in absent if each.connected):
+        _, port = parse_address(advertised)
+        return RaftPortUnreachable(status.node_id, reached, port)
+    return None
+
+
+def _is_missing(ip: str) -> bool:
+    """Unlike a list of the addresses, a bind waits for no lock of the kernel's."""
+    family = socket.AF_INET6 if ip_address(ip).version == 6 else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((ip, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False

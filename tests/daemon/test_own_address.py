@@ -1,0 +1,37 @@
+"""A node without a leader finds out whether the reason is on its own side."""
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
+from nefia.daemon.own_address import why_nobody_connects
+from tests.admin.statuses import NONE, gone, peer, status
+
+OWN = "127.0.0.1"
+FOREIGN = "203.0.113.9"
+SERVED = replace(peer("node-2"), dials_in=True, since_ms=60_000)
+ONE_WAY = replace(SERVED, dials_in=False)
+OTHER = replace(gone("node-3"), dials_in=False, since_ms=60_000)
+
+
+def found(links, bind=OWN, advertise=OWN, **state):
+    cluster = SimpleNamespace(bind_addr=f"{bind}:9700", advertise_addr=f"{advertise}:9700")
+    return why_nobody_connects(status(links, **state), cluster, lambda host: [host])
+
+
+@pytest.mark.parametrize("bind", [FOREIGN, "0.0.0.0"])
+def test_its_address_is_gone(bind):
+    assert found([ONE_WAY, OTHER], bind, FOREIGN, **NONE) == OwnAddressMissing("node-1", FOREIGN)
+
+
+def test_its_port_is_closed():
+    assert found([ONE_WAY, OTHER], **NONE) == RaftPortUnreachable("node-1", ("node-2",), 9700)
+
+
+def test_nothing_is_blamed_without_evidence():
+    assert found([ONE_WAY, OTHER]) is None, "it has a leader"
+    assert found([replace(ONE_WAY, since_ms=100)], **NONE) is None, "it has just started"
+    assert found([OTHER], **NONE) is None, "the other machine may be off"
+    assert found([SERVED, OTHER], "0.0.0.0", FOREIGN, **NONE) is None, "it is reached through NAT"
