@@ -24,6 +24,8 @@ _RESTS = range(MIN_SECRET_CHARACTERS, FRAGMENT_CHARACTERS)
 """The lengths of a secret's beginning or end that are masked where the output was cut."""
 _ELLIPSIS = re.compile(r" ?\.{3,}")
 _NUMBER = re.compile(rf"[0-9]{{{MIN_SECRET_CHARACTERS},}}")
+_NO_PATH = re.compile(rb"\0{%d,}" % MIN_SECRET_CHARACTERS)
+"""Matches a stretch that is worth masking, in the bytes that mark a text's harmless paths."""
 
 
 class _Span(NamedTuple):
@@ -55,13 +57,16 @@ class Mask:
         self._paths: set[str] = set()
         """The paths that are never masked."""
         self._secrets: dict[str, str] = {}
-        """The variable of each value but the numbers. The dictionaries below have names too."""
+        """The values that are not numbers, each with its variable's name."""
         self._numbers: dict[str, str] = {}
+        """The values of digits alone, each with its variable's name."""
         for name, value in env:
             if name in always or not _is_harmless(name, value):
                 self._add(name, value)
             elif name in PATH_VARIABLES:
                 self._paths.update(_paths_in(value))
+        numbers = self._numbers.items()
+        self._long_numbers = {it: name for it, name in numbers if len(it) >= FRAGMENT_CHARACTERS}
         secrets = self._secrets.items()
         self._short = {it: name for it, name in secrets if len(it) < FRAGMENT_CHARACTERS}
         self._fragments = {part: name for it, name in secrets for part in _fragments_of(it)}
@@ -109,10 +114,14 @@ class Mask:
             yield from self._before_cut(text, ellipsis.start())
 
     def _numbers_in(self, text: str) -> Iterator[_Span]:
-        """Only a whole number counts, or a port of 8000 would garble the order 180007."""
+        """A short value counts only as a whole number, or the port 8000 would garble order 180007.
+
+        A long one is not part of another number by chance, but may follow an escape such as %20.
+        """
         for number in _NUMBER.finditer(text) if self._numbers else ():
             if name := self._numbers.get(number[0]):
                 yield _Span(*number.span(), name)
+        yield from _occurrences(text, self._long_numbers)
 
     def _after_cut(self, text: str, cut: int) -> Iterator[_Span]:
         """Yield the end of a secret that follows the position `cut`."""
@@ -148,19 +157,21 @@ class Mask:
         return "".join(pieces) + text[shown_from:]
 
     def _outside_paths(self, text: str, spans: list[_Span]) -> Iterator[_Span]:
-        """Leave out the spans that only share a harmless path with a secret.
+        """Take the harmless paths out of the spans.
 
         With the virtual environment /srv/shop/venv, the value /srv/shop/static must not garble the
-        paths of a traceback. A whole value that reaches beyond such a path is still masked.
+        paths of a traceback. A whole value that reaches beyond such a path is still masked whole.
         """
         is_path = bytearray(len(text))
         for first, end, _ in _occurrences(text, dict.fromkeys(self._paths, "")) if spans else ():
             is_path[first:end] = b"\1" * (end - first)
-        for span in spans:
-            outside = is_path.count(0, span.first, span.end)
-            is_whole = text[span.first : span.end] in self._secrets
-            if outside >= MIN_SECRET_CHARACTERS or (outside and is_whole):
-                yield span
+        for first, end, name in spans:
+            if text[first:end] in self._secrets and 0 in is_path[first:end]:
+                yield _Span(first, end, name)
+            else:
+                yield from (
+                    _Span(*it.span(), name) for it in _NO_PATH.finditer(is_path, first, end)
+                )
 
 
 def _is_harmless(name: str, value: str) -> bool:

@@ -386,14 +386,15 @@ def _watch_services(setup: Setup) -> None:
             note(f"Could not check whether the services run after the push: {error.message}.")
             return
         unsettled = [s for s in listed.services if s.wanted and s.state != "running"]
-        failed = [f"{s.name}: {s.error}" for s in unsettled if s.failures and not s.awaits_jobs]
+        failing = [s for s in unsettled if s.failures and not s.awaits_jobs]
+        failed = [f"{s.name}: {s.error}" for s in failing]
         if failed:
             raise ServiceFailed(
                 f"on the leader {listed.node_id}, a service fails: {'; '.join(failed)}",
                 changed=True,
-                hint="fix or remove it and push again, or run nefia config rollback. Unless it is "
-                "the portal, later services may wait for it, and on_failure may move all services "
-                "to another node",
+                hint=f"read nefia service logs {failing[0].name}. Then fix it and push again, or "
+                "run nefia config rollback. Unless it is the portal, later services may wait for "
+                "it, and on_failure may move all services to another node",
             )
         if unsettled and now > began + WATCH_SECONDS:
             names = ", ".join(each.name for each in unsettled)

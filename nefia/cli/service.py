@@ -54,6 +54,8 @@ def list_(setup: Setup) -> None:
     for each in answer.result.services:
         if each.detail and each.detail.warning:
             note(f"Warning about {each.name}: {each.detail.warning}.")
+        if each.failures and each.state != "running":
+            note(f"For what {each.name} has printed, run nefia service logs {each.name}.")
 
 
 def _stop_timeout(service: ServiceStatus) -> str | None:

@@ -78,12 +78,17 @@ class _Printer:
         self._service = service
         self._node = ""
         """The member whose entry was printed last."""
+        self._term = 0
+        """The newest term that was printed."""
         self._not_asked: set[str] = set()
 
     def show(self, log: ServiceLog) -> None:
+        for node in sorted(self._not_asked - log.not_asked.keys()):
+            note(f"{node} answers again. Its lines may be older than those above.")
         for entry in log.entries:
             show_event(entry, self._text_of(entry))
             self._node = entry.node_id
+            self._term = max(self._term, entry.term or 0)
         for node, reason in log.not_asked.items():
             if node not in self._not_asked:
                 note(f"{node} could not be asked: {reason}. On that machine, run: {log.archive}")
@@ -96,7 +101,7 @@ class _Printer:
                 return entry.text
             case "line":
                 return f"{_mark(entry, f'on {node}')}\n{entry.text}"
-            case "start" if self._node in ("", node):
+            case "start" if self._node in ("", node) or (entry.term or 0) < self._term:
                 return _mark(entry, f"{self._service} starts on {node}, in term {entry.term}")
             case "start":
                 move = f"moves from {self._node} to {node}"

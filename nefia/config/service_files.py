@@ -22,6 +22,7 @@ from nefia.base import acl
 from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config import alert_channels
+from nefia.config.environment import with_usable_env_file
 from nefia.config.kinds import kind_of
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.report import Report
@@ -207,7 +208,7 @@ def _is_portable(path: Path) -> bool:
 def _words_of(service: ServiceConfig) -> Iterator[str]:
     """Yield the words of a service that may be paths: programs, arguments and variables."""
     yield from (program.word for program in programs_run_by(service))
-    yield from (value for _, value in service.env)
+    yield from (value for _, value in with_usable_env_file(service).env)
     for _, value in values_of(service):
         if isinstance(value, tuple):
             yield from (_without_option(word) for word in value if isinstance(word, str))

@@ -231,6 +231,9 @@ def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -
     launcher = launcher_of_worker(service)
     found = (each.path() for each in programs if each.word != launcher)
     paths = [each for each in found if each and _OPERATORS.match(each)]
+    if directory := service.directory_for("run"):
+        # A standby may not have the directory mounted. A file that only one side has is no drift.
+        paths = [it for it in paths if os.path.exists(it) or not Path(it).is_relative_to(directory)]
     return {path: digest_of(_content(Path(path))) for path in paths}
 
 

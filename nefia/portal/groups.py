@@ -48,4 +48,6 @@ async def _move(visit: Visit) -> Response:
         return gains.page(visit, f"Move {counted} to {to}?", preview.regroupings, here)
     moved = await visit.site.ask(api.PortalMovePeople(visit.secret, people, to))
     warnings = gains.warnings(moved.regroupings)
-    return visit.done(here, f"{counted} moved to {to}.", in_effect=moved.in_effect, warnings=warnings)
+    return visit.done(
+        here, f"{counted} moved to {to}.", in_effect=moved.in_effect, warnings=warnings
+    )

@@ -40,6 +40,8 @@ READ_SECONDS = 1.5
 """How long a member waits for its guard and its journal. Its error still arrives in time."""
 MAX_MEMBER_BYTES = 2 * MAX_TAIL_BYTES
 MAX_PAGE_BYTES = 512 * 1024
+BEGINNING = 1
+"""The position before all entries of a tail. Unlike 0, it says that the caller follows the tail."""
 
 T = TypeVar("T")
 
@@ -166,11 +168,11 @@ class LogCollector:
         guard = self._guard()
         tail = await guard.tail(wanted.service, after, wanted.count) if guard else None
         if tail is None:
-            return _Found([], wanted.cursor, is_known=False)
+            return _Found([], str(BEGINNING), is_known=False)
         entries = [self._entry(it.kind, it.term or None, it.time, it.text) for it in tail.entries]
         if tail.has_gap and entries:
             entries.insert(0, _gap_before(entries[0]))
-        last = tail.entries[-1].number if tail.entries else after
+        last = tail.entries[-1].number if tail.entries else after or BEGINNING
         return _Found(entries, str(last), is_known=True)
 
     async def _read_unit(self, service: ServiceConfig, wanted: _Wanted) -> _Found:
@@ -241,4 +243,4 @@ def _archive(service: str, unit: str) -> str:
         return f"journalctl -u {unit}"
     if is_container():
         return guard_log_command()
-    return f"{guard_log_command()} --grep service={service}"
+    return f"{guard_log_command()} --grep 'service={service} '"

@@ -77,6 +77,7 @@ def test_a_command_line_loses_only_whole_values() -> None:
 DJANGO = {
     "DJANGO_SETTINGS_MODULE": "shop.setings",
     "PORT": "8000",
+    "CARD": "4929173650281946",
     "DEBUG": "False",
     "LOG_LEVEL": "ERROR",
     "SITE": "shop",
@@ -97,6 +98,8 @@ DJANGO = {
         ("ERROR: False", None),
         ('File "/srv/shop/venv/lib/python3.11/site-packages/a.py", line 1', None),
         ('File "/srv/shop/src/views.py", line 1', None),
+        ('File "/srv/shop/src/db?keep.py"', 'File "/srv/shop/src${DSN}ep.py"'),
+        ("card=%204929173650281946", "card=%20${CARD}"),
         ("/srv/shop/uploads is full", "${MEDIA} is full"),
         ("at /srv/shop/src/s", "at ${SOCKET}"),
         (f"cannot open {DJANGO['DSN']}", "cannot open ${DSN}"),

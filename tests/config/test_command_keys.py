@@ -130,6 +130,25 @@ def test_a_script_behind_a_program_of_the_own_path_only_warns(workspace, venv, t
     assert workspace.mistakes(service | {"run": ["python3", str(script)]}), "this was refused"
 
 
+@as_root
+def test_a_relative_path_after_cd_is_not_taken_for_one_of_the_directory(workspace, tmp_path):
+    (tmp_path / "manage.sh").touch()
+    line = ["/bin/sh", "-c", "cd /elsewhere && exec ./manage.sh"]
+    service = {"name": "app", "kind": "command", "run": line, "directory": str(tmp_path)}
+    assert "give the service a directory and use no cd" in workspace.mistake(service)
+    assert lacking(workspace.load(service | {"user": "nobody"})) == []
+
+
+def test_a_directory_that_only_the_leader_has_mounted_is_no_drift(tmp_path):
+    config = configure(tmp_path, run=["sh", "manage.sh"], directory=tmp_path / "volume")
+    assert str(tmp_path / "volume/manage.sh") not in config_digests(config)
+
+
+def test_a_missing_environment_file_costs_the_eligibility(tmp_path):
+    config = configure(tmp_path, env_file=tmp_path / "app.env")
+    assert "the env_file of app, cannot be read" in why_unreadable(config.services)
+
+
 def plan_for(target, source_directory, **keys):
     """Return the plan of a push from another node's configuration directory."""
     return PushPlan.of(target, Bundle.decode(pack(configure(source_directory, **keys), b"")))
@@ -204,7 +223,7 @@ def test_the_validator_gets_the_variables_of_the_file(tmp_path):
 def test_config_check_refuses_a_faulty_environment_file(tmp_path, content, said):
     (tmp_path / "app.env").write_text(content)
     config = configure(tmp_path, env_file=tmp_path / "app.env")
-    assert said in why_unreadable(config.services)
+    assert why_unreadable(config.services) == "", "an edit moves no service"
     result = run("--config", str(config.path), "config", "check")
     assert result.exit_code == 2
     assert said in result.stderr

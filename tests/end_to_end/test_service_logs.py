@@ -90,4 +90,4 @@ def test_following_outlasts_the_leader(cluster, workdir):
     assert text.count("hello from") == 2
     assert f"app moves from {old.node_id} to {new.node_id}" in text
     assert text.count(f"{old.node_id} could not be asked") == 1
-    assert "run: journalctl -u nefia-guard --grep service=app" in text
+    assert "run: journalctl -u nefia-guard --grep 'service=app '" in text

@@ -76,12 +76,13 @@ def test_a_long_traceback_keeps_its_message(running):
 
 
 def test_an_unfinished_line_is_logged_when_its_command_ends(running, tmp_path):
-    config = shell(f"printf 'waiting for Zq7X'; touch {tmp_path}/on; exec sleep 600")
+    script = f"printf 'waiting for Zq7X'; touch {tmp_path}/on; exec sleep 600"
+    config = shell(script, env=(("KEY", "Zq7Xw9Kp"),))
     assert running.start(config) == ""
     until((tmp_path / "on").exists, "it has printed")
     assert tail(running) == [("start", "")]
     assert running.stop("app") == ""
-    assert tail(running)[1:] == [("line", "waiting for Zq7X"), ("end", "killed by SIGTERM")]
+    assert tail(running)[1:] == [("line", "waiting for ${KEY}"), ("end", "killed by SIGTERM")]
 
 
 def test_a_secret_that_a_pause_splits_is_masked(running):

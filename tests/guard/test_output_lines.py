@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from itertools import pairwise
 
 import msgspec
@@ -13,7 +14,7 @@ from nefia.base.mask import MIN_SECRET_CHARACTERS, Mask
 from nefia.guard.ipc import MAX_TAIL_ENTRIES, Answered, encode
 from nefia.guard.output.lines import MAX_LINE_BYTES, LineSplitter
 from nefia.guard.output.log_queue import MAX_LINES, MAX_LINES_OF_SERVICE, WINDOW_SECONDS, LogQueue
-from nefia.guard.output.tail import Tail
+from nefia.guard.output.tail import MAX_KEPT_BYTES, Tail
 
 SECRETS = {"TOKEN": "Zq7Xw9Kp2Vb5Nj8R", "SHORT": "Üb9ßz", "PIN": "492817"}
 MASK = Mask(SECRETS.items())
@@ -74,18 +75,18 @@ def log_all(queue: LogQueue, now: float) -> int:
 
 def test_a_burst_and_a_steady_stream_lose_nothing():
     queue = LogQueue()
-    queue.add(0, "app", [b"line"] * 5_000, MASK)
+    queue.add(0, "app", [b"line"] * 5_000, MASK.line)
     assert log_all(queue, 0) == 5_000
     for second in range(31, 151):
-        queue.add(second, "app", [b"line"] * 200, MASK)
+        queue.add(second, "app", [b"line"] * 200, MASK.line)
         assert log_all(queue, second) == 200
     assert not queue.dropped
 
 
 def test_a_flood_leaves_room_for_another_service():
     queue = LogQueue()
-    queue.add(0, "flood", [b"y"] * 50_000, MASK)
-    queue.add(0, "app", [b"line"] * (MAX_LINES - MAX_LINES_OF_SERVICE), MASK)
+    queue.add(0, "flood", [b"y"] * 50_000, MASK.line)
+    queue.add(0, "app", [b"line"] * (MAX_LINES - MAX_LINES_OF_SERVICE), MASK.line)
     assert queue.dropped == {"flood": 50_000 - MAX_LINES_OF_SERVICE}
 
 
@@ -100,11 +101,11 @@ def test_no_window_has_more_than_journald_takes_and_each_line_is_logged_or_count
     logged = []
     for pause, service, count, is_blocked in steps:
         now += pause
-        queue.add(now, service, [b"line"] * count, MASK)
+        queue.add(now, service, [b"line"] * count, MASK.line)
         if not is_blocked:
             logged.append((now, log_all(queue, now)))
     for start, _ in logged:
-        in_window = [count for time, count in logged if start <= time < start + WINDOW_SECONDS]
+        in_window = [count for at, count in logged if start <= at < start + WINDOW_SECONDS]
         assert sum(in_window) <= MAX_LINES < JOURNALDS_BURST
     queue.give_up()
     printed = sum(count for _, _, count, _ in steps)
@@ -117,27 +118,34 @@ def numbered(first: int, end: int) -> list[bytes]:
 
 def test_a_tail_goes_on_after_a_number_and_tells_of_a_gap():
     tail = Tail(first=500)
-    tail.add("line", 1, 0.0, numbered(0, 3), MASK)
+    tail.add("line", 1, 0.0, numbered(0, 3), MASK.line)
     part = tail.newest(after=0, count=2)
     assert ([each.text for each in part.entries], part.has_gap) == (["1", "2"], False)
 
     last = part.entries[-1].number
     assert tail.newest(last, 10).entries == []
-    tail.add("line", 1, 0.0, numbered(3, 5), MASK)
+    tail.add("line", 1, 0.0, numbered(3, 5), MASK.line)
     part = tail.newest(last, 10)
     assert ([each.text for each in part.entries], part.has_gap) == (["3", "4"], False)
 
-    tail.add("line", 1, 0.0, numbered(5, 3_000), MASK)
+    tail.add("line", 1, 0.0, numbered(5, 3_000), MASK.line)
     part = tail.newest(last, MAX_TAIL_ENTRIES)
     assert (part.entries[-1].text, len(part.entries), part.has_gap) == ("2999", 1_000, True)
-    assert not tail.newest(after=499, count=1).has_gap, "that number is an earlier guard's"
+    assert not tail.newest(after=0, count=1).has_gap, "that caller follows nothing"
+    assert tail.newest(after=499, count=1).has_gap, "that number is an earlier guard's"
+
+
+def test_an_answer_has_all_that_a_tail_keeps_of_ordinary_lines():
+    tail = Tail(first=time.time_ns())
+    tail.add("line", 12_345, 1e10 / 3, [b"x" * (MAX_KEPT_BYTES // 1_000)] * 1_000, MASK.line)
+    assert len(tail.newest(after=0, count=MAX_TAIL_ENTRIES).entries) == 1_000
 
 
 @given(st.sampled_from([b"\xff", b"\x1b", b'"', b"abcd", "😀".encode()]), st.integers(1, 4_000))
 def test_any_tail_fits_into_a_message(unit, repeats):
     tail = Tail(first=2**62)
     line = unit * repeats
-    tail.add("line", 1, 1e9 / 3, [line] * 1_000, Mask([("A" * 100, "abcd")]))
+    tail.add("line", 1, 1e9 / 3, [line] * 1_000, Mask([("A" * 100, "abcd")]).line)
     part = tail.newest(0, MAX_TAIL_ENTRIES)
     assert part.entries
     assert msgspec.json.decode(encode(Answered(1, "", part)), type=Answered).tail == part

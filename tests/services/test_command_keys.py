@@ -49,6 +49,9 @@ async def test_a_command_from_its_start_to_its_stop(tmp_path, shop, finishes_job
         assert (shop / "started").read_text() == f"{SECRET} env\n"
 
         assert await service.refresh()
+        (shop / ".env").write_text("KEY='half an edit\n")
+        with pytest.raises(ServiceFailed, match="mistake in line 1"):
+            await service.refresh()
         (shop / ".env").write_text("KEY=another\n")
         assert not await service.refresh(), "a reload restarts it"
 

@@ -86,7 +86,10 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
         is_tunnel = path.name in tunnels
         if was != file:
             old_side = _of_file(was, is_tunnel) if was else None
-            lines += _file(path, old_side, _of_file(file, is_tunnel), reveal)
+            new_side = _of_file(file, is_tunnel)
+            if str(path) in secret_paths:
+                new_side = new_side._replace(is_secret=True)
+            lines += _file(path, old_side, new_side, reveal)
     lines += _sets(before.file_sets, after.file_sets, secret_paths, reveal)
     lines = [line.replace("\t", "    ") for line in lines]
     if reveal:

@@ -82,7 +82,7 @@ def check_ownership(config: Config) -> Iterator[Finding]:
     for key, path in trusted_paths(config):
         if why := why_not_root_only(path, is_made_by_us=key in CREATED_BY_DAEMON):
             if not path.is_absolute() and key.endswith(".run"):
-                why += ", or give the service a directory"
+                why += ", or give the service a directory and use no cd"
             yield Finding((key,), f"{why}: anyone who can change it can run commands as root")
     for place in os.get_exec_path() if config.services else ():
         if why := why_not_root_only(Path(place)):

@@ -134,11 +134,13 @@ def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
         yield "directory", Path(directory)
     if service.environment_file:
         yield "env_file", Path(service.environment_file)
-    run = {(each.key, each.path()) for each in programs_run_by(service)}
+    # What is found only through the service's own PATH is left to `why_own_path_unsafe`. What is
+    # found only without that PATH does not run at all.
+    really_run = {(each.key, each.path()) for each in programs_run_by(service)}
     for program in programs_run_by(service, inherited_search_path):
         path = program.path()
         # A missing program can appear later only in the PATH, which is checked too.
-        if path and (program.key, path) in run:
+        if path and (program.key, path) in really_run:
             yield program.key, Path(path)
 
 

@@ -14,7 +14,7 @@ import shutil
 from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from nefia.base.search_path import SearchPath
 from nefia.config.environment import search_path
@@ -46,6 +46,9 @@ WRAPPERS = dict.fromkeys((*_PROGRAMS, *_WORDS), 0) | dict.fromkeys(_WITH_OPERAND
 KEYWORDS = frozenset({"if", "then", "else", "elif", "while", "until", "do", "!", "{"})
 """Shell keywords that are followed by a command, possibly a builtin such as `[[`."""
 
+CHANGES_DIRECTORY = re.compile(r"(^|[\s;&|(])(cd|pushd)\s")
+"""Matches a shell's script that has `cd`."""
+
 QUOTED = r"""(?:'[^']*'|"[^"]*")"""
 SUBSTITUTION = re.compile(r"\$\((?!<)([^()$]*)|`([^`]*)`")
 """A command substitution, which the shell runs even inside quotes."""
@@ -64,6 +67,8 @@ class Program:
     word: str
     """Its name or path, as it is written."""
     search: SearchPath
+    follows_cd: bool = False
+    """The command changes its directory itself, so nobody knows where a relative path leads."""
 
     def path(self) -> str | None:
         """Return its file, which need not exist, or None for a name that is not in the PATH."""
@@ -76,6 +81,8 @@ def lacking(config: Config) -> list[str]:
     for service in config.services:
         for program in programs_run_by(service):
             path = program.path()
+            if path and program.follows_cd and not os.path.isabs(path):
+                continue
             if path is None or not os.path.exists(path):
                 missing.add(path or program.word)
         missing.update(each for each in kind_of(service).programs if not shutil.which(each))
@@ -95,7 +102,10 @@ def programs_run_by(
     for key, line in _command_lines(service):
         if line:
             search = search_for(service, key)
-            yield from (Program(key, word, search) for word in _programs(line, search))
+            follows_cd = any(map(CHANGES_DIRECTORY.search, line))
+            if follows_cd:
+                search = evolve(search, directory="")
+            yield from (Program(key, it, search, follows_cd) for it in _programs(line, search))
 
 
 def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:

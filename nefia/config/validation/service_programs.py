@@ -74,7 +74,10 @@ def missing_programs(services: Iterable[ServiceConfig], arriving: Container[str]
         try:
             found += _missing_for(with_env_file(service), arriving, may_be_mounted)
         except UnusableFile as error:
-            found.append(str(error))
+            # A typing error in a file that somebody is editing must not move the services. It
+            # shows as drift, and neither a push nor a reload applies it.
+            if not os.access(service.environment_file or "", os.R_OK):
+                found.append(str(error))
         may_be_mounted = may_be_mounted or kind_of(service).may_mount
     return list(dict.fromkeys(found))
 

@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TypeAlias
+
+Masking: TypeAlias = Callable[[str], str]
+"""Returns a line without secrets: `Mask.line` for a whole line, `Mask.output` for a cut one."""
+
 MAX_LINE_BYTES = 16 * 1024
 """Of a longer line, the rest is counted and dropped."""
 

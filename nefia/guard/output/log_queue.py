@@ -2,6 +2,7 @@
 
 By default, journald takes 10,000 lines from a unit in 30 s, and then drops all of its lines, the
 guard's own events too. So the guard stays below that limit in *any* 30 s, and counts what it drops.
+The shipped unit raises journald's limit too, for the lines that pile up while journald is blocked.
 A token bucket could not allow both a burst of 5,000 lines and 200 lines a second.
 """
 
@@ -11,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nefia.base.mask import Mask
+from nefia.guard.output.lines import Masking
 
 WINDOW_SECONDS = 30.0
 MAX_LINES = 9_000
@@ -27,7 +28,7 @@ class Waiting(NamedTuple):
 
     service: str
     line: bytes
-    mask: Mask
+    mask: Masking
 
 
 class _Logged(NamedTuple):
@@ -54,7 +55,7 @@ class LogQueue:
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
-    def add(self, now: float, service: str, lines: Sequence[bytes], mask: Mask) -> None:
+    def add(self, now: float, service: str, lines: Sequence[bytes], mask: Masking) -> None:
         """Queue as many of the lines as the limits allow, and count the rest."""
         self._forget(now - WINDOW_SECONDS)
         room = min(MAX_LINES - self._weights.total(), MAX_LINES_OF_SERVICE - self._weights[service])

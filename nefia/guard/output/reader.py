@@ -16,13 +16,12 @@ from collections.abc import Mapping, Sequence
 
 from attrs import define
 
-from nefia.base.mask import Mask
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import TERM
 from nefia.guard.commands import describe_exit
 from nefia.guard.ipc import TailKind
 from nefia.guard.logger import GuardLog
-from nefia.guard.output.lines import LineSplitter
+from nefia.guard.output.lines import LineSplitter, Masking
 from nefia.guard.output.log_queue import LogQueue
 from nefia.guard.output.tail import Tail
 from nefia.guard.processes import CLOSED, Child
@@ -44,8 +43,6 @@ EXIT_SECONDS = 1.0
 """How long a guard that exits waits for the log to take the last lines."""
 MAX_TAILS = 2 * MAX_SERVICES
 """Beyond this many, the tail that was begun first is forgotten. Services can be renamed."""
-
-_NO_MASK = Mask(())
 
 
 @define
@@ -166,23 +163,24 @@ class OutputReader:
         if data is None:
             return
         if data:
-            self._add(child, pipe.splitter.feed(data))
+            self._add(child, pipe.splitter.feed(data), child.mask.line)
             return
-        self._add(child, pipe.splitter.close())
+        # The command may have been killed in the middle of a secret.
+        self._add(child, pipe.splitter.close(), child.mask.output)
         del self._pipes[child.output]
         self._readable.unregister(child.output)
         os.close(child.output)
         child.output = CLOSED
 
-    def _add(self, child: Child, lines: Sequence[bytes]) -> None:
+    def _add(self, child: Child, lines: Sequence[bytes], mask: Masking) -> None:
         if lines:
             service = child.spawn.service
             term = _term_in(child.spawn.environment)
-            self._tail(service).add("line", term, time.time(), lines, child.mask)
-            self._queue.add(boottime(), service, lines, child.mask)
+            self._tail(service).add("line", term, time.time(), lines, mask)
+            self._queue.add(boottime(), service, lines, mask)
 
     def _mark(self, service: str, kind: TailKind, term: int, text: str) -> None:
-        self._tail(service).add(kind, term, time.time(), [text.encode()], _NO_MASK)
+        self._tail(service).add(kind, term, time.time(), [text.encode()], mask=str)
 
     def _tail(self, service: str) -> Tail:
         if service not in self._tails:
@@ -220,7 +218,7 @@ class OutputReader:
             self._queue.dropped.clear()
             return [self._log.encode_dropped(service, lines) for service, lines in dropped]
         service, line, mask = self._queue.take(now)
-        return self._log.encode_output(service, mask.line(line.decode(errors="replace")))
+        return self._log.encode_output(service, mask(line.decode(errors="replace")))
 
 
 def _term_in(environment: Mapping[str, str]) -> int:

@@ -11,11 +11,12 @@ from collections.abc import Sequence
 import msgspec
 from attrs import define
 
-from nefia.base.mask import Mask
 from nefia.base.text import without_controls
 from nefia.guard.ipc import MAX_TAIL_BYTES, MAX_TAIL_ENTRIES, TailEntry, TailKind, TailPart
+from nefia.guard.output.lines import Masking
 
-MAX_KEPT_BYTES = 96 * 1024
+MAX_KEPT_BYTES = 56 * 1024
+"""With the other fields of their entries, this many bytes of ordinary lines fit into one answer."""
 MAX_SHOWN_CHARACTERS = 20 * 1024
 """Masking can make a line longer. With this limit, any line fits into an answer."""
 
@@ -27,13 +28,13 @@ class _Kept:
     term: int
     time: float
     line: bytes
-    mask: Mask
+    mask: Masking
     shown: TailEntry | None = None
     """Most lines are never asked for, so each is masked when it first is."""
 
     def entry(self) -> TailEntry:
         if self.shown is None:
-            text = without_controls(self.mask.line(self.line.decode(errors="replace")))
+            text = without_controls(self.mask(self.line.decode(errors="replace")))
             self.shown = TailEntry(
                 self.number, self.kind, self.term, self.time, text[:MAX_SHOWN_CHARACTERS]
             )
@@ -50,7 +51,7 @@ class Tail:
         self._kept_bytes = 0
 
     def add(
-        self, kind: TailKind, term: int, time: float, lines: Sequence[bytes], mask: Mask
+        self, kind: TailKind, term: int, time: float, lines: Sequence[bytes], mask: Masking
     ) -> None:
         """Keep the lines. `time` is by the wall clock."""
         self._last += max(len(lines) - MAX_TAIL_ENTRIES, 0)
@@ -64,17 +65,19 @@ class Tail:
     def newest(self, after: int, count: int) -> TailPart:
         """Return the last `count` entries after the number `after`, as far as they fit an answer.
 
-        A number that this tail has not given out, such as 0 or an earlier guard's, stands for its
-        beginning.
+        `after` is 0 for a caller that follows nothing, and so can miss nothing. Any other number
+        that this tail has not given out, such as an earlier guard's, stands for its beginning.
         """
-        is_continued = self._first < after <= self._last
+        is_followed = after != 0
+        if not self._first < after <= self._last:
+            after = self._first
         entries: list[TailEntry] = []
         room = MAX_TAIL_BYTES
         for kept in reversed(self._kept):
-            if len(entries) == count or (is_continued and kept.number <= after):
+            if len(entries) == count or kept.number <= after:
                 break
             room -= len(msgspec.json.encode(kept.entry())) + len(",")
             if room < 0:
                 break
             entries.append(kept.entry())
-        return TailPart(entries[::-1], has_gap=is_continued and len(entries) < self._last - after)
+        return TailPart(entries[::-1], has_gap=is_followed and len(entries) < self._last - after)

@@ -59,7 +59,9 @@ class Groups:
         following = names[bisect_right(names, cursor, key=_cursor_of) :]
         page = following[:limit]
         has_more = len(following) > len(page)
-        return api.GroupPage([*map(self._summary, page)], _cursor_of(page[-1]) if has_more else None)
+        return api.GroupPage(
+            [*map(self._summary, page)], _cursor_of(page[-1]) if has_more else None
+        )
 
     def detail(self, group: str) -> api.GroupDetail:
         owned: defaultdict[Identity | None, list[str]] = defaultdict(list)

@@ -213,6 +213,7 @@ class ExternalService(Generic[C]):
         return True
 
     async def refresh(self) -> bool:
+        await self._with_env_file()  # A service that could not start again must not be stopped.
         return self._scripts == await self._script_digests() and await self._has_its_files()
 
     async def reload(self) -> str | None:

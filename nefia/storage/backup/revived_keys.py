@@ -89,12 +89,25 @@ def _secret_files(backup: Backup, written: Mapping[Path, ArchivedFile]) -> dict[
 
 
 def _secrets_in_file_sets(backup: Backup) -> dict[Path, bytes]:
+    env_files = {each.followed(path) for each in backup.file_sets for path in _env_files(backup)}
     return {
         Path(path): entry.content
         for each in backup.file_sets
         for path, entry in each.entries.items()
-        if entry.kind == "file" and (not each.is_public(path) or _KEY.search(entry.content))
+        if entry.kind == "file"
+        if path in env_files or not each.is_public(path) or _KEY.search(entry.content)
     }
+
+
+def _env_files(backup: Backup) -> list[str]:
+    """Return the services' environment files, which are secret whatever their mode."""
+    path = Path(backup.manifest.config)
+    with suppress(ValueError, NefiaError):
+        services = parse_text(yaml_text(backup.files[path].content), Report(path)).get(
+            "services", ()
+        )
+        return [service["env_file"] for service in services if service.get("env_file")]
+    return []
 
 
 def _env(backup: Backup) -> Iterator[RevivedKey]:
