@@ -9,7 +9,8 @@ In each round, each system gets a new cluster, which is warmed up and then makes
 with the most writes in flight first. Every node of nefia takes a snapshot halfway through each run.
 Left alone it would take none, since the state only grows.
 
-The second table divides rates of the same round, which cancels most of a machine's drift.
+The second table divides rates of the same round, which cancels most of a machine's drift. `python`
+adds a table of what the store's calls cost with the real Python clients (`python_clients`).
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
+from benchmarks import python_clients
 from benchmarks.measure import (
     CHANGES,
     Cluster,
@@ -52,7 +54,8 @@ PAYLOAD_BYTES = 256
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=1.0)
 IN_FLIGHT = (1, 64)
 """The runs of a system that is named without a number."""
-DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp"
+DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp,python"
+PYTHON = "python"
 
 Results: TypeAlias = Mapping[int, Mapping[str, Sequence[Figures]]]
 """The figures of each round, by the number of writes in flight and the system's name."""
@@ -184,15 +187,17 @@ def main() -> None:
         type=selection,
         default=DEFAULT,
         metavar="SYSTEM[:IN_FLIGHT],...",
-        help=f"some of {', '.join(SYSTEMS)}, or a commit of --commit; by default {DEFAULT}",
+        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, or a commit of --commit; "
+        f"by default {DEFAULT}",
     )
     parser.add_argument("--commit", action="append", default=[], help="measure this one too")
     parser.add_argument("--no-snapshot", action="store_true", help="ask nefia for no snapshots")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()
     systems = SYSTEMS | {commit: nefia_at(commit) for commit in options.commit}
-    require_known(parser, options.only, systems)
+    require_known(parser, options.only, [*systems, PYTHON])
     chosen: dict[str, set[int]] = dict(options.only)
+    wants_python = bool(chosen.pop(PYTHON, None))
     for commit in options.commit:
         chosen.setdefault(commit, set(IN_FLIGHT))
     for name in list(chosen):
@@ -201,6 +206,17 @@ def main() -> None:
             del chosen[name]
     sync = sync_seconds(options.directory)
     print(f"{machine()}; append and sync of 4 KiB: {sync * 1e6:.0f} us\n", flush=True)
+    if chosen:
+        compare_writes(chosen, systems, options)
+    if wants_python and (missing := python_clients.missing()):
+        print(f"Without {PYTHON}: {missing}\n")
+    elif wants_python:
+        print(python_clients.calls_table(python_clients.measure(options.directory, options.rounds)))
+
+
+def compare_writes(
+    chosen: Mapping[str, set[int]], systems: Mapping[str, System], options: argparse.Namespace
+) -> None:
     results = defaultdict[int, defaultdict[str, list[Figures]]](lambda: defaultdict(list))
     for number in range(options.rounds):
         # The order alternates, since a system inherits its predecessor's unwritten pages.

@@ -47,11 +47,14 @@ class NefiaCluster(Opened):
         tls: bool = False,
         release: str | None = None,
         via_follower: bool = False,
+        services: Sequence[dict[str, Any]] = (),
     ) -> None:
         self._via_follower = via_follower
         self._cluster = new_cluster(directory, nodes, raft=raft, tls=tls, of=Daemon)
         for daemon in self._cluster.daemons:
             daemon.release = release
+            if services:
+                daemon.configure(services=list(services))
 
     def open(self, stack: ExitStack) -> None:
         stack.enter_context(self._cluster).form()
