@@ -36,6 +36,7 @@ READ_CHUNK_BYTES = 64 << 10
 REQUEST_ID_BYTES = 16
 ABANDON_SECONDS = 0.1
 """How often a waiting call asks whether it is abandoned."""
+FROZEN_HINT = "the daemon may be frozen: read its log, and run nefia status on another node"
 
 R = TypeVar("R")
 
@@ -271,7 +272,7 @@ def _reads_only(action: str) -> bool:
 
 def _unanswered(action: str, params: dict[str, Any], what: str) -> OutcomeUnknown:
     if _reads_only(action):
-        hint = "retry; if it persists, check the daemon's log"
+        hint = FROZEN_HINT
         return OutcomeUnknown(f"{what} to {action}", changed=False, hint=hint)
     details = {"request_id": params["request_id"]} if "request_id" in params else {}
     return OutcomeUnknown(f"{what} to {action}, which may still happen", **details)

@@ -20,7 +20,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 
-from nefia.admin.client import AdminClient
+from nefia.admin.client import FROZEN_HINT, AdminClient
 from nefia.api.kv import KvConnect
 from nefia.base.errors import NoDaemon, OutcomeUnknown, UnknownAction
 
@@ -82,7 +82,7 @@ class StoreConnection(AdminClient):
         except OutcomeUnknown:  # The caller's own request was not sent yet.
             raise NoDaemon(
                 f"the daemon at {self.path} has not answered within {timeout:.3g} s",
-                hint="retry; if it persists, check the daemon's log",
+                hint=FROZEN_HINT,
                 socket=self.path,
             ) from None
         else:
