@@ -13,6 +13,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -70,7 +71,12 @@ class ManualMachine(NamespaceMachine):
         self.prefix += (f"NEFIA_STATE_DIR={self.state_dir}",)
         self.config = self.path("/etc/nefia/nefia.yaml")
         self.install("/usr/local/bin/nefia", f'#!/bin/sh\nexec {sys.executable} -m nefia "$@"\n')
-        self.install("/usr/local/bin/python3", f'#!/bin/sh\nexec {sys.executable} "$@"\n')
+        # As after a normal installation, `python3` cannot import nefia. The tests' own could.
+        python = self.path("/usr/local/bin/python3")
+        python.unlink(missing_ok=True)
+        python.symlink_to(
+            shutil.which("python3", path=os.defpath) or os.path.realpath(sys.executable)
+        )
 
     def path(self, path: str) -> Path:
         """Return where one of this machine's files can be reached from outside."""

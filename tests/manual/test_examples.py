@@ -2,6 +2,21 @@
 
 By default, a page's commands run in order on the leader, and its configurations are put into force.
 A page that needs more has a scenario. Either way, the test fails for a block that was not run.
+
+A test of the manual changes nothing that a page says, and supplies nothing that it leaves out. It
+only stands in for the world outside the page:
+
+* the machine: its addresses, name and timeouts, systemd, and an installed `nefia` (`machines`);
+* the reader: an editor that saves each file where the page says, a terminal that confirms, and the
+  values of placeholders such as KEY and ID. The editor writes `services:` on each node and reloads,
+  since some pages' files differ between nodes;
+* the reader's own things: an application, a key for backups, a certificate with its CA, and a host
+  that `ssh` reaches;
+* other parties: a cloud's API, a webhook, a router and the package index;
+* the waits of hours and days, which the trials of timers shorten.
+
+A fault that a test plants in a page's program, such as an exception, is the test's scene. Another
+test then runs the same program unchanged.
 """
 
 from __future__ import annotations
@@ -29,7 +44,7 @@ from tests.manual import fake_cloud
 from tests.manual.contents import PAGES
 from tests.manual.exemptions import is_run_here, runnable
 from tests.manual.machines import ROUTER, ManualMachine, manual_site, parse, reload_all
-from tests.manual.pages import STEP_BY_STEP, Block, blocks, commands, misuse, program
+from tests.manual.pages import STEP_BY_STEP, Block, blocks, commands, misuse
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure, until
 
@@ -214,8 +229,8 @@ def services(reader: Reader, site: Site) -> None:
 
 @scenario
 def queue(reader: Reader, site: Site) -> None:
-    for node in reader.nodes:
-        node.install("/usr/local/bin/worker.py", program("docs/guides/queue.md", "worker.py"))
+    """tests/trials/programs/test_python.py deploys the worker in Python, with pip."""
+    reader.unread = [each for each in reader.unread if "/opt/app/venv" not in each.text]
 
 
 @scenario
@@ -271,7 +286,7 @@ def cloud_and_bgp(reader: Reader, site: Site) -> None:
     holder = site.directory / "holder"
     holder.write_text("0")
     for node in reader.nodes:
-        node.install("/etc/nefia/floating_ip.py", script.replace("sleep(5)", "sleep(0.2)"))
+        node.install("/etc/nefia/floating_ip.py", script)
         node.install("/etc/nefia/hcloud-token", fake_cloud.TOKEN)
 
     def holds(node: ManualMachine) -> bool:
@@ -336,8 +351,8 @@ def wireguard(reader: Reader, site: Site) -> None:
 @scenario
 def tunnel_peers(reader: Reader, site: Site) -> None:
     set_up_hub(reader)
-    # The README has added a laptop already.
-    reader.replacements = {" KEY ": f" {public_key_of(new_private_key())} ", "laptop": "notebook"}
+    site.serving().ask("tunnel_remove", name="laptop")  # An earlier page may have added one.
+    reader.replacements = {" KEY ": f" {public_key_of(new_private_key())} "}
 
 
 @scenario
@@ -361,8 +376,7 @@ def access_rules(reader: Reader, site: Site) -> None:
 def access_policy(reader: Reader, site: Site) -> None:
     set_up_hub(reader)
     leader = site.serving()
-    leader.install("/etc/nefia/access.yaml", reader.take().text)
-    reader.replacements = {"access.yaml": "/etc/nefia/access.yaml"}
+    leader.install("/run/home/access.yaml", reader.take().text)
     assert "because finance may reach payroll" in reader.type(reader.take(), leader)
     # The expectations would bind the pages that follow.
     leader.call("tunnel_access_apply", policy={"default": "any"})

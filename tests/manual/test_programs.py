@@ -27,7 +27,8 @@ RUN_ELSEWHERE = {"signature.py"}
 
 
 def test_every_program_has_a_name_and_a_test():
-    own_text = (ROOT / "tests/manual/test_programs.py").read_text()
+    tests = "tests/manual/test_programs.py", "tests/trials/programs/test_python.py"
+    own_text = "".join((ROOT / each).read_text() for each in tests)
     assert [str(each) for each in PROGRAMS if not each.program] == []
     assert [each.program for each in PROGRAMS if f'"{each.program}"' not in own_text] == []
 
@@ -36,6 +37,7 @@ def test_every_program_has_a_name_and_a_test():
 def test_every_program_passes_mypy(tmp_path):
     for number, each in enumerate(PROGRAMS):
         (tmp_path / f"{number}_{each.program}").write_text(each.text)
+    (tmp_path / "importer.py").write_text(program("README.md", "importer.py"))  # A test imports it.
     argv = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "."]
     environment = os.environ | {"MYPYPATH": str(ROOT)}
     done = subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True)
@@ -47,16 +49,11 @@ def changed(text, old, new):
     return text.replace(old, new)
 
 
-def service_of(page, name, text, workdir):
-    """Return the service by which a page runs the program `name`, changed to run `text`."""
+def service_of(page, name):
+    """Return the service by which a page runs the program `name`."""
     files = [parse(each.text) for each in blocks(page) if each.kind == "yaml"]
     services = [it for each in files for it in each.get("services", ())]
-    service = next(it for it in services if name in str(it.get("run")))
-    script = workdir / name
-    script.write_text(text)
-    for key in service.keys() & {"run", "ready", "check"}:
-        service[key] = [sys.executable, str(script), *service[key][2:]]
-    return service
+    return next(it for it in services if name in str(it.get("run")))
 
 
 def formed(cluster, service):
@@ -177,10 +174,11 @@ def test_the_floating_ip(pair, cloud, workdir):
     text = re.sub(r'https?://[^/"]+', mock, program(page, name))
     text = changed(text, '/hetzner/v1/metadata/instance-id"', '/id/" + os.environ["NEFIA_NODE_ID"]')
     text = changed(text, "/etc/nefia/hcloud-token", str(workdir / "token"))
-    text = changed(text, "sleep(5)", "sleep(0.1)")
     assert set(re.findall(r'\w+://[^/"]+', text)) == {mock}
 
-    old, new = formed(pair, service_of(page, name, text, workdir))
+    (workdir / name).write_text(text)
+    service = json.dumps(service_of(page, name)).replace("/etc/nefia", str(workdir))
+    old, new = formed(pair, json.loads(service))
     until(lambda: f"node-{cloud.holder}" == old.node_id, "the leader has the address")
     pair.lead_with(new)
     until(lambda: f"node-{cloud.holder}" == new.node_id, "the address has moved")
@@ -200,7 +198,10 @@ def test_a_worker_finishes_its_task_in_a_switchover(pair, workdir, name):
 """
     text = changed(program(page, name), work, wait + work)
     pair.observer.waive(Check.TRACEBACK, because="the worker logs the exception of a task")
-    old, new = formed(pair, service_of(page, "worker.py", text, workdir))
+    (workdir / "worker.py").write_text(text)
+    service = service_of(page, "worker.py") | {"directory": str(workdir), "files": []}
+    service["run"][0] = sys.executable  # It stands in for the virtual environment of the page.
+    old, new = formed(pair, service)
     client = nefia.Client(new.socket)
 
     def push(payload):
@@ -236,35 +237,9 @@ def test_the_readme_forms_its_plain_cluster_as_the_manual_does():
     assert steps(page) - steps("README.md") == {"nefia config check", "nefia cluster members"}
 
 
-def test_the_readme_has_the_importer_of_the_guide():
-    assert program("README.md", "importer.py") == program("docs/guides/kv.md", "importer.py")
-
-
-@pytest.mark.end_to_end
-@pytest.mark.parametrize(
-    ("page", "name"), [("README.md", "importer.py"), ("docs/start/python.md", "async_importer.py")]
-)
-def test_an_importer_goes_on_where_it_has_stopped(pair, workdir, page, name):
-    rows, marker = workdir / "rows", workdir / "has-failed"
-    work = f"""\
-    import os
-    if number == 3 and not os.path.exists({str(marker)!r}):
-        open({str(marker)!r}, "w").close()
-        raise RuntimeError("no database")
-    with open({str(rows)!r}, "a") as rows:
-        print(os.environ["NEFIA_NODE_ID"], number, file=rows)
-"""
-    text = changed(program(page, name), '    print(f"imported row {number}", flush=True)\n', work)
-    pair.observer.waive(Check.TRACEBACK, because="the test raises an exception")
-    old, new = formed(pair, service_of(page, name, text, workdir))
-    kv = nefia.Client(new.socket).kv
-    until(lambda: int(kv.get("importer/cursor", default="0").value) > 3, "it has started again")
-    pair.lead_with(new)
-    until(lambda: new.node_id in rows.read_text(), "the successor imports")
-
-    numbers = [int(each) for each in re.findall(r" (\d+)\n", rows.read_text())]
-    assert marker.exists()
-    assert old.node_id in rows.read_text()
-    assert numbers == sorted(numbers)
-    assert set(numbers) == set(range(1, numbers[-1] + 1))
-    assert len(numbers) <= numbers[-1] + 1, "only the row of the switchover may be repeated"
+def test_the_readme_has_the_steps_of_the_start_page():
+    """tests/trials/programs/test_python.py follows that page."""
+    of_page = [each.text for each in blocks("docs/start/python.md")]
+    *_, try_it, importer, service = blocks("README.md")
+    assert {try_it.text, importer.text, service.text} <= {*of_page}
+    assert importer.program == "importer.py"

@@ -183,6 +183,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.DeleteValue("a/b", 7, 3),
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
+    c.AssignDevice("wg0", "k=", None, "", True, False, True, "n=", b"s"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)
