@@ -32,11 +32,13 @@ TRY, TEST, INSTALL, COPY, DEPLOY, SECOND_VERSION = (
 [SERVICE] = [block.text for block in blocks(PAGE) if block.kind == "yaml"]
 PIP_SECONDS = 600
 
+pytestmark = pytest.mark.timeout(2 * PIP_SECONDS)
+
 
 @pytest.fixture(scope="module")
 def machines(site, tmp_path_factory):
     """Each machine has a clone in root's home, and pip finds what it needs in a directory."""
-    wheels = tmp_path_factory.mktemp("wheels")
+    wheels = tmp_path_factory.mktemp("pip") / "wheels"
     version = site.machines[0].type("python3 --version").split()[1]
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", wheels]
     download += ["--python-version", version, "--only-binary", ":all:"]
