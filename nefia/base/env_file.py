@@ -82,6 +82,8 @@ def _value(text: str, start: int) -> tuple[str, int]:
     value = _COMMENT.split(rest[1])[0].strip(" \t")
     if value.startswith(("'", '"')):
         raise ValueError("its quote is not closed, or text follows it; quote the whole value")
+    if value.endswith("\\"):
+        raise ValueError("a backslash does not continue a line; put the whole value in quotes")
     if value.startswith(TYPOGRAPHIC_QUOTES):
         raise ValueError('its value is in typographic quotes; use plain ones (")')
     return value, rest.end()

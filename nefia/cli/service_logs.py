@@ -14,7 +14,7 @@ from nefia.api.service_logs import (
     ServiceLog,
     ServiceLogs,
 )
-from nefia.base.errors import NefiaError, NoDaemon, OutcomeUnknown, ShuttingDown
+from nefia.base.errors import NefiaError, NoDaemon, NoLeader, OutcomeUnknown, ShuttingDown
 from nefia.cli.completion import service_names
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import argument_or_option, streaming
@@ -61,7 +61,7 @@ def _follow(setup: Setup, name: str, cursors: dict[str, str], printer: _Printer)
         time.sleep(POLL_SECONDS)
         try:
             log = setup.call(ServiceLogs(name, MAX_LOG_ENTRIES, cursors))
-        except (NoDaemon, OutcomeUnknown, ShuttingDown) as error:
+        except (NoDaemon, NoLeader, OutcomeUnknown, ShuttingDown) as error:
             if lost is None:
                 note(f"Waiting for this node's daemon: {error.message}.")
             lost = error

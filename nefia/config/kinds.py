@@ -134,6 +134,7 @@ def advice(config: Config) -> Iterator[str]:
 
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
+    yield from services.env_file_advice(config)
     yield from undeclared_workers(config.services)
     yield from (f"{each}." for each in unfenced_containers(config.services))
     yield from workers_behind_shells(config.services)

@@ -58,6 +58,7 @@ def test_a_file_as_people_save_it(encoding, line_end):
         (b'PASS="hunter2', "quote is not closed"),
         (b"PASS='hunter'2", "text follows it"),
         ("PASS=\u201chunter2\u201d".encode(), "typographic quotes"),
+        (b"PASS=hunter2\\", "does not continue a line"),
         (b"PASS=hunter\x002", "zero byte"),
         (b"PASS=hunter2\xe9", "not UTF-8"),
     ],

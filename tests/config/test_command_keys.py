@@ -9,6 +9,7 @@ from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.files.reading import collect
+from nefia.config.kinds import advice
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
@@ -228,3 +229,11 @@ def test_config_check_refuses_a_faulty_environment_file(tmp_path, content, said)
     assert result.exit_code == 2
     assert said in result.stderr
     assert "hunter2" not in result.stderr
+
+
+def test_config_check_names_an_environment_file_that_anybody_can_change(tmp_path):
+    (tmp_path / "app.env").touch()
+    config = configure(tmp_path, env_file=tmp_path / "app.env")
+    assert [*advice(config)] == []
+    (tmp_path / "app.env").chmod(0o666)
+    assert "Any user can change" in next(advice(config))

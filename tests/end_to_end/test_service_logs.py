@@ -72,9 +72,10 @@ def test_any_node_prints_what_each_leader_has_printed(cluster, workdir):
     assert 'there is no service "ap"' in third.refused("service", "logs", "ap").lower()
 
 
-def test_following_outlasts_the_leader(cluster, workdir):
+@pytest.mark.parametrize("is_own_daemon", [False, True])
+def test_following_outlasts_the_leader(cluster, workdir, is_own_daemon):
     old = cluster.wait_healthy()
-    standby = next(each for each in cluster.daemons if each is not old)
+    standby = next(each for each in cluster.daemons if (each is old) == is_own_daemon)
     until(lambda: "hello" in standby.ok("service", "logs", "app", "-n", "1"), "it has started")
     seen = workdir / "seen"
     argv = standby.argv("service", "logs", "app", "--follow", "-n", "1")
@@ -83,11 +84,16 @@ def test_following_outlasts_the_leader(cluster, workdir):
             until(lambda: f"hello from {old.node_id}" in seen.read_text(), "the first line")
             old.kill()
             new = cluster.wait_leader()
+            if is_own_daemon:
+                old.start()
             until(lambda: f"hello from {new.node_id}" in seen.read_text(), "the next leader's")
         finally:
             following.terminate()
     text = seen.read_text()
     assert text.count("hello from") == 2
     assert f"app moves from {old.node_id} to {new.node_id}" in text
-    assert text.count(f"{old.node_id} could not be asked") == 1
-    assert "run: journalctl -u nefia-guard --grep 'service=app '" in text
+    if is_own_daemon:
+        assert "Waiting for this node's daemon" in text
+    else:
+        assert text.count(f"{old.node_id} could not be asked") == 1
+        assert "run: journalctl -u nefia-guard --grep 'service=app '" in text

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import stat
 from collections.abc import Iterator
+from contextlib import suppress
 from urllib.parse import urlsplit
 
 from attrs import fields
@@ -40,6 +43,14 @@ def sandbox_advice(config: Config) -> Iterator[str]:
         for key in ("run", "on_promote", "on_demote"):
             if argv := getattr(service, key, ()):
                 yield from (f"{key} of {service.name} {each}." for each in command_obstacles(argv))
+
+
+def env_file_advice(config: Config) -> Iterator[str]:
+    """Name an environment file that is open to all. A push gives its copies the same mode."""
+    for service in config.services:
+        with suppress(OSError):
+            if (path := service.environment_file) and os.stat(path).st_mode & stat.S_IWOTH:
+                yield f"Any user can change {path}, the env_file of {service.name}; run chmod 600."
 
 
 def check_eligibility(config: Config) -> Iterator[Finding]:
