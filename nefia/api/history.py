@@ -21,6 +21,7 @@ from nefia.api.remarks import Coded
 from nefia.api.remarks.causes import AnyCause, Requested
 from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
 from nefia.api.remarks.worded import Seconds, Size, Worded
+from nefia.api.setting_words import setting_in_words
 from nefia.base.feature_levels import CODED_LEVEL, FINISHES_JOBS_LEVEL, OPENINGS_LEVEL
 from nefia.base.text import format_duration, format_size
 
@@ -543,7 +544,8 @@ class TunnelDnsChanged(Happening, tag="tunnel_dns_changed", omit_defaults=True):
 
     def __str__(self) -> str:
         said = f"the DNS of {self.service} is {self.change}"
-        return f"{said}: {'; '.join(self.settings)}" if self.settings else said
+        changes = "; ".join(map(setting_in_words, self.settings))
+        return f"{said}: {changes}" if changes else said
 
 
 class ValueBeforeRestore(Happening, tag="value_before_restore"):

@@ -9,10 +9,12 @@ from nefia.admin.actions.action import performs
 from nefia.admin.redaction import redacted
 from nefia.admin.verdict import Verdict
 from nefia.admin.why import degradations, silent_voters
+from nefia.api.folding import folded
 from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
 from nefia.api.hub.people import LOST
 from nefia.api.hub.portal import refusal
+from nefia.api.portal_words import title_of
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
@@ -218,9 +220,9 @@ class HelpDesk:
 def _unplanned_problems(verdict: Verdict, drained: Container[str]) -> tuple[str, ...]:
     """Leave out what maintenance causes. The page's headline says what the services survive."""
     problems = []
-    for each in verdict.conditions:
-        is_planned = each.code == MemberUnreachable.code() and each.node_id in drained
-        if each.is_problem and not is_planned and each.code != NoStandbyReady.code():
-            where = "" if each.node_id in each.message else f"{each.node_id}: "
-            problems.append(where + each.message)
+    for fold in folded(verdict.conditions):
+        for each in fold.causes:
+            is_planned = each.code == MemberUnreachable.code() and each.node_id in drained
+            if each.is_problem and not is_planned and each.code != NoStandbyReady.code():
+                problems.append(title_of(each))
     return tuple(problems)

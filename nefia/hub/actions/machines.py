@@ -19,10 +19,11 @@ from nefia.api.history import Failover, HistoryEvent
 from nefia.api.hub import machines as api
 from nefia.api.hub.portal import Reason, refusal
 from nefia.api.members import Changed, Member
+from nefia.api.portal_words import in_portal_words
 from nefia.api.public import public, public_data
 from nefia.api.remarks import Cause
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable, AlertRefused
-from nefia.api.remarks.causes import IsDrained, Requested
+from nefia.api.remarks.causes import Requested
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.config.schema.portal import PortalConfig
@@ -82,7 +83,7 @@ class MachineActions:
             is_down=not member.reachable,
             is_drained=is_drained,
             must_stay_on=is_drained and member.reachable and is_needed,
-            obstacle=_reworded(public(obstacle.coded()).message) if obstacle else None,
+            obstacle=in_portal_words(public(obstacle.coded()).message) if obstacle else None,
             maintenance_refusal=self._objection(member.id, portal),
         )
         if member.local:
@@ -131,18 +132,10 @@ class MachineActions:
         return None if is_spare and takeover.can_another_serve(node_id) else "indispensable"
 
 
-def _reworded(text: str) -> str:
-    """Say "maintenance" for a drain, which the portal may have begun.
-
-    The cause itself names an operator, and must keep its words because older members parse them.
-    """
-    return text.replace(str(IsDrained()), "it is in maintenance")
-
-
 def _reworded_condition(condition: Condition) -> Condition:
     fault = condition.read(MemberUnreachable)
     if fault is None:
-        return replace(condition, message=_reworded(condition.message))
+        return replace(condition, message=in_portal_words(condition.message))
     # Leave out what was true only in the first seconds. `since` says how long it has lasted.
     coded = replace(fault, silent_ms=None, is_connected=False).coded()
     return replace(condition, message=coded.message, data=coded.data)
@@ -158,4 +151,4 @@ def _public_failover(event: Event) -> HistoryEvent:
     if isinstance(what, Failover):
         causes = (Requested() if isinstance(each, Requested) else each for each in what.causes)
         what = replace(what, causes=tuple(causes))
-    return replace(shown(event), detail=_reworded(str(what)), reason="", data=what.data())
+    return replace(shown(event), detail=in_portal_words(str(what)), reason="", data=what.data())

@@ -122,6 +122,8 @@ def set_person(
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     answer = setup.answer(api.PersonSet(who, dry_run=dry_run, **asked))
     note_regroupings(answer.result.regroupings)
+    if dry_run:
+        note("It would then be as follows.")
     _report(answer)
     if dry_run:
         note(DRY_RUN)

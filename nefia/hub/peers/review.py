@@ -10,6 +10,7 @@ from attrs import frozen
 from nefia.api.hub.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import GroupCopied, GroupLost, GroupMissing, GroupPinned
+from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.state.records import Identity, PeerProfile, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import group_sources, rule
 
@@ -36,7 +37,8 @@ class Review:
         ungrouped: defaultdict[Identity, list[str]] = defaultdict(list)
         with_group = set()
         for peer, profile, terms in devices:
-            if terms.group == LOST:
+            # Nobody can use a device whose key was ended. It may be a spare in a drawer.
+            if terms.group == LOST and not is_ended_key(peer.public_key):
                 lost.append(peer.name)
             if profile.identity is None:
                 continue

@@ -265,7 +265,8 @@ async def test_the_history_keeps_what_a_change_or_a_restore_replaces(office):
 
     assert {*previewed} == {record for _, record in save(office) if is_restored(record)}
     details = [each["detail"] for each in (await office.ask("history"))["events"]]
-    assert f"the DNS of wg0 is changed: upstreams: {NEW} (was {OLD})" in details
+    change = f"its upstream name servers are {NEW} instead of {OLD}"
+    assert f"the DNS of wg0 is changed: {change}" in details
     lost = f"upstreams: {NEW}; servers[payroll].addresses: 10.1.0.21"
     assert f"before a restore, tunnel dns wg0 had {lost}" in details
 

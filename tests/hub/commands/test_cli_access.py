@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from nefia.api.hub.access import case_advice
 from nefia.base.errors import Conflict
+from nefia.cli.output import note
+from nefia.hub.commands.tunnel import access_output
 from nefia.hub.commands.tunnel.policy_file import PolicyFile
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.hub.commands.answers import ADDED, DETAIL, sent
 
 
 def test_a_change_names_the_groups_that_reach_nothing(tmp_path):
@@ -153,3 +157,67 @@ def test_apply_gives_a_missing_rule_as_lines_for_the_file(tmp_path, options):
     assert "access allow" not in said
     file.write_text("default: none\n" + said.partition("add this to the file:\n")[2])
     assert {each.ports for each in PolicyFile(file).read().rules} == {"53/udp", "53/tcp"}
+
+
+GAIN = {"text": "10.1.0.21 (payroll)", "to": [], "excluded": [], "ports": []}
+GAIN |= {"excluded_ports": [], "is_cut": False}
+GUARDED = [{"group": "staff", "what": GAIN, "guard": "other groups are kept from payroll"}]
+
+
+def test_a_guarded_gain_is_printed_above_the_tables(tmp_path, monkeypatch):
+    monkeypatch.setattr(access_output, "show_table", lambda titles, _: note(titles[2]))
+    groups = [{"group": "staff", "peers": 9, "rules": [{"to": "10.1.0.0/24"}]}]
+    rules = {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": groups}
+    effect = {"edits": [], "differences": [], "more_differences": 0, "groups": [], "warnings": []}
+    result = {"access": rules, "changed": True, "in_effect": True}
+    (tmp_path / "access.yaml").write_text(RULE)
+    with FakeDaemon(
+        tmp_path, tunnel_access_apply=result | {"effect": effect | {"guarded": GUARDED}}
+    ):
+        said = run("tunnel", "access", "apply", str(tmp_path / "access.yaml")).stderr
+    assert said.startswith("warning: this opens 10.1.0.21 (payroll) to staff, although other")
+    assert "MAY-REACH" in said
+
+
+def test_no_rules_are_advised_for_a_group_in_another_case_or_for_the_lost(tmp_path):
+    groups = [
+        {"group": "(lost)", "peers": 1, "rules": []},
+        {"group": "Staff", "peers": 1, "rules": []},
+        {"group": "staff", "peers": 0, "rules": [{"to": "hub"}]},
+    ]
+    rules = {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": groups}
+    with FakeDaemon(tmp_path, tunnel_access=rules | {"policy": {"default": "none"}}):
+        said = " ".join(run("tunnel", "access", "show").stderr.split())
+    assert said == case_advice("Staff", "staff")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("tunnel", "set", "a", "--group=staff"),
+        ("person", "set", "Bob", "--group=staff"),
+        ("person", "assign", "Bob", "a"),
+        ("person", "unassign", "a"),
+    ],
+)
+def test_a_dry_run_of_another_group_names_the_gain(tmp_path, command):
+    moved = {"service": "wg0", "whom": "a of Bob", "group": "staff", "old_group": None}
+    moved |= {"is_newcomer": False, "differences": [], "guarded": GUARDED}
+    of_peer = ADDED | {"regroupings": [moved]}
+    answers = {"tunnel_set": of_peer, "person_assign": of_peer}
+    with FakeDaemon(tmp_path, **answers, person_set=DETAIL | {"regroupings": [moved]}) as fake:
+        said = " ".join(run(*command, "--dry-run").stderr.split())
+    assert "warning: this opens 10.1.0.21 (payroll) to a of Bob, although other groups" in said
+    assert [each.params.dry_run for each in fake.requests] == [True]
+
+
+def test_a_handover_says_what_the_device_keeps(tmp_path):
+    kept = {"former_person": "Lea", "is_former_active": False, "keeps_key": True}
+    answer = ADDED | {"handover": kept | {"own_group": "finance"}}
+    with FakeDaemon(tmp_path, person_assign=answer) as fake:
+        said = " ".join(run("person", "unassign", "a").stderr.split())
+        assert sent(fake) == {"who": ""}
+        run("person", "unassign", "a", "--drop-group", "--end-key")
+        assert sent(fake) == {"who": "", "drop_group": True, "end_key": True}
+    assert "a keeps its own group finance" in said
+    assert "warning: a keeps its key, so a copy that Lea has of its file works too" in said

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from nefia.api.hub import access as api
 from nefia.api.hub.access_answers import Advice, Effect, Reachers
 from nefia.api.hub.access_policy import Policy, WrittenRule
+from nefia.api.hub.people import LOST
 from nefia.cli.output import line, note, show_table
 
 
@@ -123,7 +124,7 @@ def _likely_mistakes(rules: api.AccessRules) -> Iterator[str]:
         yield f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}"
     # A group that is a target, such as that of printers, may be meant to open no connection.
     needs_rules = (has_peers - named) | {like}
-    for group in sorted(needs_rules - has_rules - {"", *misspelled}):
+    for group in sorted(needs_rules - has_rules - {"", LOST, *misspelled}):
         whose = "its peers" if group != like else "its peers and those without a group"
         yield (
             f"The group {group} has no rules, so {whose} reach nothing. "

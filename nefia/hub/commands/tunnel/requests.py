@@ -12,6 +12,7 @@ from nefia.api.action import Change
 from nefia.api.cluster import ServiceList
 from nefia.api.hub import tunnels as api
 from nefia.api.hub.access import described
+from nefia.api.hub.people import LOST
 from nefia.api.remarks.access import AccessNotApplied
 from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.base.errors import Conflict, NefiaError, ServiceFailed
@@ -71,6 +72,11 @@ def note_access(result: api.PeerResult | api.PeerFile) -> None:
     if result.may_reach is UNSET:
         return
     peer = result.peer
+    if peer.group == LOST:
+        note(
+            f"{peer.name} has lost its group, and reaches nothing until it or its person gets one."
+        )
+        return
     why = f"In the group {peer.group}" if peer.group else "Without a group"
     advice = "" if result.may_reach else " See nefia tunnel access show."
     note(f"{why}, {peer.name} may reach {described(result.may_reach)}.{advice}")
