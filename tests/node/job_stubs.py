@@ -30,6 +30,10 @@ class SlowService(StubService):
     def takes_tasks(self) -> bool:
         return self.runs and not self.was_told_to_stop
 
+    @property
+    def finishes_a_job(self) -> bool:
+        return self.runs and trio.current_time() < self._job_ends_at < math.inf
+
     async def start(self, tenure: Tenure) -> None:
         await super().start(tenure)
         self._job_ends_at = math.inf
@@ -38,13 +42,16 @@ class SlowService(StubService):
 
     async def stop(self, reason: str) -> None:
         if self.runs:
-            self._job_ends_at = min(self._job_ends_at, trio.current_time() + self.job_seconds)
-            with trio.move_on_at(self._job_ends_at):
-                await self._ended.wait()
+            await self._wind_down()
         await super().stop(reason)
 
+    async def _wind_down(self) -> None:
+        self._job_ends_at = min(self._job_ends_at, trio.current_time() + self.job_seconds)
+        with trio.move_on_at(self._job_ends_at):
+            await self._ended.wait()
+
     def fence(self) -> None:
-        if self.runs and trio.current_time() < self._job_ends_at < math.inf:
+        if self.finishes_a_job:
             self.was_cut_short = True
         super().fence()
 

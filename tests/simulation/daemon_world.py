@@ -332,7 +332,7 @@ class World(Cluster):
         finally:
             NODE.reset(token)
 
-    async def order(self, name: str, action: str, **params: Any) -> dict[str, Any]:
+    async def order(self, name: str, action: str, /, **params: Any) -> dict[str, Any]:
         """Send an operator's request and return the result. Raises the answer's error."""
         answer = json.loads(await self.serve(name, {"action": action, **params}))
         if not answer["ok"]:

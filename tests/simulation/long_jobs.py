@@ -6,18 +6,20 @@ the same bounds, however long the stops take. `Client` checks these all the time
 
 * A failed service whose own stop has not begun is restarted as quickly as ever.
 * A worker's job delays the move of a failed service by nothing.
-* What is reported as running runs.
+* What is reported as running runs, and what is reported as stopped has no process.
+* No planned stop waits when no job runs. A worker's command is a random tree (`process_trees`).
 * Recorded downtime is real downtime. The wait for a job is none, but any other slow stop is.
 
-After a round, no job may have been interrupted without a failure, no other stop may have been cut
-short, and the workers take tasks again. A failure of `app` never moves it where it cannot run.
+After a round, no job may have been interrupted without a failure or a restore, no other stop may
+have been cut short, and the workers take tasks again. No job outlasts a restore.
+A failure of `app` never moves it where it cannot run.
 For some seeds its check has a weight, and is only a preference that must not hold it back.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -33,13 +35,15 @@ from nefia.config.schema.systemd import SystemdConfig
 from nefia.raft.leader_preference import Ability
 from nefia.raft.timing import Options
 from nefia.state.cluster.events import what_happened
-from tests.node.job_stubs import GuardWithWorkers, SlowService
+from nefia.state.restore import encode_step, steps
+from tests.node.job_stubs import SlowService
 from tests.node.service_stubs import ServiceCluster
 from tests.simulation.checkers import require
 from tests.simulation.daemon_journal import Journal
 from tests.simulation.daemon_scenario import Scenario
 from tests.simulation.daemon_simulator import Simulation
 from tests.simulation.daemon_world import World
+from tests.simulation.process_trees import GuardWithTrees
 from tests.simulation.report import Report
 
 CHECK = {"can_run": ("true",), "check_interval": 0.25, "can_run_failures": 1}
@@ -78,12 +82,18 @@ RESTART_SECONDS = 0.5
 GIVE_UP_SECONDS = 1.5
 """The back-off until a service has failed three times."""
 ELECTION_SECONDS = 3.0
+RESTORE_SECONDS = 1.0
+"""After this long, the leader has noticed a restore and has ended the jobs."""
 
 
 def stub_of(world: World, node: str, service: str) -> SlowService:
     """Return the one that runs, or else the newest. Each reload of a service makes another."""
     stubs = [each for each in world.services.guards[node].services if each.config.name == service]
     return next((each for each in stubs if each.runs), stubs[-1])
+
+
+def is_running(world: World, service: str, nodes: Iterable[str]) -> bool:
+    return any(stub_of(world, node, service).runs for node in nodes)
 
 
 class Client:
@@ -97,6 +107,7 @@ class Client:
         self._world = world
         self._order = order
         self._unserved_seconds = 0.0
+        self._idle_wait_seconds = 0.0
         self._first_up: dict[int, float] = {}
         self._last_up: dict[int, float] = {}
         """Both are by term. All services but the workers ran then, and none was stopping."""
@@ -104,6 +115,7 @@ class Client:
     async def run(self) -> None:
         while True:
             self._check_reports()
+            self._check_wait()
             self._check_outage()
             self._note_uptime()
             await trio.sleep(LOOK_SECONDS)
@@ -115,6 +127,23 @@ class Client:
                     life = stub_of(self._world, node, each.name).life
                     is_true = life is not None and trio.current_time() < life.end + REPORT_SECONDS
                     require(is_true, f"{node} reports {each.name} as running, but it is dead")
+                elif each.state == "stopped":
+                    has_process = stub_of(self._world, node, each.name).runs
+                    require(not has_process, f"{node} reports {each.name} as stopped, but it runs")
+
+    def _check_wait(self) -> None:
+        if any(map(self._waits_without_job, self._world.leaders())):
+            self._idle_wait_seconds += LOOK_SECONDS
+        else:
+            self._idle_wait_seconds = 0.0
+        require(self._idle_wait_seconds <= REPORT_SECONDS, "a planned stop waits, but no job runs")
+
+    def _waits_without_job(self, node: str) -> bool:
+        services = self._world.up[node].node.services
+        workers = [it for it in self._world.services.guards[node].services if it.config.is_worker]
+        holds_up_move = services.job_wait.askers and services.supervisor.may_have_jobs
+        is_stopping = any(each.runs and each.was_told_to_stop for each in workers)
+        return (holds_up_move or is_stopping) and not any(each.finishes_a_job for each in workers)
 
     def _check_outage(self) -> None:
         world = self._world
@@ -204,7 +233,7 @@ class LongJobs(Simulation):
 
     def _new_world(self, nursery: trio.Nursery) -> World:
         self.world = world = super()._new_world(nursery)
-        new_guard = partial(GuardWithWorkers, self.configs)
+        new_guard = partial(GuardWithTrees, Random(f"trees {self.scenario.seed}"), self.configs)
         world.services = ServiceCluster(world, nursery, names=(), new_guard=new_guard)
         world.services.needs = [IP, PREFERENCE, self.check_of_app]
         self.client = Client(world, [each.name for each in self.configs])
@@ -229,10 +258,10 @@ class LongJobs(Simulation):
         stubs = [stub_of(self.world, leader, each.name) for each in self.configs]
         moves = [self._switch_over, self._hang_up, self._drain, self._exit]
         plans = [*moves, self._cancel, self._drain_and_resume, self._lose_preference]
-        plans += [self._restart_worker, self._reload]
-        steps = random.sample(plans, random.choice([0, 1, 1, 1, 2]))
+        plans += [self._restart_worker, self._stop_worker, self._reload, self._replace_worker]
+        chosen = random.sample(plans, random.choice([0, 1, 1, 1, 2]))
         failures = [self._kill_service, self._break_service, self._pull_cable, self._crash]
-        failures.append(self._kill_worker)
+        failures += [self._kill_worker, self._restore]
         failure = random.choice([None, None, *failures, self._kill_service, self._break_service])
         self.client.patience = MOVE_SECONDS
         self.failed = ""
@@ -240,7 +269,7 @@ class LongJobs(Simulation):
         unable = [] if self.check_of_app.can_run_weight else failing
         starts = self._starts_of_app(unable)
         async with trio.open_nursery() as nursery:
-            for step in filter(None, [*steps, failure]):
+            for step in filter(None, [*chosen, failure]):
                 nursery.start_soon(self._take, step, leader, random.uniform(0, STAGGER_SECONDS))
             await trio.sleep(STAGGER_SECONDS + seconds + ELECTION_SECONDS)
             for each in stubs:
@@ -249,9 +278,9 @@ class LongJobs(Simulation):
         require(cut_short <= {*self.workers}, "the stop of an undeclared service is cut short")
         if failure is None:
             require(not cut_short, "a job ends for no reason")
-            if len(steps) == 1 and steps[0] in moves and not failing:
+            if len(chosen) == 1 and chosen[0] in moves and not failing:
                 require(self.world.leader != leader, "a planned move does not happen")
-        if not steps and self.failed == "app":
+        if not chosen and self.failed == "app":
             is_spared = self._starts_of_app(unable) == starts
             require(is_spared, "app moves to a node that cannot run it")
         await self._repair(leader)
@@ -319,6 +348,7 @@ class LongJobs(Simulation):
             world.services.failing[name].clear()
         world.services.links_down[node].set(False)
         await world.bring_up(node)
+        await self._start_worker()
         await world.order(await self._settle(), "resume", id=node)
         for target in (*world.names, self.random.choice(world.names)):
             leader = await self._settle()
@@ -326,6 +356,14 @@ class LongJobs(Simulation):
             if leader == node or target == node or not is_fit:
                 await world.order(leader, "transfer_leader", to=target)
         await self._settle()
+
+    async def _start_worker(self) -> None:
+        """Undo `_stop_worker`. The leader may still be changing."""
+        world = self.world
+        while any(each.node.member_health.placement.stopped for each in world.up.values()):
+            with suppress(NefiaError):
+                await world.order(await world.new_leader(), "service_start", name="worker")
+            await trio.sleep(LOOK_SECONDS)
 
     async def _settle(self) -> str:
         """Return the leader, once all services run and the workers take tasks."""
@@ -377,17 +415,43 @@ class LongJobs(Simulation):
     async def _restart_worker(self, node: str) -> None:
         await self.world.ask(node, "service_restart", name=self.random.choice(self.workers))
 
+    async def _stop_worker(self, node: str) -> None:
+        """`_repair` starts it again."""
+        answer = await self.world.order(node, "service_stop", name="worker")
+        if answer["service"]["state"] == "stopped":
+            runs = is_running(self.world, "worker", self.world.names)
+            require(not runs, "service stop answers that the worker has stopped, but it runs")
+
     async def _reload(self, node: str) -> None:
         """Change the settings of a worker, of the others, or of both."""
-        self.client.patience += GIVE_UP_SECONDS  # A failing service gets new attempts.
         changed = self.random.sample(["worker", "app", "db"], self.random.randint(1, 3))
+        await self._change(node, changed)
+
+    async def _replace_worker(self, node: str) -> None:
+        """Reload a worker, which may be busy, and then ask for something that concerns it."""
+        await self._change(node, ["worker"])
+        then = self.random.choice([self._stop_worker, self._restart_worker, self._hang_up])
+        await self._take(then, node, self.random.uniform(0, 1))
+
+    async def _change(self, node: str, changed: list[str]) -> None:
+        self.client.patience += GIVE_UP_SECONDS  # A failing service gets new attempts.
         configs = [stub_of(self.world, node, each.name).config for each in self.configs]
         for number, config in enumerate(configs):
             if config.name in changed:
                 configs[number] = evolve(config, stop_timeout=config.stop_timeout + 1)
         await self.world.services.reload(node, *configs)
 
-    # What fails.
+    # What fails, or otherwise ends the jobs.
+
+    async def _restore(self, node: str) -> None:
+        self.client.patience += ELECTION_SECONDS
+        process = self.world.up[node]
+        records = [*process.machine.snapshot_records()]
+        for step in steps(f"r{process.raft.commit_index}", records, process.raft.term):
+            await self.world.order(node, "snapshot_restore", step=encode_step(step))
+        before = [each.life for each in self._workers_of(node) if each.runs]
+        await trio.sleep(RESTORE_SECONDS)
+        require(all(life.end < math.inf for life in before), "a job outlasts a restore")
 
     async def _kill_service(self, node: str) -> None:
         self.client.patience += RESTART_SECONDS

@@ -1,0 +1,189 @@
+"""Workers that are trees of simulated processes, which the guard's real `StopRelay` signals."""
+
+from __future__ import annotations
+
+from enum import Enum
+from itertools import count
+from random import Random
+from signal import SIGTERM
+
+from attrs import define
+
+from nefia.base.procfs import Process
+from nefia.config.schema.services import CommandConfig
+from nefia.guard.stop_relay import StopRelay
+from tests.node.job_stubs import GuardWithWorkers, StubWorker
+
+GUARD = 1
+TERM_BIT = 1 << (SIGTERM - 1)
+
+
+class Role(Enum):
+    SHELL = "dies of the signal"
+    FORWARDER = "forwards the signal to its child, and exits with 143"
+    PATIENT_FORWARDER = "forwards the signal, and exits with 143 after its child"
+    WORKER = "exits after its job, and aborts it at a second signal"
+    JOB = "does the job, and dies of the signal"
+    HELPER = "is idle, and dies of the signal"
+    MASTER = "is idle, and exits with 0 at the signal"
+    TRACKER = "ignores the signal, and exits once it is the last"
+
+
+HANDLERS = (Role.FORWARDER, Role.PATIENT_FORWARDER, Role.WORKER, Role.MASTER)
+WRAPPERS = (
+    (),
+    (),
+    (Role.SHELL,),
+    (Role.SHELL, Role.SHELL),
+    (Role.FORWARDER,),
+    (Role.PATIENT_FORWARDER,),
+    (Role.SHELL, Role.FORWARDER),
+    (Role.FORWARDER, Role.SHELL),
+)
+
+
+@define(eq=False)
+class _Member:
+    role: Role
+    parent: int
+    signals: int = 0
+
+
+class ProcessTree:
+    """A random worker: some wrappers, the worker itself with its job, and idle processes."""
+
+    def __init__(self, random: Random) -> None:
+        self.members: dict[int, _Member] = {}
+        self.is_job_harmed = False
+        self._pids = count(GUARD + 1)
+        self._unreaped: list[tuple[int, int]] = []
+        self._relay: StopRelay | None = None
+        parent = GUARD
+        for role in random.choice(WRAPPERS):
+            parent = self._fork(role, parent)
+        self._worker = self._fork(Role.WORKER, parent)
+        self._job = self._fork(Role.JOB, self._worker)
+        parents = [GUARD, self._worker, self._worker]
+        for _ in range(random.choice([0, 1, 1, 3])):
+            role = random.choice([Role.HELPER, Role.MASTER, Role.TRACKER])
+            pid = self._fork(role, random.choice(parents))
+            if role is not Role.TRACKER:
+                parents.append(pid)
+
+    def __str__(self) -> str:
+        return ", ".join(f"{pid} {it.role.name}<{it.parent}" for pid, it in self.members.items())
+
+    def _fork(self, role: Role, parent: int) -> int:
+        pid = next(self._pids)
+        self.members[pid] = _Member(role, parent)
+        return pid
+
+    def terminate(self) -> None:
+        """Do what the guard does at the start of a planned stop."""
+        if self._relay is None:
+            self._relay = StopRelay(GUARD, self._scan, self._signal)
+            self._relay.begin(SIGTERM, [min(self.members)])
+            self._reap()
+
+    def end_job(self) -> None:
+        if self._job in self.members:
+            self._exit(self._job, 0)
+            self._reap()
+
+    def _scan(self) -> list[Process]:
+        return [
+            Process(
+                pid=pid,
+                name=each.role.name,
+                parent=each.parent,
+                group=pid,
+                session=pid,
+                started=0,
+                has_ended=False,
+                hangs=False,
+                exits=False,
+                ignored_signals=TERM_BIT if each.role is Role.TRACKER else 0,
+                handled_signals=TERM_BIT if each.role in HANDLERS else 0,
+            )
+            for pid, each in self.members.items()
+        ]
+
+    def _signal(self, pid: int, _number: int) -> None:
+        self.members[pid].signals += 1
+
+    def _reap(self) -> None:
+        """Let the processes and the guard take turns, until none of them has anything to do."""
+        while any(self._step(pid) for pid in [*self.members]) or self._unreaped:
+            if self._unreaped:
+                while self._unreaped:
+                    self._relay.ended(*self._unreaped.pop(0))
+                self._relay.pass_on()
+
+    def _step(self, pid: int) -> bool:
+        """Let a process react to its signals, and return whether it has exited."""
+        member = self.members[pid]
+        child = pid + 1  # A wrapper has only this one.
+        has_job = self._job in self.members
+        if member.role is Role.TRACKER:
+            is_last = all(each.role is Role.TRACKER for each in self.members.values())
+            return is_last and self._exit(pid, 0)
+        if not member.signals:
+            return False
+        match member.role:
+            case Role.FORWARDER:
+                self._signal(child, SIGTERM)
+                return self._exit(pid, 128 + SIGTERM)
+            case Role.PATIENT_FORWARDER if child in self.members:
+                self.members[child].signals = member.signals
+                return False
+            case Role.PATIENT_FORWARDER:
+                return self._exit(pid, 128 + SIGTERM)
+            case Role.WORKER:
+                self.is_job_harmed |= has_job and member.signals > 1
+                return not has_job and self._exit(pid, 0)
+            case Role.MASTER:
+                self.is_job_harmed |= has_job  # The job may use it.
+                return self._exit(pid, 0)
+            case _:
+                self.is_job_harmed |= member.role is Role.JOB
+                return self._exit(pid, -SIGTERM)
+
+    def _exit(self, pid: int, code: int) -> bool:
+        if self.members.pop(pid).parent == GUARD:
+            self._unreaped.append((pid, code))
+        for each in self.members.values():
+            if each.parent == pid:
+                each.parent = GUARD
+        return True
+
+
+class TreeWorker(StubWorker):
+    """A command that has stopped only once all of its processes have ended."""
+
+    tree: ProcessTree
+
+    async def start(self, tenure) -> None:
+        await super().start(tenure)
+        self.tree = ProcessTree(self._guard.random)
+
+    async def _wind_down(self) -> None:
+        tree = self.tree
+        tree.terminate()
+        await super()._wind_down()
+        self.was_cut_short |= tree.is_job_harmed and bool(self.job_seconds)
+        if not self._ended.is_set():
+            tree.end_job()
+        if tree.members:
+            await self._ended.wait()
+
+
+class GuardWithTrees(GuardWithWorkers):
+    def __init__(self, random: Random, *arguments) -> None:
+        self.random = random
+        super().__init__(*arguments)
+
+    def service(self, config):
+        if not (isinstance(config, CommandConfig) and config.is_worker):
+            return super().service(config)
+        self.services.append(TreeWorker(config, self))
+        return self.services[-1]
