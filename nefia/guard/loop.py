@@ -432,9 +432,10 @@ class GuardLoop:
     def _ended(self, child: Child, code: int) -> None:
         self._output.command_has_ended(child, code)
         self._close(child.execed)
-        detail = describe_exit(code, child.mask.output(child.tail).encode())
+        output = child.mask.output(child.tail)
+        detail = describe_exit(code, output.encode())
         if code != 0:
-            detail += sandbox.hint(child.tail.decode(errors="replace"), self._support.unit)
+            detail += sandbox.hint(output, self._support.unit, child.spawn.directory)
         self._machine.done(boottime(), child.spawn.number, failed=code != 0, detail=detail)
 
     def _close(self, fd: int) -> None:

@@ -1,27 +1,89 @@
-"""Recognizes failures of commands that the sandbox of nefia-guard.service has probably caused."""
+"""Recognizes failures of commands that the sandbox of nefia-guard.service has probably caused.
+
+It goes by the command's output alone, since the guard must not wait for a disk.
+"""
 
 from __future__ import annotations
 
+import os
 import re
+from pathlib import PurePath
 
-# Each pattern matches an error text of libc, and maps to the settings that cause it:
-# systemd.exec(5).
-_SIGNS = {
-    r"Read-only file system": "ProtectSystem=strict; add ReadWritePaths=",
-    r"Address family not supported": "RestrictAddressFamilies=",
-    r"no new privileges": "NoNewPrivileges=",
-    r"Operation not permitted": "CapabilityBoundingSet=, SystemCallFilter= or DevicePolicy=",
-    r"^(?=.*(?<![\w/])/(home|root)/).*(No such file|not found|Permission denied)": "ProtectHome=",
-    r"^(?=.*(?<![\w/])(/var)?/tmp/).*(No such file|not found)": "PrivateTmp=",
+WRITABLE = ("/etc", "/var", "/run", "/tmp", "/dev", "/proc", "/sys")
+"""The sandbox leaves these writable. If one is read-only, the disk or a mount is the cause."""
+
+_PATH = r"[\w./@+${}-]{1,200}"
+"""A path, in which the name of a variable may stand for its masked value."""
+_READ_ONLY = re.compile(r"(?i)read-only file system")
+_REFUSED_PATHS = (
+    rf"(?i)read-only file system(?::|, \w+) '({_PATH})'",  # Python and Node.js
+    rf"(?i)(?:^|[\s'\u2018])({_PATH})['\u2019]?: read-only file system",  # shells, coreutils and Go
+    rf"(?:^|[\s'\"])(/{_PATH})",
+    rf"'({_PATH})'",
+)
+"""Where the line of such an error has its path. The first pattern that matches counts."""
+_SQLITE = re.compile(r"attempt to write a readonly database|unable to open database file")
+"""SQLite names neither its file nor the error of the system call."""
+
+_IN_A_HOME = r"(?<![\w/])/(?:home|root)/"
+_OTHER_SIGNS = {
+    r"Address family not supported": "limits the kinds of sockets (RestrictAddressFamilies=)",
+    r"no new privileges": "allows no new privileges (NoNewPrivileges=)",
+    r"Operation not permitted": (
+        "limits what root may do (CapabilityBoundingSet=, SystemCallFilter= or DevicePolicy=)"
+    ),
+    rf"^(?=.*{_IN_A_HOME}).*([Nn]o such file|not found|[Pp]ermission denied)": (
+        "may hide /home and /root (ProtectHome=read-only shows them)"
+    ),
+    r"^(?=.*(?<![\w/])(/var)?/tmp/).*([Nn]o such file|not found)": (
+        "has its own /tmp and /var/tmp (PrivateTmp=no shares them)"
+    ),
 }
+"""Each pattern matches an error text of libc, and maps to what systemd.exec(5) does to cause it."""
 
 
-def hint(output: str, unit: str) -> str:
-    """Return a clause to append to the error; empty without a sign in `output`, or a `unit`."""
-    for sign, settings in _SIGNS.items() if unit else ():
+def hint(output: str, unit: str, directory: str | None = None) -> str:
+    """Return a clause to append to the error. It is empty if `output` has no sign of the sandbox.
+
+    `output` must be masked, since the clause quotes it. `unit` is empty outside systemd.
+    `directory` is the command's working directory.
+    """
+    if not unit:
+        return ""
+    if closed := _closed_directory(output, directory):
+        return (
+            f"; the likely cause is the sandbox of {unit}: on each node, add "
+            f"ReadWritePaths={closed} with systemctl edit {unit}, and restart that unit"
+        )
+    for sign, effect in _OTHER_SIGNS.items():
         if re.search(sign, output, re.MULTILINE):
             return (
-                f"; the likely cause is the sandbox of {unit} ({settings}): change it with "
+                f"; the likely cause is the sandbox of {unit}, which {effect}: change that with "
                 f"systemctl edit {unit}, or run the program as kind: systemd"
             )
     return ""
+
+
+def _closed_directory(output: str, directory: str | None) -> str:
+    """Return the directory in which the sandbox has refused a write, or "" if it has not.
+
+    That directory exists, or the error would be another. The refused file itself may not.
+    """
+    refusals = [line for line in output.splitlines() if _READ_ONLY.search(line)]
+    if refusals:
+        closed = _directory_named_in(refusals[-1], directory)
+    elif directory and _SQLITE.search(output):
+        closed = directory
+    else:
+        return ""
+    return "" if any(map(PurePath(closed).is_relative_to, WRITABLE)) else closed
+
+
+def _directory_named_in(line: str, directory: str | None) -> str:
+    found = next(filter(None, (re.findall(each, line) for each in _REFUSED_PATHS)), None)
+    path = found[-1] if found else ""
+    if path and not path.startswith("$"):
+        path = os.path.normpath(os.path.join(directory or "/", path))
+    parent = os.path.dirname(path)
+    # Opening / would undo the whole sandbox.
+    return "DIRECTORY" if parent in ("", "/") else parent
