@@ -4,6 +4,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.remarks.faults import WorkerAwaitsJobs
 from nefia.base.errors import Conflict
 from nefia.node.switchover_lock import SwitchoverLock
 from nefia.state.restore import encode_step, steps
@@ -46,6 +47,7 @@ async def test_a_switchover_waits_openly_for_a_stopped_worker(nodes, nursery, is
     with trio.move_on_after(1):
         await nodes.ask("n1", "transfer_leader", to="n3")
 
+    assert site.faults() == [WorkerAwaitsJobs("job", "n1")]
     await trio.sleep(JOB_SECONDS)
     assert site.running_on() == {"ip": "n3"}
 

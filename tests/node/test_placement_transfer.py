@@ -191,7 +191,8 @@ async def test_a_target_has_until_a_stalled_disk_would_show(nursery, timeout, pa
         (lambda node: starve(node, "cde"), "CPU time is too short on c, d, e"),
         (
             lambda node: (stall(node, "c"), starve(node, "de")),
-            "the disk has stalled on c, and CPU time is too short on d, e",
+            "the disk has stalled on c, or CPU time is too short there, "
+            "and CPU time is too short on d, e",
         ),
         (lambda node: stall(node, "cd"), "no majority stores new entries"),
         (get_stuck, LOST),

@@ -245,7 +245,7 @@ class LeadershipTransfer:
     def _why_stalled(self, voters: frozenset[str]) -> str:
         reasons = []
         if disks := voters - self.findings.starved:
-            reasons.append(f"the disk has stalled on {', '.join(sorted(disks))}")
+            reasons.append(causes.stalled_on(sorted(disks)))
         if starved := voters - disks:
             reasons.append(str(causes.LacksCpu(tuple(sorted(starved)))))
         return ", and ".join(reasons)
