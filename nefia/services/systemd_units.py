@@ -60,7 +60,7 @@ _ENDING = ("ActiveState", "Result", "Job")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
 _PARTS = ("Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
 """The properties that `_parts_of` reads."""
-_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload", "TimeoutStopUSec")
+_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload", *worker_units.POLLED)
 ASK_SECONDS = 5.0
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
@@ -285,6 +285,9 @@ class Units:
             if reason := _why_ended(shown[unit]):
                 with suppress(trio.WouldBlock):
                     channel.send_nowait(reason)
+            elif unit in self._workers() and worker_units.lingers_after_crash(shown[unit]):
+                with suppress(ServiceFailed):  # The next poll tries again.
+                    await systemctl("kill", "--signal=SIGKILL", unit)
         must_not_run = self._configured() - started_before - self._started()
         self._unstoppable = {
             unit: error

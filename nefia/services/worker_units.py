@@ -19,6 +19,9 @@ from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.shell_wrappers import is_shell_without_exec
 
+POLLED = ("TimeoutStopUSec", "MainPID")
+"""The properties that only this module reads."""
+
 _SECONDS_PER = {
     "us": 1e-6,
     "ms": 1e-3,
@@ -71,6 +74,16 @@ def _timeout_of(shown: Mapping[str, str]) -> float:
         return math.inf
     parts = re.findall(r"([\d.]+)([a-z]+)", span)
     return sum(float(number) * _SECONDS_PER.get(unit, 0) for number, unit in parts)
+
+
+def lingers_after_crash(shown: Mapping[str, str]) -> bool:
+    """Return whether a unit's main process has crashed, and systemd waits for the others to end.
+
+    Huey's processes ignore its KillSignal=. With the raised timeout, the unit would neither fail
+    nor restart for many minutes. So they are killed, like those of a command that has crashed.
+    """
+    has_crashed = shown["MainPID"] == "0" and shown["Result"] != "success"
+    return has_crashed and shown["SubState"] in ("stop-sigterm", "final-sigterm")
 
 
 def has_shell_as_main(shown: Mapping[str, str], *, reads_scripts: bool) -> bool:

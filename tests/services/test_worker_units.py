@@ -3,6 +3,7 @@
 import subprocess
 
 import pytest
+import trio.testing
 
 from nefia.api.remarks.workers import WorkerBehindShell
 from nefia.base.clock import TrioNodeClock
@@ -26,6 +27,8 @@ class Systemd:
         self.command = "/usr/bin/celery worker"
         self.drop_in = ""
         self.reloads = 0
+        self.kills = 0
+        self.state = {"ActiveState": "inactive"}
 
     @property
     def timeout(self):
@@ -36,11 +39,13 @@ class Systemd:
         if verb == "daemon-reload":
             self.reloads += 1
             self.drop_in = (systemd_units.DROP_INS / f"{UNIT}.d/zz-nefia.conf").read_text()
+        if verb == "kill":
+            self.kills += 1
         program = self.command.split()[0]
         shown = {
             "Id": UNIT,
             "LoadState": "loaded",
-            "ActiveState": "inactive",
+            **self.state,
             "Type": self.type,
             "ExecStart": f"{{ path={program} ; argv[]={self.command} ; ignore_errors=no ; pid=0 }}",
             "ExecCondition": systemd_units.GATES if self.drop_in else "",
@@ -95,6 +100,32 @@ async def test_a_timeout_that_systemd_has_not_read_is_put_in_force(systemd, tmp_
 def test_the_timeout_stays_while_systemd_does_not_answer(drop_ins, tmp_path):
     systemd_units.write_gates(tmp_path, [UNIT], stop_seconds={UNIT: 601})
     assert not systemd_units.write_gates(tmp_path, [UNIT])
+
+
+@pytest.mark.parametrize(
+    ("main_pid", "result", "sub_state", "is_killed"),
+    [
+        (0, "signal", "stop-sigterm", True),
+        (0, "signal", "stop-post", False),
+        (0, "success", "stop-sigterm", False),
+        (7, "success", "stop-sigterm", False),
+    ],
+    ids=["crash", "ExecStopPost", "no main process", "systemctl restart"],
+)
+async def test_what_a_crash_has_left_does_not_get_the_raised_timeout(
+    systemd, tmp_path, nursery, main_pid, result, sub_state, is_killed
+):
+    units = await polled(tmp_path, worker())
+    systemd.state = {"MainPID": main_pid, "Result": result, "SubState": sub_state}
+    systemd.state["ActiveState"] = "deactivating"
+    await units.update()
+    assert not systemd.kills, "nothing watches a unit during its planned stop"
+
+    nursery.start_soon(units.end_of, UNIT)
+    await trio.testing.wait_all_tasks_blocked()
+    await units.update()
+
+    assert systemd.kills == is_killed
 
 
 @pytest.mark.parametrize(
