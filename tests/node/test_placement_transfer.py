@@ -157,7 +157,11 @@ LOST = "large messages from a to b, c are lost"
         ("b", lambda node: node.silence("b"), "b does not answer"),
         (None, lambda node: node.lag("bc"), "no other voter has caught up"),
         (None, lambda node: node.silence("bc"), "no other voter answers"),
-        ("b", lambda node: stall(node, "b"), "the disk has stalled on b"),
+        (
+            "b",
+            lambda node: stall(node, "b"),
+            "the disk has stalled on b, or CPU time is too short there",
+        ),
         ("b", lambda node: starve(node, "b"), "CPU time is too short on b"),
         ("b", lambda node: (node.lag("b"), get_stuck(node)), LOST),
         (
@@ -187,7 +191,10 @@ async def test_a_target_has_until_a_stalled_disk_would_show(nursery, timeout, pa
 @pytest.mark.parametrize(
     ("arrange", "reason"),
     [
-        (lambda node: stall(node, "cde"), "the disk has stalled on c, d, e"),
+        (
+            lambda node: stall(node, "cde"),
+            "the disk has stalled on c, d, e, or CPU time is too short there",
+        ),
         (lambda node: starve(node, "cde"), "CPU time is too short on c, d, e"),
         (
             lambda node: (stall(node, "c"), starve(node, "de")),
