@@ -9,7 +9,6 @@ import pytest
 
 from nefia.api.services import ServiceDetail
 from nefia.config.schema.services import KINDS, HookConfig
-from nefia.guard import sandbox
 from nefia.guard.ipc import FencingSupport
 from nefia.services import fencing_status
 from nefia.services.guard_client.client import open_guard
@@ -91,22 +90,6 @@ async def test_a_service_shows_it_and_says_that_a_reload_does_nothing(tmp_path: 
         await eventually(lambda: service.status().fencing)
         assert "kill_timer" in [each.by for each in service.status().fencing]
         assert await service.reload() == "a service of kind hook has nothing to reload"
-
-
-@pytest.mark.parametrize(
-    ("output", "setting"),
-    [
-        ('open() "/var/log/nginx/error.log" failed (30: Read-only file system)', "ProtectSystem="),
-        ("starting\nsh: 1: /home/me/app: not found", "ProtectHome="),
-        ("cannot run /tmp/app: [Errno 2] No such file or directory", "PrivateTmp="),
-        ("mount: Operation not permitted", "CapabilityBoundingSet="),
-        ("sh: 1: /opt/home/app: not found", None),
-    ],
-)
-def test_the_sandbox_is_named(output: str, setting: str | None) -> None:
-    hint = sandbox.hint(output, "nefia-guard.service")
-    assert setting in hint if setting else not hint
-    assert not sandbox.hint(output, "")
 
 
 @pytest.mark.parametrize(

@@ -250,6 +250,13 @@ class ProgramService(ExternalService[P]):
         await self._record(start)
         return await super()._start(start)
 
+    async def failed(self) -> ServiceFailed:
+        error = await super().failed()
+        if self._failure.startswith("exit code 0"):
+            advice = "if it goes to the background, use its option for staying in the foreground"
+            return ServiceFailed(f"{error.message}; {advice}")
+        return error
+
     async def _record(self, start: Start) -> None:
         """Note what a later guard has to undo if this machine crashes."""
 
