@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.manual.pages import Block, commands
+from tests.manual.pages import Block, commands, section
 
 FILES = {
     "worker.py": "tests/manual/workers.py",
@@ -34,6 +34,11 @@ FILES = {
 }
 """The module that reads and runs each of these files, or all blocks of a page."""
 
+SECTIONS = {
+    ("docs/guides/services.md", "Django behind gunicorn"): "tests/trials/programs/test_django.py",
+}
+"""The module that runs the blocks under each of these headings of a page."""
+
 DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/", ".nox/release/bin/")
 """These run the tests, or take minutes. test_pages.py checks that their targets exist."""
 
@@ -60,5 +65,7 @@ def runnable(block: Block) -> list[tuple[str, str]]:
 def is_run_here(block: Block) -> bool:
     """Return whether test_examples.py has to run this block."""
     if block.kind == "text" or block.program in FILES or block.page in FILES:
+        return False
+    if any(page == block.page and block in section(page, heading) for page, heading in SECTIONS):
         return False
     return block.kind != "sh" or bool(block.program or runnable(block))

@@ -74,6 +74,15 @@ def blocks(page: str) -> list[Block]:
     ]
 
 
+def section(page: str, heading: str) -> list[Block]:
+    """Return the blocks from a page's line `## heading` up to its next such line."""
+    lines = (ROOT / page).read_text(encoding="utf-8").splitlines()
+    first = lines.index(f"## {heading}") + 1
+    later = (number for number, it in enumerate(lines, 1) if number > first and it[:3] == "## ")
+    end = next(later, len(lines))
+    return [block for block in blocks(page) if first < block.line < end]
+
+
 def program(page: str, name: str) -> str:
     """Return the text of the file that a page shows under this name."""
     [text] = [block.text for block in blocks(page) if block.program == name]

@@ -12,7 +12,13 @@ from nefia.config.schema.keys import all_settings
 from nefia.config.schema.top_level import Config
 from tests import ROOT
 from tests.manual.contents import PAGES
-from tests.manual.exemptions import DEVELOPER_COMMANDS, FILES, SYSTEM_COMMANDS, is_run_here
+from tests.manual.exemptions import (
+    DEVELOPER_COMMANDS,
+    FILES,
+    SECTIONS,
+    SYSTEM_COMMANDS,
+    is_run_here,
+)
 from tests.manual.pages import (
     Block,
     blocks,
@@ -21,6 +27,7 @@ from tests.manual.pages import (
     inline_commands,
     misuse,
     prose,
+    section,
 )
 from tools.website import navigation
 
@@ -158,6 +165,9 @@ def test_examples_that_are_left_to_other_tests_are_run_there():
     for name, module in FILES.items():
         assert name in shown
         assert f'"{name}"' in (ROOT / module).read_text(), f"{module} does not run {name}"
+    for (page, heading), module in SECTIONS.items():
+        assert section(page, heading)
+        assert f'"{heading}"' in (ROOT / module).read_text(), f"{module} does not run {heading}"
     every_command = [command for page in PAGES for command in shown_commands(page)]
     for start in DEVELOPER_COMMANDS + SYSTEM_COMMANDS:
         assert any(command.startswith(start) for command in every_command), start
