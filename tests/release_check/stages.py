@@ -162,7 +162,7 @@ DAEMONS = (
             library("python3-celery"),
         ),
     ),
-    trial("kv", "test_kv.py", NETWORK + HISTORY),
+    trial("kv", "test_kv.py test_kv_slots.py", NETWORK + HISTORY),
     trial("tunnels", "test_tunnel_peers.py", NETWORK),
     trial(
         "paths-broken",
@@ -234,7 +234,12 @@ DEBIAN = (
         CONTAINERS + FREEZER,
         sample="switchover or all_of_nefia or guard_stuck or without_gate",
     ),
-    trial("programs", "programs", (*CONTAINERS, debian("curl")), sample="django or burst"),
+    trial(
+        "programs",
+        "programs",
+        (*CONTAINERS, debian("curl")),
+        sample="the_example or burst or rq_shell",
+    ),
     trial(
         "machines-push",
         scenarios("writer", "push", "files", "secrets"),

@@ -1,4 +1,4 @@
-"""The importer of docs/guides/kv.md on real daemons, and the store in a rolling upgrade."""
+"""The importer of docs/start/python.md on real daemons, and the store in a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def public():
 @pytest.fixture
 def importer(public):
     path = public / "importer.py"
-    path.write_text(program(PAGE, "importer.py"))
+    path.write_text(program("docs/start/python.md", "importer.py"))
     return command("importer", sys.executable, path)
 
 
