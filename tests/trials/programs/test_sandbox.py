@@ -1,0 +1,76 @@
+"""Where the shipped units stop a program, doing what the error says makes it work."""
+
+import pytest
+
+from tests.lab.observer import Check
+from tests.lab.procedures import PUSH
+from tests.trials.programs.image import VENV
+from tests.trials.programs.steps import Deployment, install, set_services
+from tests.waiting import at_leisure
+
+GUARD = "nefia-guard"
+IS_AT_HOME = "curl -s 127.0.0.1:8000 | grep 'at home'"
+
+
+def command(name: str, run: str, directory: str) -> str:
+    keys = f"name: {name}, kind: command, run: {run}, directory: {directory}"
+    return f"services: [{{{keys}, user: www-data, on_failure: retry}}]\n"
+
+
+def error_of_push(site, services: str) -> str:
+    machine = site.machines[0]
+    set_services(machine, services)
+    return machine.type(PUSH, fails=True)
+
+
+def edit_units(site, setting: str, *units: str) -> None:
+    """Do what `systemctl edit` and a restart do, on one machine after the other."""
+    for machine in site.machines:
+        for unit in units:
+            name = setting.partition("=")[0]
+            machine.write(
+                f"etc/systemd/system/{unit}.service.d/{name}.conf", f"[Service]\n{setting}\n"
+            )
+        machine.type(f"systemctl daemon-reload && systemctl restart {' '.join(units)}")
+        machine.wait_ready()
+
+
+WRITERS = {
+    "gunicorn": f"[{VENV}/bin/gunicorn, --error-logfile, log, 'wsgiref.simple_server:demo_app']",
+    "node": """[node, -e, "fs.writeFileSync('state', ''); setInterval(Date, 1000)"]""",
+    "huey": f"[{VENV}/bin/huey_consumer, tasks.huey]",
+}
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_a_program_that_writes_beside_its_code(site, name):
+    site.observer.waive(Check.TRACEBACK, because="the programs print them")
+    directory = f"/srv/{name}"
+    tasks = "import huey\nhuey = huey.SqliteHuey()\n"
+    install(site, {f"{directory}/tasks.py": tasks}, [f"chown www-data {directory}"])
+    services = command(name, WRITERS[name], directory)
+    error = error_of_push(site, services)
+    assert f"add ReadWritePaths={directory} with systemctl edit {GUARD}" in error
+
+    edit_units(site, f"ReadWritePaths={directory}", GUARD)
+    with Deployment(site, services, name) as deployment:
+        find_own_file = f"find {directory} -type f -user www-data -not -name '*.pyc' | grep ."
+        at_leisure(lambda: deployment.leader().succeeds(find_own_file), "it has written its file")
+
+
+def test_a_program_in_a_home_directory(site):
+    install(site, {"/home/ada/site/index.html": "at home"})
+    services = command("home", "[python3, -m, http.server]", "/home/ada/site")
+    advice = "set ProtectHome=read-only with systemctl edit nefia and systemctl edit nefia-guard"
+    assert advice in error_of_push(site, services)
+    assert advice in site.machines[0].ok("config", "check")
+
+    edit_units(site, "ProtectHome=read-only", GUARD, "nefia")
+    assert advice not in site.machines[0].ok("config", "check")
+    with Deployment(site, services, "home", works=lambda it: it.succeeds(IS_AT_HOME)):
+        pass
+
+
+def test_a_program_that_goes_to_the_background(site):
+    error = error_of_push(site, "services: [{name: web, kind: command, run: [nginx]}]\n")
+    assert "use its option for staying in the foreground" in error
