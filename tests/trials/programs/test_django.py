@@ -121,3 +121,5 @@ def test_a_typing_error_in_the_file_is_found_from_every_machine(site, shop):
             at_leisure(lambda it=machine: cause in it.ok("service", "logs", "shop"), "it is named")
     finally:
         edit(first, "shop.setings", "shop.settings", "etc/shop.env")
+    first.type(PUSH)
+    assert shop.leader()
