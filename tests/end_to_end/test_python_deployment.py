@@ -28,8 +28,14 @@ def drift_seen_by(leader):
 def test_a_push_names_the_program_that_differs_and_is_not_copied(workdir):
     with machines(workdir, 2) as (_, (first, second)):
         first.found([importer(first)])
-        importer(second)
         second.join(first)
+        unlisted = importer(first, name="other", run=["/bin/sh", f"{first.seen}/src/rows.py"])
+        own = first.config.read_text()
+        first.config.write_text(json.dumps(first.settings() | {"services": [unlisted]}))
+        assert "name it in the service's files:" in first.refused("config", "push", "--yes")
+        first.config.write_text(own)
+
+        importer(second)
         assert "differs" not in first.ok("config", "push", "--yes")
 
         first.write("src/importer.py", f"{PROGRAM}# the second version\n")

@@ -13,7 +13,7 @@ only stands in for the world outside the page:
 * the reader's own things: an application, a key for backups, a certificate with its CA, and a host
   that `ssh` reaches;
 * other parties: a cloud's API, a webhook, a router and the package index;
-* the waits of hours and days, which the trials of timers shorten.
+* the passing of time: the tests of timers and of the floating IP's patience shorten their waits.
 
 A fault that a test plants in a page's program, such as an exception, is the test's scene. Another
 test then runs the same program unchanged.

@@ -61,7 +61,7 @@ def test_a_delayed_copy_of_an_earlier_write_is_refused():
     write(driver, 1)
     write(driver, 2)
     driver.machine = reloaded(driver.machine)
-    assert write(driver, 1).code == "conflict"
+    assert driver.refused(PutValueInSlot(KEY, "1", slot="s", counter=1), "s1") == "conflict"
     assert driver.refused(DeleteValueInSlot(KEY, slot="s", counter=2), "of a fork") == "conflict"
     assert cursor(driver) == "2"
 

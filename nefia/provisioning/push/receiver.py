@@ -278,7 +278,9 @@ class Receiver:
         loaded, lacking, warnings = plan.validate(config)
         present = PushPlan.present(config, plan)
         if obstacles := new_obstacles(config, loaded, lacking, self.loaded.edited(present)):
-            raise InvalidConfiguration("\n".join(obstacles))
+            is_missing = any(each.endswith("does not exist") for each in obstacles)
+            hint = "create it there, or name it in the service's files: to have it copied"
+            raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
         lines = describe(present, plan)
         if lines:  # No lines means that nothing changes here.
             lines = [*(f"warning: {each}" for each in warnings), *lines]

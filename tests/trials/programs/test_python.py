@@ -84,7 +84,7 @@ def await_progress(machine):
 
 
 def last_line_on(machine):
-    return machine.type("nefia service logs importer -n 1").splitlines()[-1]
+    return machine.type("nefia service logs importer -n 1 2>/dev/null").splitlines()[-1]
 
 
 def test_on_a_laptop_without_root(machines):
