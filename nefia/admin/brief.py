@@ -12,6 +12,7 @@ from nefia.admin.why import STEP, explanation
 from nefia.api.conditions import Condition, remark_of
 from nefia.api.folding import Fold, folded
 from nefia.api.remarks.faults import LogInRepair, MemberUnreachable, NoLeader, NotAVoter
+from nefia.api.remarks.node import PendingWarning
 from nefia.api.status import Status
 from nefia.base.text import first_sentence, names_node
 
@@ -81,7 +82,7 @@ def _action(fold: Fold, status: Status) -> str:
     steps = [each.text for each in explanation(status) if each.level == STEP]
     if steps and _is_about_own_state(fold, status):
         return first_sentence(steps[0])
-    remark = remark_of(first)
+    remark = first.read(PendingWarning) or remark_of(first)
     return remark.first_step() if remark else first_sentence(first.remedy.replace("`", ""))
 
 

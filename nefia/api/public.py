@@ -53,13 +53,12 @@ def public_fact(coded: Coded) -> str:
 def public_title(coded: Coded) -> str:
     """Return the point of `public_fact` in a few words."""
     remark = remark_of(coded)
-    if remark and remark.headline:
-        return str(public_data(remark).filled(remark.headline))
-    return re.split(r"; |\. ", public_fact(coded))[0]
+    title = public_data(remark).title() if remark else ""
+    return title or re.split(r"; |\. ", public_fact(coded))[0]
 
 
 def _fact(remark: Remark) -> str:
-    return whole(remark.fact()) or remark.filled(remark.headline) or in_words(remark.code())
+    return whole(remark.fact()) or remark.title() or in_words(remark.code())
 
 
 def _unread(coded: Coded) -> str:

@@ -11,6 +11,7 @@ from nefia.api.hub.machines import Machines
 from nefia.api.portal_words import fact_of, title_of
 from nefia.api.public import HIDDEN
 from nefia.api.remarks import Remark, access, answers, dns, node, rechecks, tunnels
+from nefia.api.remarks.causes import IsDrained
 from nefia.api.remarks.faults import MemberUnreachable
 
 
@@ -20,23 +21,23 @@ class Link(NamedTuple):
 
 
 _DEVICES = Link("/", "Open each of these devices, and give it a group")
+_GROUPLESS = Link("/groups", "See these devices under Groups, and give each a group")
 _RULES = Link("/access", "See the access rules")
 _RECHECKS = Link("/rechecks", "See who, and why")
 _MAINTENANCE = Link("#machines", "End the maintenance above, once it is over")
 
 LINKS: dict[type[Remark], Link] = {
     access.PeopleUngrouped: Link("/people", "Give these people a group"),
-    access.GroupLost: _DEVICES,
+    access.GroupLost: _GROUPLESS,
     access.GroupPinned: _DEVICES,
     access.GroupCopied: Link("/", "Open each of these devices, and confirm or change its group"),
     access.GroupMissing: _DEVICES,
-    access.GroupsWithoutRules: _RULES,
+    access.GroupsWithoutRules: Link("/groups", "See the groups, and move their people"),
     access.NamesDiffer: _RULES,
     access.PublishedNameUnanswered: _RULES,
     dns.DnsDenied: _RULES,
     dns.GroupWithoutDns: _RULES,
     answers.NameServerSilent: Link("/name-servers", "See which name servers the devices get"),
-    node.DrainForgotten: _MAINTENANCE,
     rechecks.RecheckNoToken: _RECHECKS,
     rechecks.RecheckFailed: _RECHECKS,
     rechecks.RecheckGrace: _RECHECKS,
@@ -46,7 +47,13 @@ LINKS: dict[type[Remark], Link] = {
 }
 """The pages on which an administrator can act on a condition, or at least begin to."""
 
-_DONE_IN_PORTAL = (_DEVICES, _MAINTENANCE, LINKS[access.PeopleUngrouped], LINKS[access.GroupCopied])
+_DONE_IN_PORTAL = (
+    _DEVICES,
+    _GROUPLESS,
+    _MAINTENANCE,
+    LINKS[access.PeopleUngrouped],
+    LINKS[access.GroupCopied],
+)
 """With these links, nobody needs the command line."""
 
 
@@ -80,14 +87,16 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
     first = fold.causes[0]
     remark = remark_of(first)
     link = LINKS.get(type(remark)) if remark else None
-    remedy = remark.remedy if remark else first.remedy
+    remedy = first.remedy
     titles = [title_of(each) for each in fold.causes]
     step = ""
     if _is_maintenance(fold.causes, cluster):
         titles = [f"{each.node_id} is off for maintenance" for each in fold.causes]
         step = "Switch it on again when you are done."
-    elif isinstance(remark, node.NoStandby) and any(it.is_drained for it in cluster.machines):
+    elif _is_due_to_maintenance(remark) and cluster.allows_maintenance:
         link = _MAINTENANCE
+    elif _is_due_to_maintenance(remark):
+        remedy = node.DrainForgotten.remedy
     if step or link in _DONE_IN_PORTAL:
         remedy = ""
     return Entry(
@@ -106,6 +115,15 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
 def _is_maintenance(causes: Sequence[Condition], cluster: Machines) -> bool:
     drained = {each.id for each in cluster.machines if each.is_drained}
     return all(it.code == MemberUnreachable.code() and it.node_id in drained for it in causes)
+
+
+def _is_due_to_maintenance(remark: Remark | None) -> bool:
+    match remark:
+        case node.StandbyNotReady(cause=IsDrained()) | node.DrainForgotten():
+            return True
+        case node.NoStandby(causes=causes):
+            return IsDrained() in causes.values()
+    return False
 
 
 def _tone(fold: Fold) -> str:

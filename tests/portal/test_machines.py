@@ -226,4 +226,4 @@ async def test_the_newest_backup_is_shown(unformed):
 async def test_the_list_of_devices_names_the_warning_of_a_standby(three):
     three.office.cluster.up["n2"].node.conditions.add_source(lambda: [WARNING])
     await trio.sleep(5)
-    assert f"n2: {WARNING}" in (await (await three.admin()).open("/")).text
+    assert f"n2: {WARNING.headline}" in (await (await three.admin()).open("/")).text

@@ -121,7 +121,7 @@ class HelpDesk(Desk):
         self.sees("has no devices left", "removed")
         assert not self.company.peers()
         self.follow("History")
-        self.sees("group: interns", "history")
+        self.sees("the group is interns", "history")
         expect(self.page.locator("tr", has_text="is renamed")).to_contain_text("helpdesk")
 
     def link(self) -> str:

@@ -125,9 +125,19 @@ class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):
     )
     advice = "see nefia tunnel access show, and correct the peers' group or add a rule for it"
     scope = "cluster"
+    similar: Public[tuple[str, ...]] = ()
+    """The groups with rules whose names differ from one of these only in case."""
 
     def fact(self) -> str:
-        return self._says("the group {} has no access rules and reaches nothing")
+        said = self._says("the group {} has no access rules and reaches nothing")
+        if self.similar:
+            return f"{said}; it differs from {', '.join(self.similar)} only in case"
+        return said
+
+    def advised(self) -> str:
+        if self.similar:
+            return f"if that is a typo, give its people and devices the group {self.similar[0]}"
+        return super().advised()
 
 
 class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):

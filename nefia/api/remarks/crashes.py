@@ -13,7 +13,7 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
 
     headline = "service {service} keeps failing"
     remedy = (
-        "Repair the cause; `journalctl -u nefia-guard` on the leader has the service's output. "
+        "Read the service's output with `nefia service logs NAME`, and repair the cause. "
         "`nefia cluster history` shows the first errors. The notice ends by itself once the "
         "service has run without a failure for ten minutes, or longer after a slow loop."
     )
@@ -39,3 +39,6 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
             f"service {self.service} runs again, and this notice ends once it has run for "
             f"{rough_duration(self.must_run_ms)}; it had failed {how}"
         )
+
+    def first_step(self) -> str:
+        return f"Read its output with nefia service logs {self.service}, and repair the cause."

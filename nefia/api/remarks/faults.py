@@ -48,7 +48,6 @@ class NotAVoter(Fault, tag="not_a_voter"):
 class MemberUnreachable(Fault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
-    headline = "{node} is down, or cut off"
     remedy = (
         "If that machine is up, `nefia cluster why` there names a stopped daemon, a firewall, a "
         "changed address, a full disk or a lack of CPU. Otherwise check its power and network. If "
@@ -86,6 +85,13 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
         if self.is_stopped:
             return f"Unless {self.node} is just rebooting, start nefia there."
         return f"Check that {self.node} has power and network, and run nefia why there."
+
+    def title(self) -> str:
+        if self.dials_in:
+            return f"{self.node} is cut off"
+        if self.is_stopped:
+            return f"nefia is stopped on {self.node}"
+        return f"{self.node} is down, or cut off"
 
 
 class VotersSilent(Fault, tag="voters_silent"):
@@ -158,8 +164,8 @@ class ServiceDown(Fault, tag="service_down"):
 
     headline = "service {service} is down"
     remedy = (
-        "Repair the cause; nefia keeps trying to start the service. `nefia service list` shows the "
-        "error, and the leader's log has more."
+        "Read the service's output with `nefia service logs NAME`, and repair the cause. `nefia "
+        "service list` shows the error. nefia keeps trying to start the service."
     )
     scope = "cluster"
     impact = Impact.OUTAGE
@@ -179,7 +185,7 @@ class ServiceDown(Fault, tag="service_down"):
         return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
     def first_step(self) -> str:
-        return f"Read journalctl -u nefia-guard on {self.leader}, and repair the cause."
+        return f"Read its output with nefia service logs {self.service}, and repair the cause."
 
 
 class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):

@@ -203,6 +203,10 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
         what = f"has refused to admit them ({self.error})" if self.error else "drops their packets"
         return f"{self.service}: its peers reach no other network, since {self.firewall} {what}"
 
+    def first_step(self) -> str:
+        """A period after the command would be pasted with it."""
+        return super().first_step().removesuffix(".")
+
 
 class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     """Since the ruleset last changed, a firewall has dropped each new connection of the peers."""
@@ -226,6 +230,10 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     def advised(self) -> str:
         steps = [f"admit them in {name}: {command}" for name, command in self.commands.items()]
         return f"unless you deny them on purpose, {' ; and '.join(steps) or 'see nft list ruleset'}"
+
+    def first_step(self) -> str:
+        """A period after the command would be pasted with it."""
+        return super().first_step().removesuffix(".")
 
 
 class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):

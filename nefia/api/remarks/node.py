@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 from nefia.api.fields import Public
-from nefia.api.remarks.causes import AnyCause, PriorityLowered, TooFewVotes, stalled_on
+from nefia.api.remarks.causes import AnyCause, IsDrained, PriorityLowered, TooFewVotes, stalled_on
 from nefia.api.remarks.remark import Coded, Impact, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
 from nefia.base.text import format_duration, format_size
@@ -19,6 +19,7 @@ class ClocksDiffer(Notice, tag="clocks_differ"):
     advice = "synchronize all clocks with NTP"
     remedy = "Synchronize all clocks with NTP."
     follows_from = ("clocks_strand_clients", "clock_overruled")
+    scope = "cluster"
     behind: Public[str]
     ahead: Public[str]
     seconds: int
@@ -640,6 +641,7 @@ class NoStandby(Notice, tag="no_standby"):
         "If a server is drained and its maintenance is over, run `nefia cluster resume NODE`. "
         "Otherwise add a second server."
     )
+    scope = "cluster"
     causes: dict[str, AnyCause]
     """The cause for each other voter, by its id."""
 
@@ -666,6 +668,7 @@ class TooFewVoters(Notice, tag="too_few_voters"):
 
     headline = "there is no failover without three voters"
     remedy = "Add members with `nefia cluster invite` until there are three."
+    scope = "cluster"
     voters: int
 
     def fact(self) -> str:
@@ -681,11 +684,17 @@ class StandbyNotReady(Notice, tag="standby_not_ready"):
     says = "{node} is not ready to take over: {cause}"
     remedy = "If that lasts, run `nefia cluster why` on that node."
     follows_from = (*NoStandbyReady.follows_from, NoStandbyReady.code(), "cpu_starved")
+    scope = "cluster"
     node: Public[str]
     cause: AnyCause
 
     def may_be_due_to(self, member: str) -> bool:
         return member == self.node or isinstance(self.cause, TooFewVotes)
+
+    def first_step(self) -> str:
+        if isinstance(self.cause, IsDrained):
+            return f"Once its maintenance is over, run nefia cluster resume {self.node}."
+        return f"If that lasts, run nefia why on {self.node}."
 
 
 class NodeSuspect(Notice, tag="node_suspect"):
@@ -693,6 +702,7 @@ class NodeSuspect(Notice, tag="node_suspect"):
 
     follows_from = ("member_unreachable", "node_unfit")
     headline = "{node} has failed recently"
+    scope = "cluster"
     node: Public[str]
     seconds: int
 
@@ -707,6 +717,7 @@ class TakeoverDelayed(Notice, tag="takeover_delayed"):
     """The node would do better than the leader, but has failed repeatedly and has to wait."""
 
     headline = "{node} has to wait before it takes over"
+    scope = "cluster"
     node: Public[str]
     seconds: int
 
@@ -721,6 +732,7 @@ class WeightedCheckFails(Notice, tag="weighted_check_fails"):
     headline = "a check of {services} fails on {node}"
     says = PriorityLowered.says
     remedy = "Unless that is intended, repair what the service's `can_run` checks on that node."
+    scope = "cluster"
     node: Public[str]
     services: Public[str]
     """The services whose `can_run` fails, in words."""
@@ -781,6 +793,7 @@ class VirtualIpNeedsRoute(_OtherNetwork, Notice, tag="virtual_ip_needs_route"):
         "Check that something routes the virtual IP to the leader, as docs/guides/cloud-and-bgp.md "
         "shows."
     )
+    scope = "cluster"
 
 
 class SourceFailed(StatusWarning, tag="conditions_unknown"):
@@ -799,8 +812,14 @@ class SourceFailed(StatusWarning, tag="conditions_unknown"):
 class PendingWarning(Notice, tag="pending_warning"):
     """This becomes a warning if it lasts. A restart or a switchover looks the same at first."""
 
+    advice = "this becomes a warning if it lasts for a few more seconds"
+    remedy = "Wait a few seconds, since a restart or a switchover looks the same at first."
+    scope = "cluster"
     warning: Coded
     """The warning that it would become."""
 
     def fact(self) -> str:
         return self.warning.message
+
+    def first_step(self) -> str:
+        return self.remedy

@@ -74,8 +74,8 @@ class PortalSilent(StatusWarning, tag="portal_silent"):
     """The portal's process has stopped reporting that it serves."""
 
     remedy = (
-        "If it recurs after nefia has restarted the portal, read the leader's log, and check its "
-        "load and memory."
+        "If it recurs after nefia has restarted the portal, read `nefia service logs NAME`, and "
+        "check the leader's load and memory."
     )
     says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
     service: Public[str]

@@ -74,6 +74,10 @@ class Remark(Worded):
         """Return what is wrong, with its names and figures. Override it if `says` does not do."""
         return self.filled(self.says)
 
+    def title(self) -> str:
+        """Return the filled `headline`, or "". Override it if one template does not do."""
+        return self.filled(self.headline)
+
     def advised(self) -> str:
         """Return what to do, or "". Override it if the template `advice` does not do."""
         return self.filled(self.advice)
