@@ -292,9 +292,10 @@ def finishes_jobs_key() -> bool:
     finishes_jobs: bool = setting(
         BOOLEAN,
         False,
-        "The service is a [worker](../guides/services.md#workers): on SIGTERM, its main process "
-        "finishes its jobs and exits. A planned stop waits for that while the other services go "
-        "on, unless a failure moves them. Implied for a command that is `nefia queue work`.",
+        "The service is a [worker](../guides/services.md#workers): on its stop signal, its main "
+        "process finishes its jobs and exits. A planned stop waits for that while the other "
+        "services go on, unless a failure moves them. Implied for a command that is "
+        "`nefia queue work`.",
     )
     return finishes_jobs
 
