@@ -65,6 +65,7 @@ REFRESH_SECONDS = 10.0
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 RECONFIGURED = "the configuration has changed"
+_BEFORE_RUNNING = (ServiceState.WAITING, ServiceState.STARTING)
 
 _log = structlog.get_logger("nefia.services")
 
@@ -638,12 +639,13 @@ class Supervisor:
     async def refresh(self) -> None:
         """Make the services that `replace` has kept use their files as they are now.
 
-        A service that is starting does so once it runs.
+        A service that is starting does so once it runs. One that keeps failing starts afresh.
         """
         for each in self.all:
+            is_retrying = each.phase is Phase.FAILED or each.state in _BEFORE_RUNNING
             if each.is_stale and each.state is ServiceState.RUNNING:
                 await self._refresh(each)
-            elif each.state is ServiceState.WAITING and each.failures:
+            elif each.failures and is_retrying:
                 self._restart_afresh(each)  # The change may be the remedy.
 
     async def _refresh(self, each: Supervised) -> None:
@@ -790,7 +792,8 @@ class Supervisor:
             since_ms=round((self._clock.now() - each.since) * 1000),
             term=each.term or None,
             error=hold or each.error or self.why_not_launched(each) or None,
-            failures=each.failures,
+            # The old failures of a replaced service say nothing about the new configuration.
+            failures=0 if each in self._removed else each.failures,
             stop_timeout_ms=round(self.stop_seconds(each.name) * 1000),
             awaits_jobs=each.awaits_jobs,
             detail=each.service.status() if each.state is ServiceState.RUNNING else None,

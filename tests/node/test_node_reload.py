@@ -224,3 +224,22 @@ async def test_a_node_that_is_held_starts_nothing_and_makes_way(services):
     assert (
         str(services.cluster.up["n1"].raft.eligibility["n2"].cause) == "its configuration is behind"
     )
+
+
+@pytest.mark.parametrize("change", ["removed", "replaced", "files"])
+async def test_a_reload_during_a_retry_shows_none_of_the_old_failures(services, change):
+    """`config push` takes a failure that it sees afterwards for one of the new configuration."""
+    leader = services.cluster.up["n1"].node.services
+    failing = services.guards["n1"].services[2]
+    failing.start_seconds = 5
+    failing.stop_seconds = 1
+    failing.fail()
+    await services.cluster.until(lambda: leader.view("c").state == "starting")
+    starts = len(failing.tenures)
+
+    last = {"removed": [], "replaced": [evolve(C, run=("fixed",))], "files": [C]}[change]
+    await services.reload("n1", A, B, *last)
+
+    assert [(each.state, each.failures) for each in leader.status()][2] == ("stopping", 0)
+    await trio.sleep(2)
+    assert len(failing.tenures) == starts + (change == "files")
