@@ -10,6 +10,9 @@ RUNNER = "nefia/base/command_runner.py"
 ATTEMPT_TESTS = "tests/base/test_attempts.py"
 JOB_TESTS = "tests/node/test_node_running_job.py"
 STOP_TESTS = "tests/node/test_node_slow_stops.py"
+BUSY_TESTS = "tests/node/test_node_busy_worker.py"
+TREE_TESTS = "tests/simulation/test_long_jobs.py::test_a_stop_ends_any_tree_and_spares_its_job"
+RELAY = "nefia/guard/stop_relay.py"
 SUPERVISOR = "nefia/services/supervisor.py"
 PROCESS_TESTS = "tests/end_to_end/test_queue_work.py"
 
@@ -97,6 +100,69 @@ WORKER_MUTANTS = (
         "return self.finishes_jobs",
         "return False",
         f"{STOP_TESTS}::test_the_wait_for_a_declared_worker_is_no_downtime",
+    ),
+    _mutant(
+        "the stop signal reaches only the command",
+        RELAY,
+        "        if self._awaited:\n            return",
+        "        if True:\n            return",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "the stop signal reaches the job",
+        RELAY,
+        "if each.parent == self._guard]",
+        "if True]",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "a forwarded signal is sent again",
+        RELAY,
+        "if code == _SIGNAL_EXIT_BASE + self._signals[0]:",
+        "if False:",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "a process that ignores the signal is waited for",
+        RELAY,
+        "if not each.ignores(self._signals[0]):",
+        "if True:",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "a replaced worker hides behind its replacement",
+        SUPERVISOR,
+        "if each.state is not ServiceState.STOPPED or each in self._outgoing:",
+        "if each in self._outgoing:",
+        f"{BUSY_TESTS}::test_a_replaced_worker_has_stopped_only_when_its_job_has_ended",
+    ),
+    _mutant(
+        "a restore waits for a job",
+        "nefia/node/leader_services.py",
+        "services.job_wait.cut_short(cause)",
+        "pass",
+        f"{BUSY_TESTS}::test_a_restore_interrupts_the_jobs",
+    ),
+    _mutant(
+        "a worker that is starting is not waited for",
+        "nefia/services/phases.py",
+        "MAY_HAVE_JOBS = (Phase.STARTING, ",
+        "MAY_HAVE_JOBS = (",
+        f"{BUSY_TESTS}::test_a_worker_that_still_awaits_its_check_may_finish_its_job",
+    ),
+    _mutant(
+        "a switchover goes on although it was called off",
+        "nefia/node/switchover_lock.py",
+        "if scope.cancel_called:",
+        "if scope.cancelled_caught:",
+        f"{BUSY_TESTS}::test_a_switchover_that_is_called_off_at_its_last_step_does_not_go_on",
+    ),
+    _mutant(
+        "an abandoned switchover forgets its target",
+        "nefia/node/leader_services.py",
+        "services.resign_when_stopped(successor)",
+        "services.resign_when_stopped()",
+        f"{BUSY_TESTS}::test_the_named_node_takes_over_although_its_client_has_left",
     ),
     _mutant(
         "an orphan leaves its attempt",

@@ -78,9 +78,7 @@ async def test_a_restore_that_ends_the_wait_of_a_switchover_blames_no_service(no
 
 
 @pytest.mark.parametrize("target", ["n2", "n3"])
-async def test_the_named_node_takes_over_although_the_client_left_during_a_slow_stop(
-    nodes, nursery, target
-):
+async def test_the_named_node_takes_over_although_its_client_has_left(nodes, nursery, target):
     site = await Site(nodes, nursery, evolve(APP, stop_timeout=60)).form()
     site.on_n1["app"].job_seconds = 3
 
@@ -126,7 +124,7 @@ async def test_a_worker_that_still_awaits_its_check_may_finish_its_job(nodes, nu
     assert not worker.interruptions
 
 
-async def test_a_switchover_that_is_called_off_after_its_last_checkpoint_does_not_go_on():
+async def test_a_switchover_that_is_called_off_at_its_last_step_does_not_go_on():
     lock = SwitchoverLock()
     with pytest.raises(Conflict, match="called off: wrong day"), lock.preparation():
         assert lock.call_off("wrong day")

@@ -1,16 +1,27 @@
 """Runs a few seeds of `python -m tests.simulation.run --kind jobs`."""
 
 from itertools import permutations
+from random import Random
 
 import pytest
 import trio
 
 from tests.simulation.jobs import Job, perform
 from tests.simulation.long_jobs import LongJobs
+from tests.simulation.process_trees import ProcessTree
 
-pytestmark = pytest.mark.release
+
+def test_a_stop_ends_any_tree_and_spares_its_job():
+    for seed in range(500):
+        tree = ProcessTree(Random(seed))
+        drawn = str(tree)
+        tree.terminate()
+        tree.end_job()
+        assert not tree.is_job_harmed, drawn
+        assert not tree.members, drawn
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(8))
 def test_services_are_looked_after_while_jobs_finish(seed):
     job = Job("jobs", seed, seconds=20)
@@ -18,6 +29,7 @@ def test_services_are_looked_after_while_jobs_finish(seed):
     assert not report.violation, f"{report.violation}\nreplay: {job.replay}"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(
     ("first", "second"), list(permutations(["_switch_over", "_exit", "_drain"], 2))
