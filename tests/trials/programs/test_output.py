@@ -10,8 +10,6 @@ from pathlib import Path
 
 from nefia.api.service_logs import MAX_LOG_ENTRIES
 from nefia.guard.output.log_queue import WINDOW_SECONDS
-from nefia.node.monitors.lease_monitor import CLOSE_FRACTION
-from nefia.raft.timing import Options
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.network import VIRTUAL_IP
@@ -29,6 +27,8 @@ time.sleep(3600)
 """It prints 200 lines a second, and never flushes."""
 WARM_UP_SECONDS = 10
 MAX_GROWTH_KIB = 1024
+MAX_LATE_SECONDS = 0.2
+"""The lease is renewed every 0.1 s. nefia itself calls a renewal late after 0.25 s more."""
 MAX_DELAY_SECONDS = 0.5
 
 
@@ -86,9 +86,16 @@ def resident_kib(*pids: int) -> list[int]:
 
 
 def lease_left(machine: NspawnMachine) -> float:
-    """Return the seconds that are left of the lease. The kernel's lasts a stop budget longer."""
+    """Return the seconds that are left of the lease that the guard has given the kernel."""
     times = re.findall(r"expires (\d+)ms", machine.host.run("nft", "list", "ruleset"))
-    return max(map(int, times), default=0) / 1000 - Options().stop_budget
+    return max(map(int, times), default=0) / 1000
+
+
+def least_lease_left(machine: NspawnMachine, seconds: float) -> float:
+    samples = []
+    with repeating(lambda: samples.append(lease_left(machine)), 0.05):
+        time.sleep(seconds)
+    return min(samples)
 
 
 def seconds_of_failover(deployment: Deployment) -> float:
@@ -110,26 +117,25 @@ def lines_printed_on(machine: NspawnMachine) -> int:
 
 def test_a_flood_into_a_blocked_log_holds_up_nothing(site, sized):
     with Deployment(site, services("quiet", "[sleep, infinity]"), "quiet") as quiet:
+        quiet_lease = least_lease_left(quiet.leader(), sized(5, 30))
         without_flood = seconds_of_failover(quiet)
 
     with Deployment(site, services("flood", "[seq, inf]"), "flood") as flood:
         old = flood.leader()
         term = old.status()["term"]
         pids = old.main_pid("nefia-guard"), old.main_pid("nefia")
-        leases = []
         with blocked_log(old):
             time.sleep(WARM_UP_SECONDS)
             before = resident_kib(*pids)
-            with repeating(lambda: leases.append(lease_left(old)), 0.05):
-                time.sleep(sized(10, 60))
+            lease = least_lease_left(old, sized(10, 60))
             growth = [now - then for now, then in zip(resident_kib(*pids), before, strict=True)]
             assert old.status()["term"] == term
             with_flood = seconds_of_failover(flood)
         printed = lines_printed_on(old)
-    print(f"MEASURED lease left: {min(leases):.3f} s at least, in {len(leases)} samples")
+    print(f"MEASURED lease left: {lease:.3f} s at least, and {quiet_lease:.3f} s without a flood")
     print(f"MEASURED growth of the guard and the daemon: {growth} KiB")
     print(f"MEASURED failover: {with_flood:.2f} s, and {without_flood:.2f} s without a flood")
-    assert min(leases) > CLOSE_FRACTION * Options().leader_lease
+    assert lease > quiet_lease - MAX_LATE_SECONDS
     assert max(growth) < MAX_GROWTH_KIB
     assert with_flood < without_flood + MAX_DELAY_SECONDS
 
