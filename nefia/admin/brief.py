@@ -82,8 +82,18 @@ def _action(fold: Fold, status: Status) -> str:
     steps = [each.text for each in explanation(status) if each.level == STEP]
     if steps and _is_about_own_state(fold, status):
         return first_sentence(steps[0])
-    remark = first.read(PendingWarning) or remark_of(first)
-    return remark.first_step() if remark else first_sentence(first.remedy.replace("`", ""))
+    own_step, *others = dict.fromkeys(map(_first_step, fold.causes))
+    # If the causes need different steps, only the general one fits them all.
+    return _general_step(first) if others else own_step
+
+
+def _first_step(condition: Condition) -> str:
+    remark = condition.read(PendingWarning) or remark_of(condition)
+    return remark.first_step() if remark else _general_step(condition)
+
+
+def _general_step(condition: Condition) -> str:
+    return first_sentence(condition.remedy.replace("`", ""))
 
 
 def _is_about_own_state(fold: Fold, status: Status) -> bool:

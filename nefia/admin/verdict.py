@@ -25,7 +25,7 @@ from nefia.api.action import Request
 from nefia.api.cluster import ServiceList
 from nefia.api.conditions import Condition, GetConditions, concerned_node, subject_of
 from nefia.api.folding import folded
-from nefia.api.judgement import judge
+from nefia.api.judgement import can_hit_clients, judge
 from nefia.api.remarks import Coded, Impact, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown, ServiceMissing
 from nefia.api.services import ServiceStatus
@@ -171,7 +171,7 @@ def _recorded_sentence(condition: Condition) -> Sentence:
 
 
 def _hits_clients(condition: Condition, status: Status) -> bool:
-    is_on_leader = condition.node_id in ("", status.leader_id)
+    is_on_leader = can_hit_clients(condition.node_id, status.leader_id)
     return condition.is_outage and condition.is_problem and is_on_leader
 
 

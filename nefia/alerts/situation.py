@@ -9,7 +9,14 @@ from attrs import field, frozen
 
 from nefia.api.conditions import concerned_node
 from nefia.api.history import ConditionKey, DevicesBack, Failover
-from nefia.api.judgement import Judgement, impact_of, impact_of_service, is_vital, judge
+from nefia.api.judgement import (
+    Judgement,
+    can_hit_clients,
+    impact_of,
+    impact_of_service,
+    is_vital,
+    judge,
+)
 from nefia.api.members import Members
 from nefia.api.remarks import Impact
 from nefia.api.remarks.causes import LacksRole
@@ -99,11 +106,12 @@ class Situation:
         return [*filter(self.hits_clients, self.open)]
 
     def hits_clients(self, located: LocatedCondition) -> bool:
-        """Only the leader serves clients, so a standby's conditions never hit them."""
+        """Return whether the condition is an outage while it holds, even if it does not now."""
         if located.kind is ServiceDown:
             service = self._service_of(located)
             return service is not None and is_vital(service)
-        return impact_of(located.condition).is_outage and located.node_id in ("", self.leader)
+        is_outage = impact_of(located.condition).is_outage
+        return is_outage and can_hit_clients(located.node_id, self.leader)
 
     def stopped_service(self, located: LocatedCondition) -> str:
         """Return the service whose fault has ended only because an operator has stopped it."""
@@ -146,9 +154,9 @@ class Situation:
 
     @property
     def is_clear(self) -> bool:
-        is_felt = self.judgement.impact is not Impact.NONE
+        is_down = any(each.wanted for each in self.down)
         is_missing = self.is_last_majority or any(it.is_dead_machine for it in self.unrecorded)
-        return self.clients is Clients.SERVED and not (self.open or is_felt or is_missing)
+        return self.clients is Clients.SERVED and not (self.open or is_down or is_missing)
 
 
 def is_crashing(service: ServiceStatus) -> bool:

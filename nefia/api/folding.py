@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from nefia.api.conditions import Condition, remark_of
 from nefia.api.remarks import Remark, declaration_of
+from nefia.api.remarks.faults import MemberUnreachable, NoLeader
 
 
 class Fold(NamedTuple):
@@ -34,36 +35,54 @@ def folded(conditions: Sequence[Condition]) -> list[Fold]:
 
 
 def _root_cause(condition: Condition, conditions: Sequence[Condition]) -> Condition:
+    has_leader = all(each.code != NoLeader.code() for each in conditions)
     chain = [condition]
-    while cause := next((it for it in conditions if _explains(it, chain[-1])), None):
+    while True:
+        causes = (it for it in conditions if _explains(it, chain[-1], has_leader=has_leader))
+        cause = next(causes, None)
+        if cause is None:
+            return chain[-1]
         if cause in chain:
             return condition  # Conditions that explain each other are all shown.
         chain.append(cause)
-    return chain[-1]
 
 
-def _explains(cause: Condition, effect: Condition) -> bool:
+def _explains(cause: Condition, effect: Condition, *, has_leader: bool) -> bool:
     if cause.level == "ignored" or (effect.is_problem and not cause.is_problem):
         return False
-    cause_kind = _kind(cause)
-    effect_kind = _kind(effect)
-    if cause_kind.code() in effect_kind.explains:
+    if not _is_declared(_kind(cause), _kind(effect)):
         return False
-    is_declared = (
-        effect_kind.code() in cause_kind.explains or cause_kind.code() in effect_kind.follows_from
-    )
-    return is_declared and _is_about_same_member(cause, effect)
+    if effect.code == NoLeader.code():
+        return True
+    is_own_fault = declaration_of(cause).scope == "node" and cause.is_seen_here is True
+    if is_own_fault and effect.code == MemberUnreachable.code() and not has_leader:
+        return True  # It has cut this node off, so the others only seem to be down.
+    return _is_same_service(cause, effect) and _is_same_member(cause, effect)
+
+
+def _is_declared(cause: type[Remark], effect: type[Remark]) -> bool:
+    if effect.code() in cause.explains:
+        return True
+    return cause.code() in effect.follows_from and cause.code() not in effect.explains
 
 
 def _kind(condition: Condition) -> type[Remark]:
+    """A pending warning counts as its warning."""
     remark = remark_of(condition) if condition.level == "notice" else None
     return type(remark) if remark else declaration_of(condition)
 
 
-def _is_about_same_member(cause: Condition, effect: Condition) -> bool:
+def _is_same_service(cause: Condition, effect: Condition) -> bool:
+    services = {each.data["service"] for each in (cause, effect) if "service" in each.data}
+    return len(services) <= 1
+
+
+def _is_same_member(cause: Condition, effect: Condition) -> bool:
     """The expired certificate of node-2 does not explain why node-3 is down."""
-    if declaration_of(cause).scope == "node" and cause.is_seen_here and effect.is_seen_here:
-        return True  # What is wrong with this node may spoil its view of any other.
     members = cause.data.get("nodes") or cause.data.get("members") or [cause.node_id]
+    if members == [""]:
+        return True
+    if _kind(effect).scope == "node":
+        return effect.node_id in members
     remark = remark_of(effect)
-    return members == [""] or remark is None or any(map(remark.may_be_due_to, members))
+    return remark is None or any(map(remark.may_be_due_to, members))

@@ -22,8 +22,7 @@ def judge(
     leader: str, services: Sequence[ServiceStatus], conditions: Iterable[tuple[str, Coded]]
 ) -> Judgement:
     """`services` are the leader's. Each condition follows the member that it concerns, or ""."""
-    # Only the leader serves clients, so a standby's conditions never hit them.
-    on_leader = (condition for node_id, condition in conditions if node_id in ("", leader))
+    on_leader = (condition for node_id, condition in conditions if can_hit_clients(node_id, leader))
     of_conditions = [(each, _impact_beside(each, services)) for each in on_leader]
     of_services = [(each, impact_of_service(each)) for each in services]
     gravest = max((impact for _, impact in (*of_conditions, *of_services)), default=Impact.NONE)
@@ -34,6 +33,11 @@ def judge(
         [each for each, impact in of_conditions if impact is gravest],
         [each for each, impact in of_services if impact is gravest],
     )
+
+
+def can_hit_clients(node_id: str, leader: str | None) -> bool:
+    """Only the leader serves clients, so a standby's conditions never hit them."""
+    return node_id in ("", leader)
 
 
 def impact_of(condition: Coded) -> Impact:

@@ -45,7 +45,7 @@ def setting_in_words(setting: str) -> str:
     if field == "forwards" and found["name"]:
         return _changed(f"the name servers for {found['name']} are", new, old)
     if new == UNSET and field in _WHEN_UNSET:
-        return _WHEN_UNSET[field]
+        return _WHEN_UNSET[field] + ("" if old == UNSET else f" (it was {old})")
     return _changed(_LABELS[field], new, old) if field in _LABELS else setting
 
 

@@ -219,7 +219,10 @@ def _most_specific(error: OSError) -> OSError:
     if not others:
         return ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
     # trio's wrapper adds nothing to the cause. A failed lookup is its own cause.
-    return next((cause for cause in others if isinstance(cause, OSError)), error)
+    cause = next((cause for cause in others if isinstance(cause, OSError)), error)
+    if cause.errno and (cause.strerror or "").startswith("Error connecting to"):
+        return OSError(cause.errno, os.strerror(cause.errno))  # trio's text repeats the address.
+    return cause
 
 
 class HandshakeLimiter:

@@ -19,10 +19,7 @@ PATIENCE_TIMEOUTS = 2
 def why_nobody_connects(
     status: Status, cluster: ClusterConfig, ips_of: Callable[[str], Sequence[str]]
 ) -> Fault | None:
-    """Return a fault if this node has no leader, and the reason is on its own side.
-
-    A node that has a leader is reached well enough. Behind NAT, it never has its own address.
-    """
+    """Return a fault if this node has no leader, and the reason is on its own side."""
     evidence = status.evidence
     if status.leader_id is not None or status.state in ("Uninitialized", "Removed"):
         return None
@@ -32,16 +29,20 @@ def why_nobody_connects(
     absent = [each for each in voters if not each.dials_in and each.since_ms >= patience_ms]
     if not absent:
         return None
-    advertised = cluster.advertise_addr or cluster.bind_addr
-    if not any(each.dials_in for each in voters):
-        for host, _ in map(parse_address, (cluster.bind_addr, advertised)):
-            ips = ips_of(host)
-            if ips and all(map(_is_missing, ips)):
-                return OwnAddressMissing(status.node_id, ips[0])
+    if bound := _missing_ip(cluster.bind_addr, ips_of):  # The machine had it at the start.
+        return OwnAddressMissing(status.node_id, bound)
     if reached := tuple(each.id for each in absent if each.connected):
+        advertised = cluster.advertise_addr or cluster.bind_addr
         _, port = parse_address(advertised)
-        return RaftPortUnreachable(status.node_id, reached, port)
+        return RaftPortUnreachable(status.node_id, reached, port, _missing_ip(advertised, ips_of))
     return None
+
+
+def _missing_ip(address: str, ips_of: Callable[[str], Sequence[str]]) -> str:
+    """Return one of the host's IP addresses if this machine has none of them, or else ""."""
+    host, _ = parse_address(address)
+    ips = ips_of(host)
+    return ips[0] if ips and all(map(_is_missing, ips)) else ""
 
 
 def _is_missing(ip: str) -> bool:

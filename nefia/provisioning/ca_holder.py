@@ -31,8 +31,8 @@ class HolderSearch:
         """The member that had the key at the last search."""
         self._clock = clock
         self._reports = reports
-        self._was_held = False
-        """True once a holder has been found. A CA key that was always offline needs no warning."""
+        self._last_holder = ""
+        """Empty until a holder has been found. A key that was always offline needs no warning."""
         self._missed_since = math.inf
         """Since when no member has been found with the key."""
         self._next_search = -math.inf
@@ -75,13 +75,13 @@ class HolderSearch:
                 continue
             if report.signs_for == own_ca.key_of(ca):
                 self.holder = node_id
-                self._was_held = True
+                self._last_holder = node_id
                 self._missed_since = math.inf
                 return
         self.holder = ""
-        if is_certain and (self._was_held or own_ca.belongs_on_member(ca)):
+        if is_certain and (self._last_holder or own_ca.belongs_on_member(ca)):
             self._missed_since = min(self._missed_since, self._clock.now())
 
     def warning(self) -> CaKeyMissing | None:
         is_missed = self._clock.now() >= self._missed_since + PATIENCE_SECONDS
-        return CaKeyMissing(CA_KEY) if is_missed else None
+        return CaKeyMissing(CA_KEY, self._last_holder) if is_missed else None

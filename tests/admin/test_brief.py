@@ -7,16 +7,20 @@ from nefia.admin.verdict import verdict_of
 from nefia.api.conditions import Condition, concerned_node
 from nefia.api.folding import folded
 from nefia.api.remarks import causes
+from nefia.api.remarks.answers import NameServerSilent, NetworkSilent
 from nefia.api.remarks.daemon import CaKeyMissing, CertificateExpired
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
 from nefia.api.remarks.node import (
     CpuStarved,
     DisksStalled,
+    MemberNotFenced,
     NoStandbyReady,
     PendingWarning,
     StandbyNotReady,
 )
+from nefia.api.remarks.tunnels import TunnelNeedsRestart
 from tests.admin.statuses import BOTH, NONE, WARNING, gone, peer, status
 from tests.node.conditions import DECLARED, example
 
@@ -79,6 +83,35 @@ def test_the_fault_of_one_member_does_not_hide_that_of_another():
     assert len(folds(starved, recorded(MemberUnreachable("node-3")))) == 2
     expired = recorded(example(CertificateExpired), "node-2")
     assert len(folds(expired, recorded(MemberUnreachable("node-3")))) == 2
+
+
+def test_what_is_wrong_here_does_not_hide_another_member():
+    kinds = FencingFailed, CertificateExpired
+    here = [replace(recorded(example(each)), is_seen_here=True) for each in kinds]
+    others = recorded(MemberNotFenced("node-3")), recorded(MemberUnreachable("node-2"))
+    assert len(folds(*here, *others)) == 4
+
+
+def test_what_cuts_this_node_off_explains_why_it_reaches_nobody():
+    shown = status([gone("node-2"), gone("node-3")], example(CertificateExpired), **NONE)
+    [fold] = folded(verdict_of(shown).conditions)
+    assert [each.code for each in fold.causes] == ["certificate_expired"]
+
+
+def test_one_service_does_not_hide_another():
+    network = recorded(NetworkSilent("wg0", "10.1.0.0/24", ""))
+    assert len(folds(network, recorded(NameServerSilent("wg0", "10.1.0.53", "")))) == 1
+    assert len(folds(network, recorded(NameServerSilent("wg1", "10.1.0.53", "")))) == 2
+
+
+def test_a_dead_member_that_never_had_the_ca_key_does_not_hide_its_loss():
+    lost = recorded(CaKeyMissing("key.pem", last_holder="node-2"))
+    assert len(folds(recorded(MemberUnreachable("node-3")), lost)) == 2
+
+
+def test_causes_that_need_different_steps_get_the_general_one():
+    history = [recorded(TunnelNeedsRestart(each), "node-2") for each in ("wg0", "wg1")]
+    assert "nefia service restart SERVICE" in lines(status(BOTH), *history)[2]
 
 
 def test_the_cause_with_the_better_action_heads_the_fold():

@@ -19,6 +19,7 @@ from nefia.api.public import HIDDEN
 from nefia.api.remarks import Coded, Impact, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
+from nefia.api.remarks.dns import GroupWithoutDns
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.api.remarks.gateways import GatewayWithoutNat
 from nefia.api.remarks.ports import PortDiverted
@@ -58,10 +59,9 @@ def test_a_failover_and_its_dead_machine() -> None:
         "office: node-1 is down",
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
-        "node-1 is down, or cut off from node-2. If that machine is up, nefia cluster why there "
-        "names a stopped daemon, a firewall, a changed address, a full disk or a lack of CPU. "
-        "Otherwise check its power and network. If it is gone for good, replace it. "
-        "[member_unreachable]\n\n"
+        "node-1 is down, or cut off from node-2. Check that machine's power and network. If it is "
+        "up, nefia cluster why there names a stopped daemon, a firewall, a changed address, a full "
+        "disk or a lack of CPU. If it is gone for good, replace it. [member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )
@@ -268,3 +268,11 @@ def test_devices_that_have_not_answered_prevent_an_all_clear(now):
 def test_a_moment_between_two_crashes_is_no_plain_good_news():
     body = told(replace(service("command"), failures=5), ended=[DEAD]).body
     assert body.startswith("Clients are served by node-2 for the moment, but command has kept")
+
+
+def test_a_lasting_limitation_is_named_but_holds_back_no_all_clear() -> None:
+    notice = LocatedCondition("", GroupWithoutDns("wg0", "guests", 2, "10.77.0.1").coded())
+    message = told(ended=[DEAD], now={"notices": [notice]})
+    assert message.title == "office: all clear"
+    assert message.body.startswith("Some clients are affected: wg0: a group cannot use the hub's")
+    assert message.tone == "success"

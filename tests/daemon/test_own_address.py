@@ -21,9 +21,15 @@ def found(links, bind=OWN, advertise=OWN, **state):
     return why_nobody_connects(status(links, **state), cluster, lambda host: [host])
 
 
-@pytest.mark.parametrize("bind", [FOREIGN, "0.0.0.0"])
-def test_its_address_is_gone(bind):
-    assert found([ONE_WAY, OTHER], bind, FOREIGN, **NONE) == OwnAddressMissing("node-1", FOREIGN)
+@pytest.mark.parametrize("links", [[ONE_WAY, OTHER], [OTHER]])
+def test_its_address_is_gone(links):
+    assert found(links, FOREIGN, FOREIGN, **NONE) == OwnAddressMissing("node-1", FOREIGN)
+
+
+def test_an_address_that_it_only_advertises_may_be_gone_or_forwarded():
+    fault = found([ONE_WAY, OTHER], "0.0.0.0", FOREIGN, **NONE)
+    assert fault == RaftPortUnreachable("node-1", ("node-2",), 9700, FOREIGN)
+    assert "unless NAT forwards" in fault.first_step()
 
 
 def test_its_port_is_closed():
@@ -35,3 +41,4 @@ def test_nothing_is_blamed_without_evidence():
     assert found([replace(ONE_WAY, since_ms=100)], **NONE) is None, "it has just started"
     assert found([OTHER], **NONE) is None, "the other machine may be off"
     assert found([SERVED, OTHER], "0.0.0.0", FOREIGN, **NONE) is None, "it is reached through NAT"
+    assert found([OTHER], "0.0.0.0", FOREIGN, **NONE) is None, "behind NAT, the other may be off"

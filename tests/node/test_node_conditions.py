@@ -58,7 +58,6 @@ def test_whatever_alerts_says_what_to_do() -> None:
 
 def test_no_remedy_begins_by_sending_the_reader_of_why_to_why() -> None:
     first = {code: kind.remedy.partition(". ")[0] for code, kind in ALERTING.items()}
-    del first["member_unreachable"]  # No node finds itself unreachable.
     assert [code for code, sentence in first.items() if "why`" in sentence] == []
 
 

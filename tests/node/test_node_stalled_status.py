@@ -51,18 +51,15 @@ async def test_a_stalled_follower_beside_a_dead_one_is_blamed_once(cluster):
 async def test_one_stalled_follower_leaves_no_standby_and_no_voter_to_spare(cluster):
     await stall(cluster, "n2")
     [said] = degradations(received(await cluster.ask("n1", "status")))
-    assert said.startswith("the disk has stalled on n2;")
+    assert said.startswith("the disk has stalled on n2, or CPU time is too short there;")
     with pytest.raises(WouldLoseQuorum):
         await cluster.ask("n1", "remove_peer", id="n3")
     await trio.sleep(LASTING_SECONDS + CHECK_SECONDS)
     status = await cluster.ask("n1", "status")
-    assert "ready to take over (n2: its disk has stalled; n3: without n1" in status["warning"]
+    cause = "its disk has stalled, or it lacks CPU time"
+    assert f"ready to take over (n2: {cause}; n3: without n1" in status["warning"]
     last = (await cluster.ask("n1", "history"))["events"][-1]
-    assert (last["kind"], last["node_id"], last["detail"]) == (
-        "unfit",
-        "n2",
-        "its disk has stalled",
-    )
+    assert (last["kind"], last["node_id"], last["detail"]) == ("unfit", "n2", cause)
 
 
 @pytest.mark.parametrize("has_stored_the_term", [True, False])

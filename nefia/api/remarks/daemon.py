@@ -281,6 +281,11 @@ class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
     follows_from = ("member_unreachable",)
     file: Public[str]
     """The name of the key's file."""
+    last_holder: Public[str] = ""
+    """The member that last had the key. Empty if this daemon has never found one."""
+
+    def may_be_due_to(self, member: str) -> bool:
+        return self.last_holder in ("", member)
 
 
 class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
@@ -348,7 +353,10 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
     """Members cannot connect, because a CA rotation has not certified them."""
 
     says = "the CA was replaced without {members}"
-    advice = "when all other members run, remove each such member, and invite it again"
+    advice = (
+        "check that all other members run. Once they do, remove each such member, and invite it "
+        "again"
+    )
     remedy = (
         "Check that the other members run, since they must be a majority. Once they do, remove "
         "each member that was left out with `nefia cluster remove-peer`, and invite it again with "

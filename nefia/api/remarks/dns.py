@@ -93,8 +93,8 @@ def _denial(service: str, group: str, devices: int, address: str) -> str:
 
 
 _ABOUT_GROUPS = (
-    "Run `nefia tunnel dns on --allow GROUP`, and add the lines that it prints to your file of "
-    "rules. If the group is to do without the hub's DNS, run "
+    "If the group is to use the hub's DNS, run `nefia tunnel dns on --allow GROUP`. Add the lines "
+    "that it prints to your file of rules. If the group is to do without, run "
     "`nefia tunnel dns on --without GROUP`, and give its devices new files. Devices without a "
     "group need one, or an access default that opens the port."
 )

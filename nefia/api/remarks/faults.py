@@ -49,9 +49,9 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
     remedy = (
-        "If that machine is up, `nefia cluster why` there names a stopped daemon, a firewall, a "
-        "changed address, a full disk or a lack of CPU. Otherwise check its power and network. If "
-        "it is gone for good, replace it."
+        "Check that machine's power and network. If it is up, `nefia cluster why` there names a "
+        "stopped daemon, a firewall, a changed address, a full disk or a lack of CPU. If it is "
+        "gone for good, replace it."
     )
     scope = "cluster"
     explains = ("no_leader",)
@@ -192,7 +192,7 @@ class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
     """A switchover, `nefia service stop` or a changed configuration stops a worker, and its jobs
     may finish first."""
 
-    headline = "{service} waits for its running jobs"
+    headline = "service {service} waits for its running jobs"
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
     remedy = (
         "Wait for the jobs, which takes the worker's `stop_timeout` at most. If the switchover "

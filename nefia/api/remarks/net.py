@@ -62,20 +62,19 @@ class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
 
 class OwnAddressMissing(Fault, tag="own_address_missing"):
     """This node has no leader, no member connects to it, and its machine lacks the address in its
-    `bind_addr` or `advertise_addr`."""
+    `bind_addr`."""
 
     says = "{node} does not have its address {ip}, so no member can connect to it"
     advice = (
         "give this machine {ip} again, as a static address or a DHCP reservation. If it is to keep "
-        "another address, follow docs/operate/addresses.md. Behind NAT, check the port forwarding"
+        "another address, follow docs/operate/addresses.md"
     )
     headline = "{node} does not have its address"
     remedy = (
         "Give that machine its address again, as a static address or a DHCP reservation. If it is "
-        "to keep another address, follow docs/operate/addresses.md. Behind NAT, check the port "
-        "forwarding."
+        "to keep another address, follow docs/operate/addresses.md."
     )
-    explains = ("no_leader", "member_unreachable", "raft_port_unreachable")
+    explains = ("no_leader", "member_unreachable")
     alerts = False  # It has no leader to tell.
     node: Public[str]
     ip: Public[str]
@@ -102,3 +101,17 @@ class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
     """The voters that do not connect."""
     port: int
     """The port in its `advertise_addr`."""
+    foreign_ip: Public[str] = ""
+    """The address in its `advertise_addr`, if the machine lacks it: by DHCP, or behind NAT."""
+
+    def fact(self) -> str:
+        lacks = f", and it does not have its advertised address {self.foreign_ip}"
+        return self.filled(self.says) + (lacks if self.foreign_ip else "")
+
+    def advised(self) -> str:
+        if not self.foreign_ip:
+            return super().advised()
+        return (
+            f"give this machine {self.foreign_ip} again, unless NAT forwards that address; in that "
+            f"case open port {self.port} for TCP and UDP"
+        )

@@ -229,6 +229,9 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
             "leader_lease), the lease runs out again and again"
         )
 
+    def may_be_due_to(self, member: str) -> bool:
+        return member in self.answer_ms
+
 
 class LeaderStuck(StatusWarning, tag="leader_stuck"):
     headline = "changes fail on the leader {leader}"
@@ -814,7 +817,6 @@ class PendingWarning(Notice, tag="pending_warning"):
 
     advice = "this becomes a warning if it lasts for a few more seconds"
     remedy = "Wait a few seconds, since a restart or a switchover looks the same at first."
-    scope = "cluster"
     warning: Coded
     """The warning that it would become."""
 

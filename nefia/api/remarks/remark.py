@@ -67,8 +67,8 @@ class Remark(Worded):
     """The codes of the conditions that explain it. While one of those holds, it does not alert,
     and status folds it under that one."""
     explains: ClassVar[tuple[str, ...]] = ()
-    """The codes that status folds under it, although they alert by themselves. For status, this
-    overrides `follows_from`: the alert of `node_unfit` is enough, but names no action."""
+    """More codes that status folds under it, without a change to what alerts. A code may be in
+    both lists: a stalled disk leaves the alert to `node_unfit`, but has the better action."""
 
     def fact(self) -> str:
         """Return what is wrong, with its names and figures. Override it if `says` does not do."""
