@@ -20,8 +20,8 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import NoReturn
 
-SIGNAL_EXIT_BASE = 128
-"""A shell reports a process that a signal has ended as this plus the signal's number."""
+from nefia.base.shells import SIGNAL_EXIT_BASE
+
 THREADS_SECONDS = 5
 """How long the program's other threads may delay its end, once the main thread has unwound."""
 
@@ -71,7 +71,7 @@ def _remove_handler() -> None:
 def _exit() -> NoReturn:
     _exiting.set()
     # `atexit` would be too late, since Python first waits for the threads. `concurrent.futures`
-    # shuts its pools down by this hook too.
+    # shuts its pools down by this private hook too, in Python 3.11 to 3.14.
     threading._register_atexit(_limit_wait_for_threads)  # type: ignore[attr-defined]
     raise SystemExit(SIGNAL_EXIT_BASE + signal.SIGTERM)
 

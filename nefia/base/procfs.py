@@ -9,6 +9,8 @@ from pathlib import Path
 
 from attrs import frozen
 
+from nefia.base.shells import SHELLS
+
 _MAX_STAT_BYTES = 4096
 _PROC = Path("/proc")
 _LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
@@ -34,15 +36,19 @@ class Process:
     exits: bool
     """It is exiting: it runs none of its own code any more, but may still hold its files."""
     ignored_signals: int
-    """The signals that it ignores, as a mask whose lowest bit is signal 1."""
-    handled_signals: int
-    """The same mask for the signals that it catches, or blocks in order to wait for them."""
+    """This and the next two are masks, whose lowest bit is signal 1."""
+    caught_signals: int
+    blocked_signals: int
 
     def ignores(self, number: int) -> bool:
         return bool(self.ignored_signals & 1 << (number - 1))
 
+    def catches(self, number: int) -> bool:
+        return bool(self.caught_signals & 1 << (number - 1))
+
     def handles(self, number: int) -> bool:
-        return bool(self.handled_signals & 1 << (number - 1))
+        """Return whether it catches the signal, or blocks it in order to wait for it."""
+        return self.catches(number) or bool(self.blocked_signals & 1 << (number - 1))
 
 
 def still_runs(pid: int) -> bool:
@@ -58,6 +64,15 @@ def started_at(pid: int) -> int | None:
 def living(pids: Iterable[int]) -> list[Process]:
     """Return the processes with these PIDs that have not ended."""
     return [process for process in _read_processes(map(str, pids)) if not process.has_ended]
+
+
+def is_shell(pid: int) -> bool:
+    """Return whether a process runs a shell. `Process.name` would be the name of its script."""
+    try:
+        program = os.readlink(f"{_PROC}/{pid}/exe")
+    except OSError:
+        return False
+    return os.path.basename(program).removesuffix(" (deleted)") in SHELLS
 
 
 def exiting() -> list[int]:
@@ -162,7 +177,8 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
                     hangs=state == b"D",
                     exits=bool(int(fields[6]) & _PF_EXITING),
                     ignored_signals=int(fields[30]),
-                    handled_signals=int(fields[29]) | int(fields[31]),
+                    caught_signals=int(fields[31]),
+                    blocked_signals=int(fields[29]),
                 )
 
 

@@ -7,17 +7,24 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from nefia.base.search_path import SearchPath
+from nefia.base.shells import SHELLS
 from nefia.config.environment import search_path
 from nefia.config.queue_worker import worker_commands
 from nefia.config.schema.services import ServiceConfig
 
-SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 MAX_SCRIPT_BYTES = 64 * 1024
 """Only so much of a script is read."""
 
-_COMMENT = re.compile(r"^\s*#.*", re.MULTILINE)
-_EXEC = re.compile(r"\bexec\b(?!\s*\d*[<>])")
-"""The `exec` of a program. `exec 2>&1` only redirects."""
+_COMMENT = re.compile(r"(^|\s)#.*", re.MULTILINE)
+_EXEC = re.compile(
+    r"""
+    (^ | [;&(){] | \|\| | \b(then|else|do)\s) \s*   # A command begins, unlike in `bundle exec`.
+    '*exec'* [ \t]+ (?![\s\d]*[<>])                 # `exec 2>&1` only redirects.
+    [^|;\n]* ($ | ; | \|\|)                         # In a pipeline, the shell would stay.
+    """,
+    re.MULTILINE | re.VERBOSE,
+)
+"""An `exec` that replaces the shell. pip's launchers have the word in quotes."""
 
 
 def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
@@ -25,9 +32,10 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
     for each in worker_commands(services):
         if is_shell_without_exec(each.run, search_path(each, "run")):
             yield (
-                f"{each.name} runs its worker through a shell without exec. The worker gets its "
-                "stop signal only once that shell has ended, and a shell outlives SIGINT. Put exec "
-                "before the worker's command."
+                f"{each.name} runs its worker through a shell without exec. Unless that shell "
+                "forwards the stop signal, the worker gets it only if the shell dies of it, which "
+                "a shell does not of SIGINT. Put exec before the worker's command, outside any "
+                "pipeline."
             )
 
 
@@ -41,9 +49,15 @@ def is_shell_without_exec(argv: Sequence[str], scripts: SearchPath | None) -> bo
 
 
 def _inline_code(argv: Sequence[str]) -> str:
-    """Return the arguments of `sh -c CODE`, or "" for any other command."""
-    has_option = any(re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", word) for word in argv[1:])
-    return "\n".join(argv[1:]) if Path(argv[0]).name in SHELLS and has_option else ""
+    """Return the code of `sh -c CODE`, or "" for any other command.
+
+    systemd shows a unit's arguments without their quotes, so the code may be several words.
+    """
+    if Path(argv[0]).name in SHELLS:
+        for index, word in enumerate(argv):
+            if re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", word):
+                return " ".join(argv[index + 1 :])
+    return ""
 
 
 def _script_code(argv: Sequence[str], scripts: SearchPath) -> str:

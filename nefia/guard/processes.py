@@ -209,7 +209,7 @@ class Children:
         if run in self._relays:
             self._relays[run].hurry(number)
             return
-        relay = StopRelay(self._pid, partial(self._all_of_run, run), _signal)
+        relay = StopRelay(self._pid, partial(self._all_of_run, run), procfs.is_shell, _signal)
         relay.begin(number, [pid for pid, child in self.by_pid.items() if child.spawn.run == run])
         self._relays[run] = relay
 

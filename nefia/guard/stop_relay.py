@@ -9,47 +9,66 @@ guard's children, once each. For `sh -c "cd shop && celery worker"`:
 2. Celery's main process gets it. Its pool does not, and finishes the jobs.
 3. Whatever Celery leaves behind gets it.
 
-A wrapper may forward the signal and exit, as with `trap 'kill $p' TERM; wait`. Many workers abort
-their job at a second signal. Such a shell exits with 128 plus the signal's number, and its children
-then count as signalled.
+A wrapper may forward the signal and end, as with `trap 'kill $p' TERM; wait`. Many workers abort
+their job at a second signal. So the children of a shell with a trap count as signalled, and so do
+those of any process that exits with 128 plus the signal's number.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
+from enum import IntEnum, auto
 from signal import Signals
 
 from nefia.base.procfs import Process
+from nefia.base.shells import SIGNAL_EXIT_BASE
 
-_SIGNAL_EXIT_BASE = 128
+
+class _Turn(IntEnum):
+    """The order in which the guard's children get the signal. Each turn waits for the last one."""
+
+    MAY_BE_WORKER = auto()
+    """It has a handler for the signal, or a process below it has."""
+    NO_HANDLER = auto()
+    """It would just die, like the `tee` in `worker | tee log`, which the worker still needs."""
+    DETACHED = auto()
+    """It was the guard's child at the previous scan already. The jobs may still use it."""
 
 
 class StopRelay:
-    """The stop of one worker. `scan` lists its living processes, and `send` signals one."""
+    """The stop of one worker.
+
+    `scan` lists its living processes. `is_shell` and `send` take the PID of one of them.
+    """
 
     def __init__(
         self,
         guard: int,
         scan: Callable[[], list[Process]],
+        is_shell: Callable[[int], bool],
         send: Callable[[int, Signals], None],
     ) -> None:
         self._guard = guard
         self._scan = scan
+        self._is_shell = is_shell
         self._send = send
         self._signals: list[Signals] = []
         """The stop signal, and then any signal that has hurried the stop."""
         self._tree: list[Process] = []
         """The worker's processes just before the stop signal was last sent."""
+        self._shells_with_trap: set[int] = set()
+        """The shells in `_tree` that catch the stop signal."""
         self._signalled: set[int] = set()
-        """The guard's children that have the stop signal. No other process can get the PID of a
-        child until the guard has reaped it."""
+        """The guard's children that have got the stop signal, or presumably have from a wrapper. No
+        other process can get the PID of a child until the guard has reaped it."""
         self._awaited: set[int] = set()
         """The signalled processes that must end before the signal goes further."""
 
     def begin(self, number: Signals, commands: Iterable[int]) -> None:
         """Send the stop signal to the processes that the guard itself has started."""
         self._signals = [number]
-        self._tree = self._scan()
+        self._look()
         for pid in commands:
             self._signal(pid)
             self._awaited.add(pid)
@@ -66,8 +85,8 @@ class StopRelay:
             return
         self._signalled.remove(pid)
         self._awaited.discard(pid)
-        if code == _SIGNAL_EXIT_BASE + self._signals[0]:
-            forwarded_to = self._handlers_below(pid)
+        if pid in self._shells_with_trap or code == SIGNAL_EXIT_BASE + self._stop_signal:
+            forwarded_to = self._handlers_left_by(pid)
             self._signalled |= forwarded_to
             self._awaited |= forwarded_to
 
@@ -76,31 +95,57 @@ class StopRelay:
         if self._awaited:
             return
         detached = {each.pid for each in self._children_in(self._tree)}
-        self._tree = self._scan()
-        waiting = [
-            each for each in self._children_in(self._tree) if each.pid not in self._signalled
-        ]
-        # A process that was detached all along comes last, since the jobs may still use it.
-        for turn in (
-            [each for each in waiting if each.pid not in detached],
-            [each for each in waiting if each.pid in detached],
-        ):
-            if not self._awaited:
-                self._signal_orphans(turn)
+        self._look()
+        by_turn = self._waiting_by_turn(detached)
+        for turn in _Turn:
+            for each in by_turn[turn]:
+                self._signal(each.pid)
+                # Python's resource tracker ignores the signal, and ends only after the pool has.
+                if not each.ignores(self._stop_signal):
+                    self._awaited.add(each.pid)
+            if self._awaited:
+                return
 
-    def _signal_orphans(self, orphans: list[Process]) -> None:
-        for each in orphans:
-            self._signal(each.pid)
-            # Python's resource tracker ignores the signal, and ends only after the pool has.
-            if not each.ignores(self._signals[0]):
-                self._awaited.add(each.pid)
+    @property
+    def _stop_signal(self) -> Signals:
+        return self._signals[0]
+
+    def _look(self) -> None:
+        self._tree = self._scan()
+        catching = (each.pid for each in self._tree if each.catches(self._stop_signal))
+        self._shells_with_trap = set(filter(self._is_shell, catching))
 
     def _signal(self, pid: int) -> None:
         self._signalled.add(pid)
         for number in self._signals:
             self._send(pid, number)
 
-    def _handlers_below(self, wrapper: int) -> set[int]:
+    def _waiting_by_turn(self, detached: set[int]) -> dict[_Turn, list[Process]]:
+        """Return the guard's children that have yet to get the signal."""
+        may_be_workers = self._handlers_and_their_ancestors()
+        by_turn: dict[_Turn, list[Process]] = defaultdict(list)
+        for each in self._children_in(self._tree):
+            if each.pid in self._signalled:
+                continue
+            if each.pid in detached:
+                by_turn[_Turn.DETACHED].append(each)
+            elif each.pid in may_be_workers:
+                by_turn[_Turn.MAY_BE_WORKER].append(each)
+            else:
+                by_turn[_Turn.NO_HANDLER].append(each)
+        return by_turn
+
+    def _handlers_and_their_ancestors(self) -> set[int]:
+        parents = {each.pid: each.parent for each in self._tree}
+        found: set[int] = set()
+        for handler in (each for each in self._tree if each.handles(self._stop_signal)):
+            pid = handler.pid
+            while pid in parents and pid not in found:
+                found.add(pid)
+                pid = parents[pid]
+        return found
+
+    def _handlers_left_by(self, wrapper: int) -> set[int]:
         """Return the children of an ended wrapper to which it may have forwarded the signal.
 
         A child without a handler would have died of the signal, so it has yet to get it.
@@ -108,7 +153,7 @@ class StopRelay:
         handlers = {
             (each.pid, each.started)
             for each in self._tree
-            if each.parent == wrapper and each.handles(self._signals[0])
+            if each.parent == wrapper and each.handles(self._stop_signal)
         }
         adopted = self._children_in(self._scan())
         return {each.pid for each in adopted if (each.pid, each.started) in handlers}

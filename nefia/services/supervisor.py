@@ -770,7 +770,11 @@ class Supervisor:
         return self._shown()[self.find(name).name]
 
     def _shown(self) -> dict[str, Supervised]:
-        """Return the services by name. One that a reload has replaced counts until it is gone."""
+        """Return the services by name. One that a reload has replaced counts until it is gone.
+
+        An outgoing service that an operator has stopped counts too, since its replacement cannot
+        start before it has left. Of several replaced namesakes, only the oldest has ever started.
+        """
         shown = {each.name: each for each in self.all}
         for each in self._removed:
             if each.state is not ServiceState.STOPPED or each in self._outgoing:

@@ -19,7 +19,7 @@ from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.shell_wrappers import is_shell_without_exec
 
-POLLED = ("TimeoutStopUSec", "MainPID")
+POLLED = ("TimeoutStopUSec", "ExecMainCode")
 """The properties that only this module reads."""
 
 _SECONDS_PER = {
@@ -82,7 +82,8 @@ def lingers_after_crash(shown: Mapping[str, str]) -> bool:
     Huey's processes ignore its KillSignal=. With the raised timeout, the unit would neither fail
     nor restart for many minutes. So they are killed, like those of a command that has crashed.
     """
-    has_crashed = shown["MainPID"] == "0" and shown["Result"] != "success"
+    # The code stays 0 until a main process has ended.
+    has_crashed = shown["ExecMainCode"] != "0" and shown["Result"] != "success"
     return has_crashed and shown["SubState"] in ("stop-sigterm", "final-sigterm")
 
 

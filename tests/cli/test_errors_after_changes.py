@@ -50,7 +50,9 @@ def test_the_outcome_is_that_of_the_whole_command(tmp_path, asked, answer, outco
     assert error_after(tmp_path, asked, answer) == f"error: shutting_down: it stops.\n{outcome}\n"
 
 
-def test_the_actions_that_are_listed_as_exceptions_exist():
+def test_each_local_action_is_known_to_change_something_or_not():
     actions = declarations()
-    assert {actions[name].access for name in framework._LOCAL_CHANGES} == {Access.NODE}
+    local = {name for name, it in actions.items() if it.access is Access.NODE and not it.reads_only}
+    harmless = {"certificate_report", "certificate_survey", "config_check", "snapshot"}
+    assert local - harmless == {*framework._LOCAL_CHANGES}
     assert {actions[name].access for name in framework._PASSING_CHANGES} == {Access.CHANGE}

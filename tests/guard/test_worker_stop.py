@@ -31,7 +31,9 @@ signal.signal(signal.SIGINT, note)
 idle = subprocess.Popen(["sh", "-c", "trap exit TERM; echo $$ > idle; sleep 1000 & wait"])
 subprocess.run("sleep 1000 & echo $! > detached", shell=True)
 job = subprocess.Popen("echo $PPID > pid; until [ -e go ]; do sleep 0.01; done", shell=True)
-pathlib.Path("job").write_text(str(job.wait()))
+job.wait()
+print("A pipeline must still be there.", flush=True)
+pathlib.Path("job").write_text(str(job.returncode))
 while not signals:
     time.sleep(0.01)
 """
@@ -48,6 +50,10 @@ WRAPPERS = {
     "shell": "cd / && WORKER; true",
     "two shells": "(WORKER; true); true",
     "forwards and exits": "trap 'kill $p' TERM; WORKER & p=$!; wait",
+    "forwards and cleans up": "trap 'kill $p' TERM; WORKER & p=$!; wait; true",
+    "forwards and dies": 'bash -c \'trap "kill \\$p" EXIT; "$@" & p=$!; wait\' - WORKER',
+    "bash": "exec bash -c '\"$@\"; true' - WORKER",
+    "pipeline": "WORKER | cat",
     "forwards and waits": "trap 'kill $p' TERM; WORKER & p=$!; wait; wait; exit 143",
     "forwards to one of two": "trap 'kill $p' TERM; sleep 1000 & WORKER & p=$!; wait",
 }

@@ -104,8 +104,8 @@ WORKER_MUTANTS = (
     _mutant(
         "the stop signal reaches only the command",
         RELAY,
-        "        if self._awaited:\n            return",
-        "        if True:\n            return",
+        "        if self._awaited:\n            return\n        detached",
+        "        if True:\n            return\n        detached",
         TREE_TESTS,
     ),
     _mutant(
@@ -118,14 +118,14 @@ WORKER_MUTANTS = (
     _mutant(
         "a forwarded signal is sent again",
         RELAY,
-        "if code == _SIGNAL_EXIT_BASE + self._signals[0]:",
+        "if pid in self._shells_with_trap or code == SIGNAL_EXIT_BASE + self._stop_signal:",
         "if False:",
         TREE_TESTS,
     ),
     _mutant(
         "a process that ignores the signal is waited for",
         RELAY,
-        "if not each.ignores(self._signals[0]):",
+        "if not each.ignores(self._stop_signal):",
         "if True:",
         TREE_TESTS,
     ),

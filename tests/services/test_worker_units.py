@@ -1,5 +1,6 @@
 """Units with `finishes_jobs`. tests/trials/programs/ runs real ones."""
 
+import signal
 import subprocess
 
 import pytest
@@ -12,6 +13,8 @@ from nefia.guard.kinds.systemd import plan_of
 from nefia.services import systemd_units, worker_units
 
 UNIT = "jobs.service"
+ENDED = 1 << 30
+"""A PID that no process has."""
 
 
 def worker(stop_timeout=600):
@@ -103,20 +106,20 @@ def test_the_timeout_stays_while_systemd_does_not_answer(drop_ins, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("main_pid", "result", "sub_state", "is_killed"),
+    ("exit_kind", "result", "sub_state", "is_killed"),
     [
-        (0, "signal", "stop-sigterm", True),
-        (0, "signal", "stop-post", False),
+        (2, "signal", "stop-sigterm", True),
+        (2, "signal", "stop-post", False),
+        (0, "exit-code", "stop-sigterm", False),
         (0, "success", "stop-sigterm", False),
-        (7, "success", "stop-sigterm", False),
     ],
-    ids=["crash", "ExecStopPost", "no main process", "systemctl restart"],
+    ids=["crash", "ExecStopPost", "failed ExecStop", "systemctl restart"],
 )
 async def test_what_a_crash_has_left_does_not_get_the_raised_timeout(
-    systemd, tmp_path, nursery, main_pid, result, sub_state, is_killed
+    systemd, tmp_path, nursery, exit_kind, result, sub_state, is_killed
 ):
     units = await polled(tmp_path, worker())
-    systemd.state = {"MainPID": main_pid, "Result": result, "SubState": sub_state}
+    systemd.state = {"ExecMainCode": exit_kind, "Result": result, "SubState": sub_state}
     systemd.state["ActiveState"] = "deactivating"
     await units.update()
     assert not systemd.kills, "nothing watches a unit during its planned stop"
@@ -147,13 +150,26 @@ async def test_a_shell_as_the_main_process_is_named(systemd, tmp_path, kind, com
 
 
 @pytest.mark.parametrize(
-    ("main_pid", "kill_signal", "sent"),
-    [(1 << 30, 2, "2"), (1 << 30, 9, "SIGTERM"), (1 << 30, 18, "SIGTERM"), (0, 15, "")],
+    ("main_pid", "kill_signal", "exec_stop", "sent"),
+    [
+        (ENDED, signal.SIGINT, "", "2"),
+        (ENDED, signal.SIGINT, "/bin/kill", "2"),
+        (ENDED, signal.SIGQUIT, "", "3"),
+        (ENDED, signal.SIGQUIT, "/bin/kill", "SIGTERM"),
+        (ENDED, signal.SIGKILL, "", "SIGTERM"),
+        (ENDED, signal.SIGCONT, "", "SIGTERM"),
+        (0, signal.SIGTERM, "", ""),
+    ],
 )
-def test_the_main_process_gets_the_units_own_signal(tmp_path, main_pid, kill_signal, sent):
+def test_the_main_process_gets_the_units_signal(tmp_path, main_pid, kill_signal, exec_stop, sent):
     systemctl = tmp_path / "systemctl"
-    shown = f"echo MainPID={main_pid}; echo KillSignal={kill_signal}"
-    systemctl.write_text(f'#!/bin/sh\nif [ "$1" = show ]; then {shown}; else echo "$@"; fi\n')
+    systemctl.write_text(f"""#!/bin/sh
+        case $2 in
+            *MainPID*) echo MainPID={main_pid}; echo KillSignal={kill_signal:d} ;;
+            *ExecStop) echo {exec_stop} ;;
+            *) echo "$@" ;;
+        esac
+    """)
     systemctl.chmod(0o755)
     _, finish, _ = plan_of(worker(), {}, ()).stop
 

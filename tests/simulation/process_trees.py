@@ -21,6 +21,9 @@ TERM_BIT = 1 << (SIGTERM - 1)
 class Role(Enum):
     SHELL = "dies of the signal"
     FORWARDER = "forwards the signal to its child, and exits with 143"
+    TRAP = "is a shell that forwards the signal, and exits with 0"
+    EXIT_TRAP = "is a shell that forwards the signal, and then dies of it"
+    TEE = "reads the worker's output, and dies of the signal"
     PATIENT_FORWARDER = "forwards the signal, and exits with 143 after its child"
     WORKER = "exits after its job, and aborts it at a second signal"
     JOB = "does the job, and dies of the signal"
@@ -29,13 +32,19 @@ class Role(Enum):
     TRACKER = "ignores the signal, and exits once it is the last"
 
 
-HANDLERS = (Role.FORWARDER, Role.PATIENT_FORWARDER, Role.WORKER, Role.MASTER)
+FORWARDERS = {Role.FORWARDER: 128 + SIGTERM, Role.TRAP: 0, Role.EXIT_TRAP: -SIGTERM}
+"""The wrappers that do not wait for their child, with their exit codes."""
+SHELLS = (Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
+HANDLERS = (*FORWARDERS, Role.PATIENT_FORWARDER, Role.WORKER, Role.MASTER)
 WRAPPERS = (
     (),
     (),
     (Role.SHELL,),
     (Role.SHELL, Role.SHELL),
     (Role.FORWARDER,),
+    (Role.TRAP,),
+    (Role.EXIT_TRAP,),
+    (Role.TRAP, Role.FORWARDER),
     (Role.PATIENT_FORWARDER,),
     (Role.SHELL, Role.FORWARDER),
     (Role.FORWARDER, Role.SHELL),
@@ -63,6 +72,8 @@ class ProcessTree:
             parent = self._fork(role, parent)
         self._worker = self._fork(Role.WORKER, parent)
         self._job = self._fork(Role.JOB, self._worker)
+        if parent != GUARD and random.random() < 0.3:
+            self._fork(Role.TEE, parent)
         parents = [GUARD, self._worker, self._worker]
         for _ in range(random.choice([0, 1, 1, 3])):
             role = random.choice([Role.HELPER, Role.MASTER, Role.TRACKER])
@@ -81,7 +92,7 @@ class ProcessTree:
     def terminate(self) -> None:
         """Do what the guard does at the start of a planned stop."""
         if self._relay is None:
-            self._relay = StopRelay(GUARD, self._scan, self._signal)
+            self._relay = StopRelay(GUARD, self._scan, self._is_shell, self._signal)
             self._relay.begin(SIGTERM, [min(self.members)])
             self._reap()
 
@@ -103,10 +114,14 @@ class ProcessTree:
                 hangs=False,
                 exits=False,
                 ignored_signals=TERM_BIT if each.role is Role.TRACKER else 0,
-                handled_signals=TERM_BIT if each.role in HANDLERS else 0,
+                caught_signals=TERM_BIT if each.role in HANDLERS else 0,
+                blocked_signals=0,
             )
             for pid, each in self.members.items()
         ]
+
+    def _is_shell(self, pid: int) -> bool:
+        return self.members[pid].role in SHELLS
 
     def _signal(self, pid: int, _number: int) -> None:
         self.members[pid].signals += 1
@@ -122,7 +137,7 @@ class ProcessTree:
     def _step(self, pid: int) -> bool:
         """Let a process react to its signals, and return whether it has exited."""
         member = self.members[pid]
-        child = pid + 1  # A wrapper has only this one.
+        child = pid + 1  # A wrapper's first child.
         has_job = self._job in self.members
         if member.role is Role.TRACKER:
             is_last = all(each.role is Role.TRACKER for each in self.members.values())
@@ -130,9 +145,9 @@ class ProcessTree:
         if not member.signals:
             return False
         match member.role:
-            case Role.FORWARDER:
+            case role if role in FORWARDERS:
                 self._signal(child, SIGTERM)
-                return self._exit(pid, 128 + SIGTERM)
+                return self._exit(pid, FORWARDERS[role])
             case Role.PATIENT_FORWARDER if child in self.members:
                 self.members[child].signals = member.signals
                 return False
@@ -145,7 +160,7 @@ class ProcessTree:
                 self.is_job_harmed |= has_job  # The job may use it.
                 return self._exit(pid, 0)
             case _:
-                self.is_job_harmed |= member.role is Role.JOB
+                self.is_job_harmed |= has_job and member.role in (Role.JOB, Role.TEE)
                 return self._exit(pid, -SIGTERM)
 
     def _exit(self, pid: int, code: int) -> bool:

@@ -135,13 +135,17 @@ def _finish_jobs(unit: _Unit) -> Run:
     `systemctl stop` would by default signal the jobs too, and hold up the stops of the units that
     this one is ordered after. A unit without a main process is left to that.
 
-    A unit with an ExecStop= may have SIGKILL or SIGCONT as its KillSignal=. No worker takes those
-    as a request to stop, so it gets SIGTERM.
+    Beside an ExecStop=, KillSignal= is often the last resort, such as SIGQUIT. Such a unit gets
+    SIGTERM instead, unless its signal is SIGINT. So does any unit with SIGKILL or SIGCONT.
     """
     script = f"""
         eval "$(systemctl show --property=MainPID,KillSignal "$0")"
         [ "${{MainPID:-0}}" != 0 ] || exit 0
-        case $KillSignal in {signal.SIGKILL:d} | {signal.SIGCONT:d}) KillSignal=SIGTERM ;; esac
+        case $KillSignal in
+            {signal.SIGTERM:d} | {signal.SIGINT:d}) ;;
+            {signal.SIGKILL:d} | {signal.SIGCONT:d}) KillSignal=SIGTERM ;;
+            *) [ -z "$(systemctl show --property=ExecStop --value "$0")" ] || KillSignal=SIGTERM ;;
+        esac
         systemctl --no-ask-password kill --kill-who=main --signal="$KillSignal" "$0" || exit
         while [ -e "/proc/$MainPID" ]; do sleep 0.05; done
     """
