@@ -12,7 +12,7 @@ from nefia.api.values import Name
 
 class UrlTested(Struct):
     service: str
-    """What Apprise calls the URL's service, or `heartbeat`."""
+    """The kind of service that the URL leads to, as Apprise names it, or `heartbeat`."""
 
 
 class AlertsTestUrl(Local[UrlTested]):
@@ -22,11 +22,11 @@ class AlertsTestUrl(Local[UrlTested]):
     reads_only = True
 
     url: str
-    """It is not stored, logged or passed to another member."""
+    """The URL to test. It is not stored, logged or passed to another member."""
     cluster: Annotated[str, Meta(max_length=100)]
-    """What the message calls the cluster."""
+    """The name that the message gives the cluster."""
     heartbeat: bool = False
-    """Only call the URL."""
+    """Treat the URL as a heartbeat's: only call it, and send no message."""
 
 
 class ServerTested(Struct):
@@ -35,16 +35,17 @@ class ServerTested(Struct):
     channel: str
     """The channel's name."""
     node_id: str
-    """The server."""
+    """The id of the server that was to send the message."""
     result: Literal["sent", "failed", "untested"]
-    """`untested` if the server does not answer, or is older than 0.7.0."""
+    """The outcome of the test. It is `untested` if the server does not answer, or is older than
+    0.7.0."""
     reason: str = ""
     """Why the message was not sent."""
 
 
 class ChannelTested(Struct):
     results: list[ServerTested]
-    """One for each server, sorted by node id."""
+    """The result of each server, sorted by node id."""
 
 
 class AlertsTest(Local[ChannelTested]):
@@ -56,4 +57,4 @@ class AlertsTest(Local[ChannelTested]):
     name: Name
     """The channel's name."""
     only_others: bool = False
-    """Leave out this node."""
+    """Test only the other servers, and not this node."""

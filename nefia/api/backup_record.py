@@ -30,15 +30,15 @@ class BackupRecord(Struct):
     """One run of `nefia backup`."""
 
     at: str
-    """When it was made, by the leader's clock."""
+    """The time at which the backup was made, by the leader's clock."""
     node_id: str
-    """The member that has made it."""
+    """The id of the member that has made the backup."""
     sha256: str
-    """The SHA-256 of its file."""
+    """The SHA-256 of the backup's file."""
     complete: bool
-    """It lacks nothing."""
+    """True if the backup lacks nothing."""
     lacks: list[str]
-    """Any of `ca_key`, `state`, `push`, `files` and `copy`."""
+    """The parts that the backup lacks: any of `ca_key`, `state`, `push`, `files` and `copy`."""
 
     @property
     def verdict(self) -> str:

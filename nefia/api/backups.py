@@ -18,9 +18,10 @@ Sha256: TypeAlias = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)
 
 class BackupList(ReadResult):
     backups: list[BackupRecord]
-    """The newest 30, and the newest complete one. The oldest comes first."""
+    """The newest 30 backups, and the newest complete backup. The oldest comes first."""
     max_age_ms: int | None
-    """The age of the newest complete backup at which somebody is told. Null if none is set."""
+    """The greatest age that the newest complete backup may have without an alert. Null if none is
+    set."""
 
 
 class GetBackups(Read[BackupList]):
@@ -37,7 +38,7 @@ class BackupMade(Change[Changed]):
     sha256: Sha256
     """The SHA-256 of the file, in hex."""
     lacks: tuple[Lack, ...] = ()
-    """What keeps it from being complete."""
+    """The parts that the backup lacks. A complete backup lacks none."""
 
 
 class BackupCopied(Change[Changed]):
@@ -50,12 +51,12 @@ class BackupCopied(Change[Changed]):
 
 
 class BackupMaxAge(Change[Changed]):
-    """Alert when the newest complete backup is older than this."""
+    """Set the greatest age that the newest complete backup may have without an alert."""
 
     action = "backup_max_age"
 
     max_age: Duration
-    """At most 366 days. `0s` switches the alert off."""
+    """The greatest age, which is at most 366 days. `0s` switches the alert off."""
 
     def check(self) -> Self:
         self.max_age.at_most("max_age", MAX_AGE_MS)

@@ -16,27 +16,27 @@ MAX_CERTIFICATE_CHARACTERS = 16 * 1024
 
 
 class Progress(Struct, frozen=True):
-    """What a member has loaded. A CA is named by the SHA-256 of its key."""
+    """The CAs that a member has loaded. Each is named by the SHA-256 of its key."""
 
     trusted: list[str]
-    """The CAs in its `tls_ca_file`."""
+    """The CAs in the member's `tls_ca_file`."""
     issuer: str
-    """The CA of its certificate, or "" if that is not nefia's own."""
+    """The CA that has issued the member's certificate, or "" if that CA is not nefia's own."""
 
 
 class Report(Struct, frozen=True):
     certificate: str
     """The member's certificate in PEM."""
     progress: Progress
-    """The CAs that it has loaded."""
+    """The CAs that the member has loaded."""
     signs_for: str
-    """The CA whose key it has, or ""."""
+    """The CA whose private key the member has, or ""."""
     operator_key: str
-    """The public key that it has pinned, or ""."""
+    """The public operator key that the member has pinned, or ""."""
     obstacle: str
-    """Why it could not take part in a CA rotation, or ""."""
+    """The reason why the member could not take part in a CA rotation, or ""."""
     invited: list[str]
-    """The nodes that it has invited, and whose invitations a rotation would end."""
+    """The nodes that the member has invited, and whose invitations a rotation would end."""
 
 
 class Reported(Struct):
@@ -48,28 +48,28 @@ class SurveyedMember(Struct):
     id: str
     """The member's id."""
     address: str
-    """Its Raft address."""
+    """The member's Raft address."""
     voter: bool
-    """False for a learner."""
+    """True for a voter, and false for a learner."""
     key: str
-    """The SHA-256 of the newest key that it has shown, or ""."""
+    """The SHA-256 of the newest TLS key that the member has shown, or ""."""
     not_before: int
     """The earliest start of a certificate that no revocation covers, in Unix seconds."""
     report: Report | None
-    """Null if it has not answered."""
+    """The member's report, or null if it has not answered."""
     error: str | None
-    """Why there is no report."""
+    """The reason why the member has no report."""
 
 
 class Survey(Struct):
     cluster_id: str
     """The cluster's id."""
     leader_id: str | None
-    """The leader, if this node knows one."""
+    """The leader's id, or null if this node knows no leader."""
     next_version: int
-    """The version that a rotation would get."""
+    """The version that the next CA rotation would get."""
     earlier_cas: list[str]
-    """The CAs that the last rotation has replaced, and its own."""
+    """The CAs that the last rotation has replaced, and the CA that it has brought."""
     members: list[SurveyedMember]
     """All members."""
 
@@ -81,11 +81,11 @@ class Renewed(Struct):
 
 class Invited(Struct):
     address: str
-    """Where the token is redeemed."""
+    """The address at which the new machine redeems the token."""
     token: str
-    """For `nefia cluster join`."""
+    """The token for `nefia cluster join`."""
     expires_at: str
-    """When the token expires."""
+    """The time at which the token expires."""
 
 
 class CertificateReport(Local[Reported]):

@@ -55,12 +55,12 @@ class Identify(Local[Done]):
     action = "identify"
     reads_only = True
     via: Via
-    """The program."""
+    """The name of the program that uses the connection."""
 
 
 class Settings(Struct):
     settings: dict[str, str]
-    """A digest for each key."""
+    """The digest of each setting, by its key."""
 
 
 class GetSettings(Local[Settings]):
@@ -72,7 +72,7 @@ class GetSettings(Local[Settings]):
 
 
 class Watching(Struct, tag_field="event", tag="watching"):
-    """The first event, with these fields of the status."""
+    """The first event of a watch. Its fields have the same meaning as in the status."""
 
     node_id: str
     state: str
@@ -94,7 +94,7 @@ class Watch(Local[Done]):
 
 class History(ReadResult):
     events: list[HistoryEvent]
-    """Oldest first."""
+    """The events, oldest first."""
 
 
 class GetHistory(Read[History]):
@@ -118,8 +118,8 @@ class Init(Local[Founded]):
     action = "init"
     needs_cluster = True
     force: bool = False
-    """Create it even if a peer has a cluster. On a node whose cluster yields to a peer's cluster,
-    keep this node's cluster instead."""
+    """Create the cluster even if a peer has one. On a node whose cluster yields to a peer's
+    cluster, keep this node's cluster instead."""
 
 
 class Invite(Local[Invited]):
@@ -131,8 +131,8 @@ class Invite(Local[Invited]):
     witness: bool = False
     """Invite a witness, which gets no services, none of their files and no operator key."""
     sealed_key: Annotated[Name, Meta(max_length=MAX_SEALED_KEY_CHARACTERS)] = ""
-    """Set by `nefia cluster invite`: the operator key for the new node, encrypted with a secret
-    that the command appends to the token."""
+    """The operator key for the new node, encrypted with a secret. `nefia cluster invite` sets this,
+    and appends the secret to the token."""
 
 
 class AddPeer(MemberChange[PeerAdded]):
@@ -141,18 +141,20 @@ class AddPeer(MemberChange[PeerAdded]):
     action = "add_peer"
     id: NewNodeId
     addr: Name
-    """The `host:port` at which the other nodes reach it."""
+    """The `host:port` at which the other nodes reach the new node."""
     wait: bool = True
     """Wait until the node is a voter."""
     preflight: bool = True
     """First connect to the node and check that it can join."""
     invitation: str = ""
-    """Set by the member that invited the node: its proof, signed with the CA key."""
+    """The proof that the node was invited, signed with the CA key. The member that has invited the
+    node sets this."""
     first_second: Annotated[int, Meta(ge=0, le=MAX_SECOND)] = 0
-    """When the invited node's certificate became valid, in seconds since 1970. Earlier
+    """The time at which the invited node's certificate became valid, in seconds since 1970. Earlier
     certificates for the same id are revoked."""
     if_needed: bool = False
-    """Refuse to move a member that has another address."""
+    """If the node is a member already and has another address, refuse the request instead of
+    changing that address."""
     dry_run: DryRun = False
     reason: Reason = ""
 
@@ -194,15 +196,15 @@ class TransferLeader(Change[Transferred]):
     action = "transfer_leader"
     is_slow = needs_cluster = True
     to: Name | None = None
-    """The next leader. By default it is the best eligible voter that has caught up."""
+    """The id of the next leader. By default it is the best eligible voter that has caught up."""
     reason: Reason = ""
 
 
 class CancelTransfer(Change[Changed]):
-    """Call off a `transfer_leader` that waits for running jobs. That request then fails with
-    `conflict`. So does this one if the services are already stopping, or move for another reason.
-    Its `changed` is then true if it has called the switchover off all the same. If no switchover
-    is under way, nothing changes."""
+    """Call off a `transfer_leader` that waits for running jobs, which then fails with `conflict`.
+    If the services are already stopping, or move for another reason, the cancellation itself fails
+    with `conflict`. That error's `changed` is true if the switchover was called off all the same.
+    If no switchover is under way, nothing changes."""
 
     action = "cancel_transfer"
     needs_cluster = True
@@ -217,7 +219,7 @@ class Drain(Change[Changed]):
     is_slow = needs_cluster = True
     id: MemberId
     force: bool = False
-    """Drain it even if no other member can run the services, which then stop."""
+    """Drain the member even if no other member can run the services, which then stop."""
     reason: Reason = ""
 
 
@@ -241,7 +243,7 @@ class Services(ReadResult):
 
 class ServiceChanged(Changed):
     service: ServiceStatus
-    """It may not have reached the requested state yet."""
+    """The service's status. The service may not have reached the requested state yet."""
 
 
 class ServiceList(Read[Services]):
@@ -278,7 +280,7 @@ class ServiceRestart(Change[Done]):
 
 class Reloaded(Struct):
     not_reloaded: str | UnsetType = UNSET
-    """The reason, if the service has nothing to reload."""
+    """The reason why the service has nothing to reload. Absent if it was reloaded."""
 
 
 class ServiceReload(Change[Reloaded]):
@@ -299,7 +301,7 @@ class TakeSnapshot(Local[SnapshotTaken]):
 
 class Restored(Struct):
     changed: bool
-    """True after the last step."""
+    """True if this was the last step, which has replaced the state."""
 
 
 class SnapshotRestore(Change[Restored]):
@@ -318,7 +320,7 @@ class RightsPage(ReadResult):
     records: list[str]
     """Encoded records, in base64."""
     cursor: str | None
-    """Where the next page begins. Null after the last one."""
+    """The position at which the next page begins. Null on the last page."""
 
 
 class SnapshotRights(Read[RightsPage]):
@@ -344,7 +346,7 @@ class SnapshotRecords(SnapshotRights):
 
 class Applied(Struct):
     result: str
-    """What the state machine has returned, in base64."""
+    """The result that the state machine has returned, in base64."""
 
 
 class Apply(Change[Applied]):
@@ -355,7 +357,7 @@ class Apply(Change[Applied]):
     machine: Name
     """The name of the state machine."""
     command: str
-    """Up to 512 KiB of any bytes, in base64."""
+    """The command for the state machine: up to 512 KiB of any bytes, in base64."""
 
 
 class Committed(Struct):
@@ -363,8 +365,8 @@ class Committed(Struct):
 
 
 class PutStatement(Change[Committed]):
-    """Commit what `nefia config push` or `nefia cert rotate-ca` has signed with the operator key.
-    Its version must be higher than the cluster's."""
+    """Commit a statement that `nefia config push` or `nefia cert rotate-ca` has signed with the
+    operator key. The statement's version must be higher than the cluster's."""
 
     action = "put_statement"
     statement: str

@@ -9,16 +9,17 @@ from nefia.api.remarks import Coded, causes
 
 class Fitness(Struct, kw_only=True):
     fitness: str = "fit"
-    """Its eligibility to lead: `fit`, `suspect` (eligible, but others are preferred), `unfit` (not
-    eligible), `drained` or `witness`. With the cause `lacks_role`, `unfit` is no fault."""
+    """The member's eligibility to lead: `fit`, `suspect` (eligible, but others are preferred),
+    `unfit` (not eligible), `drained` or `witness`. With the cause `lacks_role`, `unfit` is no
+    fault."""
     priority: int = 50
-    """Its priority, with the weights of its checks."""
+    """The member's `priority`, after the weights of its checks have been added."""
     unfit_because: str | None = None
-    """Why it is not `fit`, as a clause."""
+    """The reason why the member is not `fit`, as a clause."""
     cause: Coded | None = None
-    """The same, with its code and data."""
+    """The reason why the member is not `fit`, with its code and data."""
     config_drift: str | None = None
-    """The settings in which it differs from the leader."""
+    """The settings in which the member differs from the leader."""
 
     @property
     def is_fault(self) -> bool:

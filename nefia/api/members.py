@@ -12,62 +12,63 @@ class MemberAddress(Struct):
     id: str
     """The member's id."""
     address: str
-    """The `host:port` at which the others reach it."""
+    """The `host:port` at which the other nodes reach the member."""
     voter: bool
-    """False for a learner."""
+    """True for a voter, and false for a learner."""
 
 
 class Member(Fitness, kw_only=True):
     id: str
     """The member's id."""
     address: str
-    """The `host:port` at which the others reach it."""
+    """The `host:port` at which the other nodes reach the member."""
     state: str
-    """Its role, such as `Leader`, `Follower` or `Learner`, or `Unreachable`."""
+    """The member's role, such as `Leader`, `Follower` or `Learner`, or else `Unreachable`."""
     local: bool
     """True for the node that was asked."""
     voter: bool
-    """False for a learner."""
+    """True for a voter, and false for a learner."""
     reachable: bool
-    """True if it answers."""
+    """True if the member answers."""
     last_contact_ms: int | None = None
-    """The age of its last answer to the leader."""
+    """The time since the member has last answered the leader."""
     match_index: int | None = None
-    """The last entry that it is known to have."""
+    """The index of the last log entry that the member is known to have."""
     lag: int | None = None
-    """How many of the leader's entries it lacks."""
+    """The number of the leader's log entries that the member lacks."""
     feature_level: int = 0
-    """The feature level that it has last announced, or 0 if that is unknown."""
+    """The feature level that the member has last announced, or 0 if that is unknown."""
     version: str | None = None
-    """Its version of nefia, if it is connected."""
+    """The member's version of nefia, if the member is connected."""
     build: str | None = None
-    """The id of that build."""
+    """The id of the member's build of nefia."""
     key: str | UnsetType = UNSET
-    """With TLS, the fingerprint of its newest key."""
+    """The fingerprint of the member's newest TLS key. Absent without TLS."""
     disk_stalled: bool | UnsetType = UNSET
-    """Present while its disk has stalled."""
+    """True while the member's disk has stalled, and otherwise absent."""
     lacks_cpu: bool | UnsetType = UNSET
-    """Present instead of `disk_stalled` if its writes are late for lack of CPU time."""
+    """True if the member's writes are late for lack of CPU time, and otherwise absent. It then
+    replaces `disk_stalled`."""
     estimate_ms: int | UnsetType | None = UNSET
-    """For a learner, how long it may take to catch up."""
+    """The time that a learner may still need to catch up. Absent for a voter."""
 
 
 class Members(Struct, kw_only=True):
     members: list[Member]
     """All members, sorted by id."""
     source: str = ""
-    """The node whose view this is."""
+    """The id of the node whose view of the members this is."""
     note: str | None = None
-    """Why this is not the leader's view."""
+    """The reason why this list is not the leader's view."""
     warning: str | None = None
-    """The configuration drift that `source` sees."""
+    """The configuration drift that the node `source` sees."""
     services: list[ServiceStatus] = []
-    """The services of `source`."""
+    """The services of the node `source`."""
 
 
 class Changed(Struct):
     changed: bool
-    """False if there was nothing to do."""
+    """True if the request has changed something, and false if there was nothing to do."""
 
 
 class Quorum(Struct, kw_only=True):
@@ -76,51 +77,55 @@ class Quorum(Struct, kw_only=True):
     learners: list[str]
     """The ids of the learners."""
     quorum: int
-    """How many voters are a majority."""
+    """The number of voters that make a majority."""
     answering: list[str]
-    """The voters that answer and store entries. A new one counts."""
+    """The ids of the voters that answer and store entries. A voter that the change adds counts as
+    answering."""
     failure_tolerance: int
-    """How many more of them may fail."""
+    """The number of answering voters that may still fail without the loss of the majority."""
 
 
 class MembershipChanged(Changed, kw_only=True):
     before: Quorum | UnsetType = UNSET
-    """In a dry run, the cluster as it is."""
+    """The voters and the quorum as they are. Only a dry run has this."""
     after: Quorum | UnsetType = UNSET
-    """In a dry run, the cluster as it would be."""
+    """The voters and the quorum as they would be after the change. Only a dry run has this."""
 
 
 class PeerAdded(MembershipChanged, kw_only=True):
     member: MemberAddress | UnsetType | None = UNSET
-    """The member, or null if it has been removed again. A dry run has none."""
+    """The added member, or null if it has been removed again. Absent in a dry run."""
 
 
 class PeerRemoved(MembershipChanged, kw_only=True):
     locked_keys: int | UnsetType = UNSET
     """With `revoke`, the number of revoked keys."""
     shared_keys: int | UnsetType = UNSET
-    """With `revoke`, the number of its keys that stay valid because other members use them."""
+    """With `revoke`, the number of the member's keys that stay valid because other members use
+    them."""
     warning: str | UnsetType = UNSET
-    """Present if the voters that are left survive no failure. A dry run has it too."""
+    """A warning that the voters which are left survive no failure. Absent if they survive one. A
+    dry run has it too."""
 
 
 class Transferred(Struct):
     leader_id: str | None
-    """The new leader."""
+    """The id of the new leader."""
     term: int
-    """Its term."""
+    """The new leader's term."""
     phases: dict[str, int] = {}
-    """How long each step took: `record_ms`, `stop_ms`, `catch_up_ms` and `election_ms`. If workers
-    ran, `jobs_ms` comes first, during which the other services still served. It is empty if the
-    target was the leader already."""
+    """The duration of each step: `record_ms`, `stop_ms`, `catch_up_ms` and `election_ms`. If
+    workers ran, `jobs_ms` comes first, during which the other services still served. There are no
+    steps if the target was the leader already."""
     cut_short_by: str = ""
-    """Why running jobs were interrupted: a failure, or a worker's `stop_timeout`. Otherwise ""."""
+    """The reason why running jobs were interrupted: a failure, or a worker's `stop_timeout`. It is
+    "" if none was interrupted."""
 
 
 class SnapshotTaken(Struct):
     index: int
-    """The last entry that the snapshot covers."""
+    """The index of the last log entry that the snapshot covers."""
     term: int
-    """The term of that entry."""
+    """The term of the last log entry that the snapshot covers."""
     bytes: int
     """The size of the snapshot's data."""

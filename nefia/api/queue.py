@@ -79,34 +79,34 @@ class Task:
     id: str
     queue: str
     host: str
-    """The host that it is for, or empty."""
+    """The host that the task is for, or empty."""
     payload: Any
     priority: int
-    """Higher ones are claimed first."""
+    """The task's priority. Tasks with a higher priority are claimed first."""
     run_at: str
-    """When it is or was ready to be claimed."""
+    """The time from which the task can be claimed."""
     attempt: int
-    """How often it has been claimed."""
+    """The number of times that the task has been claimed."""
     max_attempts: int
-    """It is dead once this many attempts have failed."""
+    """The number of failed attempts after which the task is dead."""
     key: str
-    """Its key for deduplication, or empty."""
+    """The task's key for deduplication, or empty."""
     state: AnsweredState
-    """`pending`, `leased`, `done`, `dead` or `cancelled`."""
+    """The task's state: `pending`, `leased`, `done`, `dead` or `cancelled`."""
     worker: str
     """The worker of the newest claim."""
     token: int
     """The fencing token of the newest claim. Tokens grow with every claim in the cluster."""
     lease_expires_at: str | None
-    """Null unless it is leased."""
+    """The time at which the worker's lease ends. Null unless the task is leased."""
     result: Any
-    """What the worker gave to `queue_ack`."""
+    """The result that the worker gave to `queue_ack`."""
     error: str
-    """Why the last attempt failed."""
+    """The reason why the last attempt failed."""
     created_at: str
     updated_at: str
     finished_at: str | None
-    """When it became done, dead or cancelled. Null before that."""
+    """The time at which the task became done, dead or cancelled. Null before that."""
 
     @classmethod
     def from_json(cls, task: dict[str, Any]) -> Self:
@@ -121,7 +121,7 @@ class OneTask(ReadResult, gc=False):
 class Pushed(Struct, gc=False):
     task: Task
     changed: bool
-    """False if the queue had a task with this `key` already."""
+    """True if the task is new, and false if the queue had a task with this `key` already."""
 
 
 class PushedTask(Struct, gc=False):
@@ -133,16 +133,17 @@ class PushedTask(Struct, gc=False):
 
 class PushedMany(Struct, gc=False):
     tasks: list[PushedTask]
-    """They have all fields of a task, unless that would exceed 512 KiB."""
+    """The pushed tasks. They have all fields of a task, unless the answer would then exceed 512
+    KiB."""
     changed: bool
-    """False if all tasks existed already."""
+    """True if any task is new, and false if all of them existed already."""
 
 
 class Claimed(Struct, gc=False):
     task: Task | UnsetType | None = UNSET
-    """Without `limit`: the task, or null if none was ready."""
+    """The claimed task, or null if none was ready. Absent if the claim has a `limit`."""
     tasks: list[Task] | UnsetType = UNSET
-    """With `limit`."""
+    """The claimed tasks. Absent unless the claim has a `limit`."""
 
 
 class Released(Struct):
@@ -156,13 +157,14 @@ class TaskPage(ReadResult):
 
 
 class Rates(Struct):
-    """Tasks in the last minute of cluster time that this node has applied."""
+    """The numbers of tasks that were pushed, claimed and done in the last minute of cluster time
+    that this node has applied."""
 
     pushed: float
     claimed: float
     done: float
     failed: float
-    """The attempts that have failed, or whose lease has run out."""
+    """The number of attempts that have failed, or whose lease has run out."""
 
 
 class QueueCounts(Struct):
@@ -176,7 +178,7 @@ class QueueCounts(Struct):
     oldest_pending_at: str | None
     """When the oldest pending task was pushed. Null if none is pending."""
     ready: int
-    """The pending tasks that can be claimed now."""
+    """The number of pending tasks that can be claimed now."""
     oldest_ready_at: str | None
     """When the oldest ready task became ready. Null if none is ready."""
     per_minute: Rates
@@ -184,20 +186,21 @@ class QueueCounts(Struct):
 
 class QueuePage(ReadResult):
     queues: dict[str, QueueCounts]
-    """By name."""
+    """The counts of each queue, by the queue's name."""
     cursor: NextCursor
 
 
 class Swept(Struct):
     matched: int
-    """The tasks that this request has selected."""
+    """The number of tasks that this request has selected."""
     affected: int
-    """The matching tasks that were changed."""
+    """The number of selected tasks that were changed."""
     cursor: NextCursor
 
 
 class WatchedTask(Struct):
-    """Some fields of a task, with the same meaning. `error` has at most 200 characters."""
+    """A task in an event. It has only some fields of a task, and `error` has at most 200
+    characters."""
 
     id: str
     queue: str
@@ -217,8 +220,8 @@ class TaskEvent(Struct, tag_field="event", tag="queue"):
     """A task has changed."""
 
     change: str
-    """`pushed`, `claimed`, `extended`, `done`, `failed`, `lease_lost`, `dead`, `released`,
-    `cancelled`, `retried` or `removed`."""
+    """What has happened to the task: `pushed`, `claimed`, `extended`, `done`, `failed`,
+    `lease_lost`, `dead`, `released`, `cancelled`, `retried` or `removed`."""
     task: WatchedTask
 
 
@@ -243,12 +246,12 @@ class TaskParams(Params):
     host: str = ""
     """The host that the task is for. Claims can filter by it."""
     priority: Integer = 0
-    """Tasks are claimed by highest priority, then by age."""
+    """The task's priority. Tasks are claimed by highest priority, then by age."""
     delay: Duration = AT_ONCE
     """How long until the task is ready."""
     key: str = ""
-    """Deduplicates: until 24 h after the task has finished, another push with this key changes
-    nothing and returns the task."""
+    """A key for deduplication. Until 24 h after the task has finished, another push with this key
+    changes nothing and returns the task."""
     max_attempts: Integer = DEFAULT_MAX_ATTEMPTS
     """How often the task is tried before it is dead."""
 
@@ -264,8 +267,8 @@ class PeriodParams(Params):
     schedule: Name
     """The name of the schedule."""
     ends_in: Duration
-    """The rest of the period, at most 32 days. The tasks and their keys stay until at least 24 h
-    after its end."""
+    """The time until the period ends, at most 32 days. The tasks and their keys stay until at least
+    24 h after that."""
     only_newest: bool = False
     """Cancel the schedule's tasks for the same hosts that have a smaller key and have never been
     claimed. The oldest 1000 pending tasks of the queue are considered."""
@@ -276,17 +279,17 @@ class QueuePush(TaskParams, Change[Pushed]):
 
     action = "queue_push"
     period: PeriodParams | None = None
-    """Makes it the run of a schedule for one period."""
+    """The period of a schedule for which this task is the run."""
 
 
 class QueuePushMany(Change[PushedMany]):
-    """Add several tasks instead of one."""
+    """Add several tasks in one request."""
 
     action = "queue_push"
     tasks: Annotated[tuple[TaskParams, ...], Meta(min_length=1)]
     """The tasks, in order."""
     period: PeriodParams | None = None
-    """Makes them the runs of a schedule for one period."""
+    """The period of a schedule for which these tasks are the runs."""
 
     def check(self) -> Self:
         for task in self.tasks:
@@ -401,7 +404,7 @@ class QueueCancelAll(Sweep):
 
     action = "queue_cancel_all"
     state: Literal["pending", "leased"]
-    """The state of the tasks."""
+    """The state of the tasks to cancel."""
 
 
 class QueueRetryAll(Sweep):
@@ -409,7 +412,7 @@ class QueueRetryAll(Sweep):
 
     action = "queue_retry_all"
     state: Literal["dead", "cancelled"]
-    """The state of the tasks."""
+    """The state of the tasks to retry."""
 
 
 class QueueRemove(Change[Done]):
@@ -426,7 +429,7 @@ class QueueRemoveAll(Sweep):
 
     action = "queue_remove_all"
     state: Literal["pending", "done", "dead", "cancelled"]
-    """The state of the tasks."""
+    """The state of the tasks to delete."""
 
 
 class QueueGet(Read[OneTask]):
@@ -453,7 +456,7 @@ class QueueStats(Read[QueuePage]):
 
     action = "queue_stats"
     queue: str = ""
-    """Only this queue."""
+    """Count only the tasks of this queue."""
     limit: Annotated[int, Meta(ge=1, le=MAX_PAGE_QUEUES)] | None = None
     """The maximum number of queues in a page, ordered by name. By default a page has as many as fit
     into an answer (about 4,000)."""

@@ -12,33 +12,33 @@ from nefia.api.remarks.remark import Coded, Remark
 
 
 class Fencing(Struct):
-    """One mechanism that ends a service after its lease."""
+    """One mechanism that ends a service once the leader's lease is over."""
 
     by: str
-    """Its name, such as `guard` or `nftables`."""
+    """The mechanism's name, such as `guard` or `nftables`."""
     state: str
-    """`ok`, `missing`, or `too_slow` for the stop budget."""
+    """The mechanism's state: `ok`, `missing`, or `too_slow` for the stop budget."""
     within_ms: int
-    """The longest time from the lease's end until it has acted."""
+    """The longest time from the lease's end until the mechanism has acted."""
     reason: str | None
-    """Why it is not `ok`."""
+    """The reason why the mechanism is not `ok`."""
 
 
 class Traffic(Struct, kw_only=True):
-    """What a hub has heard of a peer."""
+    """The traffic between a hub and one of its peers."""
 
     name: str
     """The peer's name."""
     public_key: str
-    """Its public key, in base64."""
+    """The peer's public key, in base64."""
     endpoint: str | None = None
-    """The address from which it was last heard."""
+    """The address from which the peer has last sent."""
     latest_handshake: str | None = None
-    """The time of its last handshake."""
+    """The time of the peer's last handshake."""
     received_bytes: int = 0
-    """The bytes from it since the hub started on this node."""
+    """The bytes that the hub has received from the peer since it started on this node."""
     sent_bytes: int = 0
-    """The bytes to it since then."""
+    """The bytes that the hub has sent to the peer since it started on this node."""
 
 
 class StandbyCopy(Struct):
@@ -47,71 +47,74 @@ class StandbyCopy(Struct):
     node_id: str
     """The standby's id."""
     connections: int
-    """How many connections it holds."""
+    """The number of connections in the standby's copy."""
     behind_ms: int | None
-    """How long the oldest change that it lacks has waited, or 0. Null without a whole copy."""
+    """The age of the oldest change that the standby lacks, or 0 if it lacks none. Null while the
+    standby has no whole copy."""
     error: str | None
-    """Why the leader cannot bring it up to date."""
+    """The reason why the leader cannot bring the copy up to date."""
 
 
 class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
-    """What a running service reports. Each kind has only its own keys."""
+    """The details that a running service reports. Each kind of service has only its own keys."""
 
     # The kinds share one type, so that a reader needs no list of them.
     fencing: tuple[Fencing, ...] = ()
-    """The mechanisms that end it after the lease."""
+    """The mechanisms that end the service once the lease is over."""
     remarks: tuple[Coded, ...] = ()
-    """Its warnings and notices."""
+    """The service's warnings and notices."""
     warning: str = ""
-    """Its warnings in one line."""
+    """The service's warnings in one line."""
     note: str = ""
-    """Its notices in one line."""
+    """The service's notices in one line."""
     failure: str = ""
-    """Why the guard cannot keep it working."""
+    """The reason why the guard cannot keep the service working."""
     error: str = ""
-    """Why the guard cannot tell its details."""
+    """The reason why the guard cannot report the service's details."""
 
     lease_in_kernel: bool | None = None
-    """`address` and `wireguard`: whether nftables holds its lease."""
+    """`address` and `wireguard`: true if nftables silences the service when the lease ends."""
     addresses: tuple[str, ...] = ()
-    """`address`: its virtual IPs, with their prefixes."""
+    """`address`: the service's virtual IPs, with their prefixes."""
     lifetime_s: int | None = None
     """`address`: how long the kernel keeps a virtual IP that is not renewed."""
 
     lacks_nat: bool = False
-    """`wireguard`: the kernel cannot protect `source` from a masquerade rule."""
+    """`wireguard`: true if the kernel cannot protect `source` from a masquerade rule."""
     peer_count: int | None = None
-    """`wireguard`: the peers that the hub admits."""
+    """`wireguard`: the number of peers that the hub admits."""
     connected_count: int | None = None
-    """`wireguard`: those with a handshake in the last 3 minutes."""
+    """`wireguard`: the number of peers with a handshake in the last 3 minutes."""
     peers: tuple[Traffic, ...] | None = None
-    """`wireguard`: the 100 with the newest handshakes."""
+    """`wireguard`: the 100 peers with the newest handshakes."""
     open_connections: int | None = None
-    """`wireguard`: the connections through the gateway that the standbys should have."""
+    """`wireguard`: the number of connections through the gateway of which the standbys should have
+    a copy."""
     copies: tuple[StandbyCopy, ...] | None = None
-    """`wireguard`: each standby's copy of those, if they are replicated."""
+    """`wireguard`: each standby's copy of the open connections, if those are replicated."""
 
     listen: str | UnsetType | None = UNSET
-    """`reactor`: the address at which it accepts events."""
+    """`reactor`: the address at which the Reactor accepts events."""
     connections: int | None = None
-    """`reactor`: the connected beacons."""
+    """`reactor`: the number of connected beacons."""
     accepted: int | None = None
-    """`reactor`: the events that have led to tasks. Its counts begin with the daemon's start."""
+    """`reactor`: the number of events that have led to tasks. All of the Reactor's counts begin at
+    the daemon's start."""
     repeated: int | None = None
-    """`reactor`: the events that it had already."""
+    """`reactor`: the number of events that the Reactor had received before."""
     unmatched: int | None = None
-    """`reactor`: the events that match no rule."""
+    """`reactor`: the number of events that have matched no rule."""
     refused: int | None = None
-    """`reactor`: the events that it has refused."""
+    """`reactor`: the number of events that the Reactor has refused."""
     performed: int | None = None
-    """`reactor`: the actions that have succeeded."""
+    """`reactor`: the number of actions that have succeeded."""
     failed: int | None = None
-    """`reactor`: the attempts at actions that have failed."""
+    """`reactor`: the number of attempts at actions that have failed."""
 
     url: str | None = None
-    """`portal`: its URL."""
+    """`portal`: the portal's URL."""
     certificate_expires_at: str | None = None
-    """`portal`: when its certificate expires."""
+    """`portal`: the time at which the portal's certificate expires."""
 
     def with_remarks(self, *added: Remark) -> ServiceDetail:
         """Return a copy with more warnings and notices, which then are the node's too."""
@@ -122,28 +125,29 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
 
 
 class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
-    """One service on one node."""
+    """The status of one service on one node."""
 
     name: str
-    """Its name in nefia.yaml."""
+    """The service's name in nefia.yaml."""
     kind: str
-    """Its kind in nefia.yaml."""
+    """The service's `kind` in nefia.yaml."""
     state: str
-    """`stopped`, `waiting`, `starting`, `running` or `stopping`."""
+    """The service's state: `stopped`, `waiting`, `starting`, `running` or `stopping`."""
     wanted: bool = always_sent(True)
-    """False after `nefia service stop`."""
+    """True if the service should run. It is false after `nefia service stop`."""
     since_ms: int
-    """How long it has been in this state."""
+    """The time that the service has been in this state."""
     term: int | None
-    """The term in which it was last started here."""
+    """The term in which the service was last started on this node."""
     error: str | None
-    """Why it has failed, or what it waits for."""
+    """The reason why the service has failed, or what it waits for."""
     failures: int
-    """How many times in a row it has failed."""
+    """The number of times in a row that the service has failed."""
     detail: ServiceDetail | None = None
-    """What its kind reports while it runs."""
+    """The details that the service reports while it runs."""
     stop_timeout_ms: int | None = None
-    """How long its stop can hold up a switchover. Absent before 0.6.0."""
+    """The longest time for which the service's stop can hold up a switchover. Absent before
+    0.6.0."""
     awaits_jobs: bool = False
     """True for a worker that does not run only because a planned stop lets jobs finish."""
 
@@ -157,12 +161,12 @@ class Flows(Struct):
     """The replication of connection tracking, as of its last check."""
 
     interface: str | None
-    """The interface that carries it."""
+    """The interface that carries the replication."""
     group: str | None
-    """Its multicast group."""
+    """The multicast group to which the replication is sent."""
     own: int | None
-    """The connections that this node tracks."""
+    """The number of connections that this node tracks."""
     received: int | None
-    """The connections that it holds for the leader."""
+    """The number of the leader's connections of which this node has a copy."""
     error: str | None
-    """Why a failover may lose connections."""
+    """The reason why a failover may lose connections."""

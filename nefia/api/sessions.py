@@ -30,9 +30,9 @@ class Session(Struct):
     labels: dict[str, str]
     created_at: str
     last_used_at: str
-    """When it was last opened, touched or updated."""
+    """The time at which the session was last opened, touched or updated."""
     expires_at: str
-    """When it ends, unless it is used before."""
+    """The time at which the session ends, unless it is used before."""
 
 
 class OneSession(ReadResult):
@@ -48,7 +48,7 @@ class SessionEvent(Struct, tag_field="event", tag="session"):
     """A session has changed."""
 
     change: str
-    """`opened`, `used`, `updated`, `closed` or `expired`."""
+    """What has happened to the session: `opened`, `used`, `updated`, `closed` or `expired`."""
     session: Session
 
 
@@ -59,7 +59,7 @@ class SessionOpen(Change[OneSession]):
     host: Name
     """The host that the session is on."""
     root: str = ""
-    """The root directory on that host."""
+    """The session's root directory on its host."""
     cwd: str = ""
     """The working directory."""
     user: str = ""
@@ -67,7 +67,7 @@ class SessionOpen(Change[OneSession]):
     shell: str = ""
     """The shell or program that runs."""
     labels: dict[str, str] = field(default_factory=dict)
-    """Any names and values of your own."""
+    """The session's labels, which may have any names and values."""
 
 
 class SessionTouch(Change[OneSession]):

@@ -15,24 +15,24 @@ class RoleEvent(Struct, tag_field="event", tag="role"):
     """This node's role has changed."""
 
     state: str
-    """The new role."""
+    """This node's new role."""
     term: int
-    """Its term."""
+    """This node's term."""
     reason: str
-    """Why, as a clause."""
+    """The reason for the change, as a clause."""
     cause: Coded | None = None
-    """The same, with its code and data."""
+    """The reason for the change, with its code and data."""
 
 
 class LeaderEvent(Struct, tag_field="event", tag="leader"):
-    """This node knows another leader, or none."""
+    """The leader that this node knows has changed, or it knows none any more."""
 
     leader_id: str | None
-    """The leader."""
+    """The leader's id, or null if this node knows no leader."""
     leader_addr: str | None
-    """Its address."""
+    """The leader's address."""
     term: int
-    """Its term."""
+    """This node's term."""
 
 
 class MembershipEvent(Struct, tag_field="event", tag="membership"):
@@ -45,30 +45,31 @@ class MembershipEvent(Struct, tag_field="event", tag="membership"):
 
 
 class FitnessEvent(Fitness, tag_field="event", tag="fitness", kw_only=True):
-    """A member's eligibility to lead has changed. It belongs to the kind `membership`."""
+    """A member's eligibility to lead has changed. This event belongs to the kind `membership`."""
 
     id: str
-    """The member."""
+    """The member's id."""
 
 
 class ServiceEvent(Struct, tag_field="event", tag="service"):
     """The state of a service on this node has changed."""
 
     name: str
-    """The service."""
+    """The service's name."""
     state: str
-    """Its new state."""
+    """The service's new state."""
     term: int | None
-    """The term in which it was started."""
+    """The term in which the service was started."""
     error: str | None
-    """Why it has failed."""
+    """The reason why the service has failed."""
 
 
 class MissedEvent(Struct, tag_field="event", tag="missed"):
-    """The client has read too slowly, or the whole state was replaced."""
+    """Some events are missing, because the client has read too slowly or the whole state was
+    replaced."""
 
     count: int | None
-    """How many events were dropped, if that is known."""
+    """The number of dropped events, or null if that is unknown."""
 
 
 NodeEvent: TypeAlias = (

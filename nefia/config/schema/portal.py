@@ -214,8 +214,8 @@ class OpenIdConfig:
         duration("1m", "8760h"),
         f"{DEFAULT_LIFETIME_HOURS}h",
         "A person's device expires this long after they got it or last signed in, unless an "
-        "administrator has set its expiry. A shorter one also binds the existing devices, from the "
-        "push on.",
+        "administrator has set its expiry. A shorter lifetime also binds the existing devices, "
+        "from the push on.",
     )
     recheck: float | None = setting(
         optional(duration("10s", "168h"), absent=None),
@@ -310,13 +310,13 @@ class PortalConfig(ServiceBase):
     tunnel: str = setting(
         optional(name_of("a service"), absent=""),
         "",
-        "The `wireguard` service whose peers it manages. Empty: the only one.",
+        "The `wireguard` service whose peers the portal manages. Empty: the only one.",
     )
     user: str | None = setting(
         optional(TEXT, absent=None),
         "",
-        f"The unprivileged account that it runs as. Empty: `{ACCOUNT}`, or the daemon's user if "
-        "that is not root.",
+        f"The unprivileged account that the portal runs as. Empty: `{ACCOUNT}`, or the daemon's "
+        "user if that is not root.",
     )
     openid: OpenIdConfig | None = field(
         default=None,
@@ -329,13 +329,13 @@ class PortalConfig(ServiceBase):
     maintenance: bool = setting(
         BOOLEAN,
         False,
-        "Lets its administrators [drain one machine at a time](../guides/portal-machines.md), "
-        "while the others can serve.",
+        "Lets the portal's administrators "
+        "[drain one machine at a time](../guides/portal-machines.md), while the others can serve.",
     )
     edit_access: bool = setting(
         BOOLEAN,
         False,
-        "Lets its administrators "
+        "Lets the portal's administrators "
         "[change the access rules](../guides/access-policy.md#in-the-portal).",
     )
 
