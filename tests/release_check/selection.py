@@ -25,6 +25,7 @@ GATE = (
     "setup",
     "guest:short",
     "units:short",
+    "programs:short",
     "upgrades-busy",
     # Trials on real daemons, and samples of the long checks.
     "failovers:short",
