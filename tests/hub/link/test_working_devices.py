@@ -42,9 +42,46 @@ def test_a_device_is_idle_again_after_a_while():
     assert working.keys(now=WORKING_SECONDS + 1) == []
 
 
-def test_the_newest_traffic_displaces_the_oldest():
+def test_a_standby_keeps_the_leaders_order():
     working = WorkingDevices()
-    earlier = [f"phone-{n}" for n in range(MAX_WORKING)]
-    working.take(earlier, now=0)
-    working.update(reading(), reading(received=64), now=3)
-    assert working.keys(now=3) == ["laptop", *earlier[:-1]]
+    keys = [f"phone-{n}" for n in range(MAX_WORKING)]
+    working.take(keys, now=0)
+    assert working.keys(now=30) == keys
+
+
+def play(bytes_in, devices, seconds):
+    """Read the link every 3 s. `bytes_in(key, second)` is what a device sends in that second."""
+    working = WorkingDevices()
+    before = {}
+    totals = dict.fromkeys(devices, 0)
+    for now in range(3, seconds, 3):
+        after = {}
+        for key in devices:
+            totals[key] += sum(bytes_in(key, second) for second in range(now - 3, now))
+            after |= reading(key, received=totals[key])
+        working.update(before, after, now)
+        before = after
+        yield now, working.keys(now)
+
+
+@pytest.mark.parametrize("interval", [3, 5, 10])
+def test_unattended_laptops_displace_neither_a_busy_device_nor_a_typist_who_reads(interval):
+    def bytes_in(key, second):
+        if key == "busy":
+            return 5000
+        if key == "typist":
+            return 1000 if second % 20 < 4 else 0
+        return 96 if second % interval == key % interval else 0
+
+    for now, keys in play(bytes_in, [*range(300), "typist", "busy"], seconds=90):
+        assert now < 24 or keys[:2] == ["busy", "typist"]
+
+
+def test_one_download_does_not_outrank_steady_work_for_long():
+    def bytes_in(key, second):
+        if key == "typist":
+            return 1000
+        return 10**8 if second == 10 else 0
+
+    *_, (_, keys) = play(bytes_in, ["download", "typist"], seconds=16)
+    assert keys == ["typist", "download"]
