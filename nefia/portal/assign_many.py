@@ -6,7 +6,8 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api.hub import assignments as api
-from nefia.base.errors import Conflict, InvalidArgument
+from nefia.api.hub.tunnels import Handover
+from nefia.base.errors import Conflict, InvalidArgument, NewerFormat
 from nefia.config.tunnel import assignment_list
 from nefia.portal import gains, words
 from nefia.portal.site import Form
@@ -17,25 +18,39 @@ async def assign_many(visit: Visit) -> Response:
     waiting = await visit.site.ask(api.PortalUnassigned(visit.secret))
     with words.mistakes() as wrong:
         if step := visit.form["step"]:
-            return await _take(visit, is_confirmed=step == "assign")
+            return await _take(visit, assigns=step == "assign")
     form = visit.form or Form(list=assignment_list.write(waiting.suggestions))
     most = api.MAX_ASSIGNMENTS
     return visit.page("assign_many", form=form, wrong=wrong, waiting=waiting.count, most=most)
 
 
-async def _take(visit: Visit, *, is_confirmed: bool) -> Response:
+async def _take(visit: Visit, *, assigns: bool) -> Response:
+    """Show the preview. With `assigns`, assign the list instead, if the preview still holds."""
     try:
         listed = assignment_list.read(visit.form["list"])
     except InvalidArgument as error:
         raise words.Invalid("list", error.message) from None
     # The first dry run finds the devices that leave a person, and the second has their options.
     keeping = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
-    rows = [*enumerate(zip(listed, keeping.results, strict=True))]
-    listed = tuple([_with_options(visit, row, *pair, is_confirmed) for row, pair in rows])
+    leavers = gains.leavers_among(each.handover for each in keeping.results)
+    # An answer is outdated if a former person has lost their access since the preview.
+    has_answer = assigns and ("1" not in leavers or visit.form["leavers"] == leavers)
+    with_options = tuple(
+        _with_options(visit, row, asked, keeping.results[row].handover, has_answer=has_answer)
+        for row, asked in enumerate(listed)
+    )
     preview = keeping
-    if any(each.drop_group or each.end_key for each in listed):
-        preview = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
-    if is_confirmed and not gains.needs_answer(visit, preview.regroupings):
+    has_options = True
+    if with_options != listed:
+        try:
+            asked = api.PortalAssignMany(visit.secret, with_options, dry_run=True)
+            preview = await visit.site.ask(asked)
+            listed = with_options
+        except NewerFormat:
+            if has_answer:  # The administrator has ticked what cannot be done.
+                raise
+            has_options = False
+    if has_answer and not gains.needs_answer(visit, preview.regroupings):
         try:
             done = await visit.site.ask(api.PortalAssignMany(visit.secret, listed))
         except Conflict as error:
@@ -53,19 +68,20 @@ async def _take(visit: Visit, *, is_confirmed: bool) -> Response:
         preview=preview,
         listed=listed,
         keeping=keeping.results,
+        has_options=has_options,
+        leavers=leavers,
         digest=gains.digest_of(preview.regroupings),
     )
 
 
 def _with_options(
-    visit: Visit, row: int, asked: api.Assignment, result: api.AssignmentResult, has_answer: bool
+    visit: Visit, row: int, asked: api.Assignment, handover: Handover | None, *, has_answer: bool
 ) -> api.Assignment:
     """Add the row's checkboxes. At first, both are ticked for somebody who is not active."""
-    handover = result.handover
     if handover is None or handover.former_person is None:
         return asked
-    drops_group = not handover.is_former_active
-    ends_key = not handover.is_former_active
+    drops_group = handover.leaves_inactive_person
+    ends_key = handover.leaves_inactive_person
     if has_answer:
         drops_group = bool(visit.form[f"drop_group_{row}"])
         ends_key = bool(visit.form[f"end_key_{row}"])

@@ -15,6 +15,7 @@ from starlette.responses import Response
 from nefia.api.hub.access import case_advice
 from nefia.api.hub.access_answers import Regrouping
 from nefia.api.hub.groups import PortalNewcomers
+from nefia.api.hub.tunnels import Handover
 from nefia.base.text import listed
 from nefia.portal.visit import Visit
 
@@ -23,6 +24,14 @@ def digest_of(regroupings: Iterable[Regrouping]) -> str:
     """Identify the guarded gains. It is never empty, so that it also marks a confirmed form."""
     openings = sorted(opening for each in regroupings for opening in each.openings)
     return sha256("\n".join(openings).encode()).hexdigest()
+
+
+def leavers_among(handovers: Iterable[Handover | None]) -> str:
+    """Identify which of these devices leave a person without access.
+
+    That decides what a page ticks, so its answer counts only while this stays the same.
+    """
+    return "".join("1" if each and each.leaves_inactive_person else "0" for each in handovers)
 
 
 def is_confirmed(visit: Visit, regroupings: Iterable[Regrouping]) -> bool:

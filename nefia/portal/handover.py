@@ -35,7 +35,9 @@ async def _give(visit: Visit, device: Device) -> Response:
     dropped = await _with_group_dropped(visit, request)
     effects = [*kept.regroupings, *(dropped.regroupings if dropped else ())]
     needs_answer = kept.handover.former_person or any(each.guarded for each in effects)
-    if needs_answer and not gains.is_confirmed(visit, effects):
+    leavers = gains.leavers_among([kept.handover])
+    has_answer = gains.is_confirmed(visit, effects) and visit.form["leavers"] == leavers
+    if needs_answer and not has_answer:
         person = None
         if request.who:
             person = (await visit.site.ask(PortalPerson(request.who, secret=visit.secret))).person
@@ -46,6 +48,7 @@ async def _give(visit: Visit, device: Device) -> Response:
             kept=kept,
             dropped=dropped,
             digest=gains.digest_of(effects),
+            leavers=leavers,
         )
     # A form that is sent again must not end a key that the new person has got meanwhile.
     if (device.person or "") != request.who:

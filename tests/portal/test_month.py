@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nefia.node.replication.replica import Replica
 from tests.hub.actions.payroll_policy import POLICY
 from tests.portal.visits import _without_nftables, add, invite, person_page  # noqa: F401
 from tests.portal.web import *  # noqa: F403
@@ -199,3 +200,33 @@ async def test_a_group_in_another_case_is_named_as_such_and_its_device_is_not_gr
     for page in (device, await admin.open("/")):
         assert not page.all("span", **{"class": "badge good"})
         assert "Connected, reaches nothing" in page.text
+
+
+@pytest.mark.parametrize("is_list", [False, True])
+async def test_a_handover_asks_again_if_its_person_has_left_since_the_question(web, admin, is_list):
+    if is_list:
+        button = "Assign devices"
+        question = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
+    else:
+        button = "Give it to Ivy"
+        question = await admin.press(await admin.open("/device/assign?name=pc"), button)
+    await web.office.ask("person_suspend", who="Ann")
+
+    again = await admin.press(question, button)
+
+    assert [each.removesuffix("_0") for each in ticked(again)] == ["end_key"]
+    assert (await web.office.peer("pc"))["state"] == "disabled"
+
+
+async def test_beside_an_older_member_a_leavers_device_is_assigned_with_a_warning(
+    web, admin, monkeypatch
+):
+    await web.office.ask("person_suspend", who="Lea")
+    monkeypatch.setattr(Replica, "feature_level", 9)
+    single = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
+    preview = await admin.press(await admin.open("/people/assign"), "Preview", list="laptop,Ivy")
+
+    for page in (single, preview):
+        assert "keeps its key and its own group" in page.text
+        assert OPENS in page.text
+    assert "is assigned" in (await admin.press(preview, "Assign devices")).text

@@ -22,6 +22,7 @@ MAX_REGROUPED_DIFFERENCES = 20
 MAX_REGROUPED_GUARDED = 30
 MAX_LISTED_PLACES = 12
 MAX_NAMED_MEMBERS = 5
+MORE_GUARDED = "this opens more addresses that an exception or an expectation guards"
 
 
 class Destinations(Struct, frozen=True, kw_only=True):
@@ -130,8 +131,10 @@ class Regrouping(Struct, frozen=True, kw_only=True):
     """The first 20 gains and losses."""
     guarded: tuple[GuardedGain, ...]
     """The first 30 guarded addresses within all gains."""
-    is_cut: bool = False
-    """One of the two lists has further items, or further pairs of groups are left out."""
+    has_more_differences: bool = False
+    """Some gains or losses are left out, of these devices or of further pairs of groups."""
+    has_more_guarded: bool = False
+    """Some guarded gains are left out, of these devices or of further pairs of groups."""
     similar_group: str | None = None
     """If `group` has no rules, a group with rules whose name differs from it only in case."""
 
@@ -144,14 +147,15 @@ class Regrouping(Struct, frozen=True, kw_only=True):
     @property
     def openings(self) -> list[str]:
         """A clause for each guarded gain."""
-        return [each.told(self.whom) for each in self.guarded]
+        clauses = [each.told(self.whom) for each in self.guarded]
+        return [*clauses, MORE_GUARDED] if self.has_more_guarded else clauses
 
 
 Regroupings: TypeAlias = Annotated[
     tuple[Regrouping, ...],
     Meta(
         description="Who gains and loses what, for the first 20 pairs of groups. Those with "
-        "guarded gains come first. Empty for a retry, and from a leader before 0.9.0."
+        "guarded gains come first. Empty from a leader before 0.9.0."
     ),
 ]
 

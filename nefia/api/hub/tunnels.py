@@ -218,6 +218,10 @@ class Handover(Struct, frozen=True, kw_only=True):
     """The group that an administrator gave the device, if the device keeps one. It applies
     whenever the device's person has none."""
 
+    @property
+    def leaves_inactive_person(self) -> bool:
+        return self.former_person is not None and not self.is_former_active
+
 
 class PeerResult(Struct):
     """A peer after a change."""

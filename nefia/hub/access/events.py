@@ -18,7 +18,7 @@ from nefia.api.history import (
     Happening,
 )
 from nefia.api.hub import access as api
-from nefia.api.hub.access_answers import MAX_REGROUPED_GUARDED, Effect, GuardedGain, Regrouping
+from nefia.api.hub.access_answers import Effect, GuardedGain, Regrouping
 from nefia.base.text import listed
 from nefia.hub.access import edits
 from nefia.state.records import AccessPolicy, AccessRule
@@ -27,9 +27,11 @@ MAX_TOLD_RULES = 10
 """The most rules that one event lists."""
 MAX_EVENTS = 10
 """The most events of each kind for one change, so that a large file does not flood the history."""
-MAX_OPENINGS_CHARACTERS = 900
-"""Even if each needs an escape in JSON, they fit into an event."""
-MIN_CLAUSE_CHARACTERS = 90
+MAX_CLAUSES = 4
+MAX_CLAUSE_CHARACTERS = 150
+MAX_PLACES_CHARACTERS = 300
+MAX_OPENINGS_CHARACTERS = MAX_CLAUSES * MAX_CLAUSE_CHARACTERS + MAX_PLACES_CHARACTERS
+"""Even if each of these needs an escape in JSON, they fit into an event."""
 
 
 def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[Happening]:
@@ -63,38 +65,42 @@ def _by_group(rules: list[AccessRule]) -> Iterator[tuple[str, str]]:
 def opened_by_policy(service: str, effect: Effect) -> AccessOpened | None:
     gains = [(each, _members_of(each.group)) for each in effect.guarded]
     moves = [f"a name that has moved ({each.removesuffix('.')})" for each in effect.moved]
-    return _opened(service, [*_clauses(gains), *moves], is_cut=effect.has_more_guarded)
+    return _opened(service, gains, moves, has_more=effect.has_more_guarded)
 
 
 def opened_by_groups(service: str, regroupings: Iterable[Regrouping]) -> AccessOpened | None:
-    own = [each for each in regroupings if each.service == service and each.guarded]
+    own = [each for each in regroupings if each.service == service]
     gains = [(gain, str(each)) for each in own for gain in each.guarded]
-    is_cut = any(len(each.guarded) == MAX_REGROUPED_GUARDED for each in own)
-    return _opened(service, [*_clauses(gains)], is_cut=is_cut)
+    return _opened(service, gains, [], has_more=any(each.has_more_guarded for each in own))
 
 
 def _members_of(group: str | None) -> str:
     return f"the group {group}" if group else "devices without a group"
 
 
-def _clauses(gains: Iterable[tuple[GuardedGain, str]]) -> Iterator[str]:
-    """Yield a clause for each guarded address, with all who gain it."""
+def _opened(
+    service: str, gains: list[tuple[GuardedGain, str]], moves: list[str], *, has_more: bool
+) -> AccessOpened | None:
+    """Return one event for these gains, each with who gains it, or None if there are none.
+
+    The first few addresses get a clause. A search of the history is for a guarded name, so the
+    sentence ends with the names that its clauses lack.
+    """
     gaining: defaultdict[str, list[str]] = defaultdict(list)
     for gain, whom in gains:
-        what = gain.what.text
-        if gain.place not in what:  # It is a part of a network, and a search is for the name.
-            what += f" in {gain.place}"
-        gaining[what].append(whom)
-    for what, all_of_them in gaining.items():
-        yield f"{what} to {listed(all_of_them)}"
-
-
-def _opened(service: str, clauses: list[str], *, is_cut: bool) -> AccessOpened | None:
+        gaining[gain.what.text].append(whom)
+    clauses = [*moves, *(f"{what} to {listed(whom)}" for what, whom in gaining.items())]
     if not clauses:
         return None
-    # Each clause begins with its address, so a shortened one still names that.
-    share = max(MAX_OPENINGS_CHARACTERS // len(clauses), MIN_CLAUSE_CHARACTERS)
-    told = [shorten(each, share, placeholder=" ...") for each in clauses]
-    fitting = told[: MAX_OPENINGS_CHARACTERS // share]
-    more = "; and more" if is_cut or len(fitting) < len(told) else ""
-    return AccessOpened(service, "; ".join(fitting) + more)
+    parts = [_shortened(each, MAX_CLAUSE_CHARACTERS) for each in clauses[:MAX_CLAUSES]]
+    words = {word.strip("(),.") for each in parts for word in each.split()}
+    places = dict.fromkeys(gain.place for gain, _ in gains if gain.place not in words)
+    if places:
+        parts.append(_shortened(f"this concerns {', '.join(places)}", MAX_PLACES_CHARACTERS))
+    if has_more or len(clauses) > MAX_CLAUSES:
+        parts.append("and more")
+    return AccessOpened(service, "; ".join(parts))
+
+
+def _shortened(text: str, most_characters: int) -> str:
+    return shorten(text, most_characters, placeholder=" ...", break_on_hyphens=False)

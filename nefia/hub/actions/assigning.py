@@ -32,6 +32,7 @@ from nefia.hub.people.assignment_plan import Planner, Step, suggest
 from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice, ChangePerson
 from nefia.state.records import Denial, unless_refused
+from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 
 
@@ -66,37 +67,36 @@ class Assigning:
         hubs.require_people()
         peer = await hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
         command = await self._command_for(asked, peer, directory)
-        change = _change_by(hubs, [command])
+        change = _change_by(hubs, [command], is_retry=hubs.node.machine.remembers(asked.request_id))
+        changed = False
         in_effect = True
         if asked.dry_run:
-            state = change.trial(*filter(None, [command.identity]))
-            outcome = unless_refused(People(state).assign(command, hubs.now()))
+            trial = change.trial(*filter(None, [command.identity]))
+            outcome = unless_refused(People(trial).assign(command, hubs.now()))
             if isinstance(outcome, Denial):
                 raise refusal(outcome.reason)
+            after = _assigned_peer(trial, directory, command)
+            regroupings = await change.effects(trial)
         else:
             await self._gate.grants.commit(replace(command, by=by), asked.request_id)
-            in_effect = await hubs.sync_all()
-            state = hubs.node.machine.tunnels
-        # After a retry, the device has the placeholder of the first attempt.
-        is_key_ended = (command.service, command.placeholder_key) in state.table.records
-        key = command.placeholder_key if is_key_ended else peer.public_key
-        now = peer_in(state, directory, key)
-        result = PeerResult(
-            hubs.view(tunnel, now),
-            changed=False,
-            in_effect=in_effect and not tunnel.is_left_out(key),
-            may_reach=directory.registry.may_reach(command.service, now.group),
+            after = _assigned_peer(hubs.node.machine.tunnels, directory, command)
+            profiles = hubs.node.machine.tunnels.profiles.table.records
+            old_profile = directory.registry.profiles.get((command.service, peer.public_key))
+            changed = profiles.get((command.service, after.public_key)) != old_profile
+            if after.identity != peer.identity:
+                await self._record(command, after.name)
+            elif changed:
+                await self._record_ends(command, after.name)
+            regroupings = await change.announce()
+            in_effect = await hubs.sync_all() and not tunnel.is_left_out(after.public_key)
+        return PeerResult(
+            hubs.view(tunnel, after),
+            changed,
+            in_effect,
+            may_reach=directory.registry.may_reach(command.service, after.group),
+            regroupings=regroupings or UNSET,
             handover=handover.handover_of(command, peer, directory, hubs.now()),
         )
-        if asked.dry_run:
-            return replace(result, regroupings=await change.effects(state) or UNSET)
-        old_profile = directory.registry.profiles.get((command.service, peer.public_key))
-        changed = state.profiles.table.records.get((command.service, key)) != old_profile
-        if now.identity != peer.identity:
-            await self._record(command, now.name)
-        elif changed:
-            await self._record_ends(command, now.name)
-        return replace(result, changed=changed, regroupings=await change.announce() or UNSET)
 
     async def _command_for(
         self, asked: PersonAssign, peer: KnownPeer, directory: PeerDirectory
@@ -134,15 +134,15 @@ class Assigning:
     @performs(api.PersonAssignMany)
     async def person_assign_many(self, request: api.PersonAssignMany) -> api.Assigned:
         _, directory = await self._hubs.find_as_leader(request.service)
-        return await self._assign(request, directory, lambda _: None, by="")
+        return await self._assign_many(request, directory, lambda _: None, by="")
 
     @performs(api.PortalAssignMany)
     async def portal_assign_many(self, request: api.PortalAssignMany) -> api.Assigned:
         async with self._gate.visit(request, admin=True) as visit:
             allowed = visit.require_assignable
-            return await self._assign(request, visit.directory, allowed, by=visit.grant.hash)
+            return await self._assign_many(request, visit.directory, allowed, by=visit.grant.hash)
 
-    async def _assign(
+    async def _assign_many(
         self,
         request: api.PersonAssignMany | api.PortalAssignMany,
         directory: PeerDirectory,
@@ -218,10 +218,19 @@ class Assigning:
         await self._hubs.record(event)
 
 
-def _change_by(hubs: Hubs, commands: Sequence[AssignDevice]) -> GroupChange:
+def _assigned_peer(state: Tunnels, directory: PeerDirectory, command: AssignDevice) -> KnownPeer:
+    """Return the device after the command. A retry's own placeholder is never stored."""
+    is_key_ended = (command.service, command.placeholder_key) in state.table.records
+    key = command.placeholder_key if is_key_ended else command.public_key
+    return peer_in(state, directory, key)
+
+
+def _change_by(
+    hubs: Hubs, commands: Sequence[AssignDevice], *, is_retry: bool = False
+) -> GroupChange:
     keys = [(it.service, key) for it in commands for key in (it.public_key, it.placeholder_key)]
     same = [(each.service, each.public_key) for each in commands if each.is_same_human]
-    return GroupChange(hubs, devices=keys, in_same_hands=same)
+    return GroupChange(hubs, devices=keys, in_same_hands=same, is_retry=is_retry)
 
 
 def _reach_by_group(

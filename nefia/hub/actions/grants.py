@@ -18,7 +18,7 @@ from nefia.api.hub.portal import refusal
 from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
-from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Overloaded, TooLarge
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
@@ -274,10 +274,7 @@ class GrantActions:
 
     async def _effects_of_use(self, invitation: api.Invitation, service: str) -> Regroupings:
         newcomer = Move(service, invitation.name, None, invitation.group_in_force or "")
-        try:
-            return await effects_of(self._hubs, [newcomer])
-        except Overloaded:  # The link is made, and cannot be shown again.
-            return ()
+        return await effects_of(self._hubs, [newcomer])
 
     async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
         if who:

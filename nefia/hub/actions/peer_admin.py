@@ -166,7 +166,10 @@ class PeerAdmin:
         what: Verb | None = "changed" if asked.public_key in directory.records else "added"
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
-        change = GroupChange(self._hubs, devices=[(command.service, command.public_key)])
+        changes_group = bool(asked.group) or "group" in asked.unset
+        is_retry = changes_group and self._node.machine.remembers(request_id)
+        place = command.service, command.public_key
+        change = GroupChange(self._hubs, devices=[place], is_retry=is_retry)
         result = await self._change(tunnel, directory, command, request_id, what)
         result.regroupings = await change.announce() or UNSET
         if asked.allowed_ips:

@@ -168,10 +168,12 @@ class PersonAdmin:
         old_devices = self._people.devices(who)
         old_groups = self._groups_of_devices(who, self._people)
         registries = {name: it.store.registry() for name, it in self._hubs.tunnels().items()}
-        change = GroupChange(self._hubs, people=[who])
+        changes_group = bool(command.group) or "group" in command.unset
+        is_retry = changes_group and self._node.machine.remembers(request_id)
+        change = GroupChange(self._hubs, people=[who], is_retry=is_retry)
         changed = await self.commit(command, verb, request_id)
-        in_effect = await self._hubs.sync_all()
         regroupings = await change.announce()
+        in_effect = await self._hubs.sync_all()
         return replace(
             await self._detail(self._people.tunnels.person(who)),
             changed=changed,

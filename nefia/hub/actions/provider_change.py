@@ -113,7 +113,8 @@ class ProviderChange:
             if not is_retry:
                 settings = (f"id: {new.id}", f"issuer: {new.issuer}")
                 await self._hubs.record(PersonChanged(name, old.id, "changed", settings))
-            return api.Moved(new.id, await self._hubs.sync_all(), await change.announce())
+            regroupings = await change.announce()
+            return api.Moved(new.id, await self._hubs.sync_all(), regroupings)
 
     def _remarks(self) -> Iterator[Remark]:
         portal = self._gate.grants.configured() if self._node.leads else None

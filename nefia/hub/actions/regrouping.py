@@ -66,10 +66,15 @@ class GroupChange:
         people: Collection[Identity] = (),
         devices: Collection[Place] = (),
         in_same_hands: Collection[Place] = (),
+        is_retry: bool = False,
     ) -> None:
         """The change is about these `devices`, and all those of these `people`.
 
         A device `in_same_hands` may get another identity, which stands for the same human.
+
+        `is_retry` says that an earlier attempt has changed a group or a holder already. Its leader
+        may have died before the announcement, and the former groups are gone. So all devices count
+        as newcomers: a gain that is told twice does less harm than one that is never told.
         """
         self._hubs = hubs
         self._in_same_hands = set(in_same_hands)
@@ -78,7 +83,7 @@ class GroupChange:
         self._without_devices = [who for who in people if not owned[who]]
         of_people = [(it.service, it.public_key) for some in owned.values() for it in some]
         self._places = [*dict.fromkeys((*of_people, *devices))]
-        self._before = self._members(tunnels)
+        self._before = {} if is_retry else self._members(tunnels)
 
     @property
     def _present(self) -> Tunnels:
@@ -102,10 +107,7 @@ class GroupChange:
 
     async def announce(self) -> answers.Regroupings:
         """Return the effects of the committed change, and record its guarded gains."""
-        try:
-            found = await self.effects(self._present)
-        except Overloaded:  # The change is made, and its answer must not be lost.
-            return ()
+        found = await self.effects(self._present)
         for service in dict.fromkeys(each.service for each in found):
             if event := opened_by_groups(service, found):
                 await self._hubs.record(event)
@@ -141,7 +143,10 @@ class GroupChange:
 
 
 async def effects_of(hubs: Hubs, moves: Iterable[Move]) -> answers.Regroupings:
-    """Return what these moves gain and lose under the present rules. Raises Overloaded."""
+    """Return what these moves gain and lose under the present rules.
+
+    It may run after a commit, and so raises no error.
+    """
     by_service: defaultdict[str, list[Move]] = defaultdict(list)
     for each in moves:
         by_service[each.service].append(each)
@@ -151,7 +156,8 @@ async def effects_of(hubs: Hubs, moves: Iterable[Move]) -> answers.Regroupings:
     found.sort(key=lambda each: not each.guarded)
     first = found[: answers.MAX_REGROUPINGS]
     if len(first) < len(found):
-        first[-1] = replace(first[-1], is_cut=True)
+        has_more_guarded = first[-1].has_more_guarded or bool(found[len(first)].guarded)
+        first[-1] = replace(first[-1], has_more_differences=True, has_more_guarded=has_more_guarded)
     return tuple(first)
 
 
@@ -159,24 +165,24 @@ async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[answe
     policy = hubs.node.machine.tunnels.access.policy_of(service)
     if not policy.is_restricted:
         return []
-    # Without the tunnel's file, the policy's networks are still known, though not `hub` or `peers`.
-    survey = None
-    if has_guards(policy) or any(each.old_group is not None for each in moves):
-        with suppress(InvalidArgument, NotFound, ServiceFailed):
-            survey = await survey_of(hubs, service)
     labels: defaultdict[tuple[str | None, str], list[str]] = defaultdict(list)
     for each in moves:
         labels[each.old_group, each.group].append(each.label)
 
-    def work() -> list[answers.Regrouping]:
-        terrain = survey.terrain if survey else Terrain(Spans(), Spans(), {}, frozenset())
+    def work(terrain: Terrain) -> list[answers.Regrouping]:
         found = (
             _regrouping(terrain, policy, Move(service, listed(whom), *groups))
             for groups, whom in labels.items()
         )
         return [each for each in found if not each.is_newcomer or _is_notable(each)]
 
-    return await hubs.in_thread(work)
+    if has_guards(policy) or any(each.old_group is not None for each in moves):
+        with suppress(InvalidArgument, NotFound, Overloaded, ServiceFailed):
+            survey = await survey_of(hubs, service)
+            return await hubs.in_thread(lambda: work(survey.terrain))
+    # This needs neither the tunnel's file nor a pass over all peers. It knows the policy's
+    # networks, but no addresses of `hub`, `peers` or `group:NAME`.
+    return work(Terrain(Spans(), Spans(), {}, frozenset()))
 
 
 def _is_notable(newcomer: answers.Regrouping) -> bool:
@@ -187,11 +193,12 @@ def _is_notable(newcomer: answers.Regrouping) -> bool:
 def _regrouping(terrain: Terrain, policy: AccessPolicy, move: Move) -> answers.Regrouping:
     is_newcomer = move.old_group is None
     old_group = LOST if move.old_group is None else move.old_group
+    is_silent = is_newcomer and not has_guards(policy)
     outcome = outcome_of(
         terrain,
         policy,
         policy,
-        [Shift(old_group, move.group)],
+        [] if is_silent else [Shift(old_group, move.group)],
         most_differences=0 if is_newcomer else answers.MAX_REGROUPED_DIFFERENCES,
         most_guarded=answers.MAX_REGROUPED_GUARDED,
     )
@@ -205,7 +212,8 @@ def _regrouping(terrain: Terrain, policy: AccessPolicy, move: Move) -> answers.R
         is_newcomer=is_newcomer,
         differences=tuple(outcome.shown),
         guarded=outcome.guarded,
-        is_cut=outcome.has_more_guarded or (not is_newcomer and outcome.more_differences > 0),
+        has_more_differences=not is_newcomer and outcome.more_differences > 0,
+        has_more_guarded=outcome.has_more_guarded,
         similar_group=similar or None,
     )
 

@@ -28,8 +28,8 @@ def note_regroupings(regroupings: Iterable[Regrouping]) -> None:
                 note(f"  {difference}")
             if not each.differences:
                 note("  gains and loses nothing")
-        if each.is_cut:
-            note("There is more. See nefia tunnel access show.")
+        if each.has_more_differences:
+            note("There are more gains and losses. See nefia tunnel access show.")
         if each.group and each.similar_group:
             note(f"warning: {case_advice(each.group, each.similar_group)}")
 

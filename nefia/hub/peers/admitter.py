@@ -11,7 +11,9 @@ from itertools import islice
 from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
+from nefia.api.hub.access import in_other_case
 from nefia.api.hub.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import AccessRulesOrphaned, GroupsWithoutRules
@@ -79,7 +81,9 @@ class Admitter:
         restriction = self.in_force.restriction
         if restriction:
             mistyped = restriction.without_rules - {UNMATCHED, LOST}
-            yield from GroupsWithoutRules.of(name, mistyped)
+            for warning in GroupsWithoutRules.of(name, mistyped):
+                similar = (in_other_case(it, restriction.access.groups) for it in warning.first)
+                yield replace(warning, similar=tuple(dict.fromkeys(filter(None, similar))))
             yield from self.in_force.review.warnings(name)
             ungrouped = self.in_force.ungrouped_people
             yield from claims.warnings(ungrouped, restriction.access, store.configured())

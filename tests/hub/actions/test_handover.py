@@ -5,12 +5,15 @@ from __future__ import annotations
 import pytest
 
 from nefia.api.hub.access import Rule, described
-from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.errors import Conflict, NewerFormat, Overloaded
 from nefia.hub.access.events import MAX_OPENINGS_CHARACTERS
+from nefia.hub.actions import regrouping
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers.admission import admit
 from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.hub.peers.reach import Reach
 from nefia.node.replication.replica import Replica
-from tests.hub.actions.office import ISSUER, Visitor, new_key, refused, secret_in
+from tests.hub.actions.office import ISSUER, Visitor, leader_of, new_key, refused, secret_in
 from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import access, without_kernel  # noqa: F401
 
@@ -218,6 +221,7 @@ async def test_an_import_has_one_short_event_however_many_gain(office):
 
     [event] = await openings(office)
     assert event.endswith("and more")
+    assert "server-29" in event
     assert len(event) < MAX_OPENINGS_CHARACTERS + 100
 
 
@@ -252,3 +256,46 @@ async def test_the_first_policy_is_described_by_what_it_has_written(office, monk
         "any except hub, 10.99.0.0/24 (office)",
         "hub except 10.99.0.0/24 (office) on all ports but 53/udp",
     }
+
+
+@pytest.mark.parametrize(
+    ("action", "params"),
+    [
+        ("person_set", {"who": "Lea", "group": "finance"}),
+        ("tunnel_set", {**ON_LAPTOP, "group": "finance"}),
+    ],
+)
+async def test_a_retry_announces_what_its_first_attempt_could_not(office, action, params):
+    async def dies_before_it(_):
+        return ()
+
+    await with_laptop(office, "staff")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(regrouping.GroupChange, "announce", dies_before_it)
+        await office.ask(action, **params, request_id="once")
+
+    again = await office.ask(action, **params, request_id="once")
+
+    assert opened(again) == [("laptop of Lea", PAYROLL)]
+    assert "laptop of Lea" in (await openings(office))[-1]
+
+
+async def test_an_overloaded_leader_still_announces_a_gain(office, monkeypatch):
+    async def too_slow(*_):
+        raise Overloaded("looking up the peers took too long")
+
+    await with_laptop(office, "staff")
+    monkeypatch.setattr(regrouping, "survey_of", too_slow)
+
+    assert opened(await office.ask("person_set", who="Lea", group="finance"))
+    assert "laptop of Lea" in (await openings(office))[-1]
+
+
+async def test_status_does_not_warn_of_a_spare_without_group_and_key(office):
+    await with_laptop(office)
+    await give(office, "", drop_group=True, end_key=True)
+    registry = office.tunnels_of(leader_of(office))["wg0"].store.registry()
+
+    admitted = admit("wg0", office.files["wg0"], registry, {}, HookOverrides())
+
+    assert admitted.review.lost == ()

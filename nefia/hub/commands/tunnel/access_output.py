@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Sequence
 
 from nefia.api.hub import access as api
-from nefia.api.hub.access_answers import Advice, Effect, Reachers
+from nefia.api.hub.access_answers import MORE_GUARDED, Advice, Effect, Reachers
 from nefia.api.hub.access_policy import Policy, WrittenRule
 from nefia.api.hub.people import LOST
 from nefia.cli.output import line, note, show_table
@@ -147,7 +147,7 @@ def note_openings(effect: Effect) -> None:
     for gain in effect.guarded:
         note(f"warning: {gain.told(api.group_in_words(gain.group or ''))}.")
     if effect.has_more_guarded:
-        note("warning: this opens more addresses that an exception or an expectation guards.")
+        note(f"warning: {MORE_GUARDED}.")
     for each in effect.moved:
         note(f"warning: {each}")
 
