@@ -180,7 +180,8 @@ DAEMONS = (
     trial("rest", "test_ssh_rest.py", NETWORK + SSH),
     trial(
         "browser",
-        "test_portal.py test_portal_help_desk.py test_portal_machines.py test_portal_passkeys.py",
+        "test_portal.py test_portal_help_desk.py test_portal_machines.py test_portal_passkeys.py "
+        "test_portal_handover.py",
         BROWSER + SSH + OIDC_PROVIDER,
     ),
     trial("acme", "test_acme.py", (*NETWORK, debian("pebble")), sample="failovers"),
