@@ -59,7 +59,7 @@ from nefia.api.hub import portal
 from nefia.api.kv import KvConnect
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
-from nefia.base.fairness import YieldBudget, turn
+from nefia.base.fairness import YieldBudget, acquire_at_once, turn
 from nefia.base.open_files import is_in_reserve
 from nefia.base.streams import peer_uid, receive, send_now
 
@@ -473,10 +473,13 @@ class _Connection:
 
     async def _answer_read(self, answer: Callable[[], Awaitable[None]]) -> None:
         """Perform a read, and keep its slot until the client has taken most of its answers."""
-        async with self._reads:
+        await acquire_at_once(self._reads)
+        try:
             await answer()
             while self.unsent_bytes > MAX_UNREAD_BYTES:
                 await self._sent.wait()
+        finally:
+            self._reads.release()
 
     def _start_waiting(self, reply: Reply, claim: Callable[[], Awaitable[None]]) -> None:
         if self._waiting >= MAX_WAITING_PER_CONNECTION:

@@ -104,6 +104,7 @@ class Request(Params, Generic[R]):
             ) from None
 
     @classmethod
+    @cache
     def result_type(cls) -> type[R]:
         bases = (base for each in cls.__mro__ for base in vars(each).get("__orig_bases__", ()))
         result: type[R] = next(given for base in bases for given in get_args(base))

@@ -15,8 +15,19 @@ async def turn(line: trio.Semaphore) -> None:
 
     The value of `line` is the number of tasks that may proceed in one round of the event loop.
     """
-    async with line:
+    await acquire_at_once(line)
+    try:
         await trio.lowlevel.checkpoint()
+    finally:
+        line.release()
+
+
+async def acquire_at_once(semaphore: trio.Semaphore) -> None:
+    """Acquire a semaphore. If it is free, this saves a round of the event loop."""
+    try:
+        semaphore.acquire_nowait()
+    except trio.WouldBlock:
+        await semaphore.acquire()
 
 
 class YieldBudget:

@@ -308,7 +308,12 @@ class Replica:
         self._next_token += 1
         promise: Promise[Machine] = Promise()
         self._reads[self._next_token] = promise
-        self.post(partial(self._ask_read, self._next_token))
+        ask = partial(self._ask_read, self._next_token)
+        if len(self._reads) == 1:  # No other read could share its round of heartbeats.
+            self._inputs.append(ask)
+            self._run_pass()
+        else:
+            self.post(ask)
         with self._clock.deadline_scope(self._clock.now() + self.apply_timeout):
             return await promise.wait()
         raise NoQuorum("no majority has confirmed within the apply timeout that this node leads")
