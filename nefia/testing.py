@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from nefia.admin.actions import kv as actions
 from nefia.admin.attempts import StoreAttempts
+from nefia.admin.client import encode_request
 from nefia.admin.kv_client import KvClient
 from nefia.admin.parameters import json_bytes
 from nefia.admin.parser import parse_request
@@ -55,10 +56,10 @@ class Store:
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
         with self._lock, StoreAttempts(request, request_id) as attempts:
-            fields = {"action": request.action, **attempts.request_in_slot.params()}
+            fields = attempts.request_in_slot.params()
             if attempts.request_id:
                 fields["request_id"] = attempts.request_id
-            parsed = parse_request(json.dumps(fields).encode())
+            parsed = parse_request(encode_request(request.action, 1, fields))
             if isinstance(parsed, BadLine):
                 raise parsed.error
             return request.result_of(json.loads(json_bytes(self._perform(parsed))))

@@ -32,6 +32,7 @@ def test_the_variables_of_a_service_do_not_reach_it(monkeypatch):
         (lambda kv: kv.delete("missing"), nefia.NotFound),
         (lambda kv: kv.put("a", "1", if_version=5), nefia.Conflict),
         (lambda kv: kv.put("a", 1), nefia.InvalidArgument),
+        (lambda kv: kv.put(b"a", "1"), nefia.InvalidArgument),
         (lambda kv: kv.put("a\n", "1"), nefia.InvalidArgument),
         (lambda kv: kv.put("a", "1", if_version=-1), nefia.InvalidArgument),
         (lambda kv: kv.put("a", "\udc80"), nefia.InvalidArgument),

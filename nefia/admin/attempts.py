@@ -77,13 +77,15 @@ class Attempts(Generic[R]):
 
 
 @dataclass
-class Slot:
+class WriterSlot:
     """A sequence of writes, of which each begins only once the one before has its answer."""
 
     name: str
     pid: int
     """The process that has made the slot. A forked child must not count on under the same name."""
-    counter: int = 0
+    counter: int = -1
+    """The number of its newest write. Write 0 goes without the slot, because a plain request id
+    takes half the room, and many processes write only once."""
 
 
 class IdleSlots:
@@ -97,9 +99,9 @@ class IdleSlots:
     ) -> None:
         self.new_name = new_name
         self._pid = pid
-        self._idle: list[Slot] = []
+        self._idle: list[WriterSlot] = []
 
-    def borrow(self) -> Slot:
+    def borrow(self) -> WriterSlot:
         """Take a slot, and advance its counter. A slot that is not given back is retired."""
         pid = self._pid()
         try:
@@ -107,11 +109,11 @@ class IdleSlots:
             while slot.pid != pid:  # uWSGI forks without running Python's hooks.
                 slot = self._idle.pop()
         except IndexError:
-            slot = Slot(self.new_name(), pid)
+            slot = WriterSlot(self.new_name(), pid)
         slot.counter += 1
         return slot
 
-    def give_back(self, slot: Slot) -> None:
+    def give_back(self, slot: WriterSlot) -> None:
         self._idle.append(slot)
 
     def retire_all(self) -> None:
@@ -134,20 +136,27 @@ class StoreAttempts(Attempts[R]):
         self, request: Request[R], request_id: str | None, slots: IdleSlots = SLOTS
     ) -> None:
         self._slots = slots
-        self._slot: Slot | None = None
+        self._slot: WriterSlot | None = None
         self.request_in_slot = request
         """The request for a daemon that knows slots."""
         if isinstance(request, KvPut | KvDelete) and not request_id:
             request_id = slots.new_name()
             self._slot = slot = slots.borrow()
-            in_slot: Any = replace(request, slot=slot.name, slot_counter=slot.counter)
-            self.request_in_slot = in_slot
+            if slot.counter:
+                in_slot: Any = replace(request, slot=slot.name, slot_counter=slot.counter)
+                self.request_in_slot = in_slot
         super().__init__(request, request_id)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        is_answered = error is None or (isinstance(error, NefiaError) and error.changed is False)
-        if self._slot and is_answered and not self._may_have_happened:
+        if self._slot and _leaves_slot_usable(error) and not self._may_have_happened:
             self._slots.give_back(self._slot)
+
+
+def _leaves_slot_usable(error: BaseException | None) -> bool:
+    """The state's counter is ahead of a process whose virtual machine was set back."""
+    if isinstance(error, NefiaError):
+        return error.changed is False and "slot_is_ahead" not in error.details
+    return error is None

@@ -80,6 +80,17 @@ def new_request_id() -> str:
     return os.urandom(REQUEST_ID_BYTES).hex()
 
 
+def encode_request(action: str, seq: int, params: dict[str, Any]) -> bytes:
+    """Return a request's line, without its newline. Raises InvalidArgument and TooLarge."""
+    try:
+        request = json.dumps({"action": action, "seq": seq, **params}).encode()
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidArgument(f"the parameters of {action} are not JSON: {error}") from None
+    if len(request) > MAX_LINE_BYTES:
+        raise TooLarge(f"the request has {len(request)} bytes; the limit is {MAX_LINE_BYTES}")
+    return request
+
+
 def connect(path: str) -> socket.socket:
     """Connect to the admin socket at `path`. Raises NoDaemon and Permission."""
     if (is_abandoned := _is_abandoned.get()) and is_abandoned():
@@ -149,12 +160,7 @@ class AdminClient:
         connection closes, and OutcomeUnknown with `changed=False` on a timeout.
         """
         self._seq += 1
-        try:
-            request = json.dumps({"action": action, "seq": self._seq, **params}).encode()
-        except (TypeError, ValueError, RecursionError) as error:
-            raise InvalidArgument(f"the parameters of {action} are not JSON: {error}") from None
-        if len(request) > MAX_LINE_BYTES:
-            raise TooLarge(f"the request has {len(request)} bytes; the limit is {MAX_LINE_BYTES}")
+        request = encode_request(action, self._seq, params)
         answer = self._exchange(request + b"\n", action, params, timeout)
         if answer.get("ok") is True:
             result: dict[str, Any] = answer["result"]

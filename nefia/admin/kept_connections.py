@@ -22,7 +22,7 @@ from dataclasses import dataclass
 
 from nefia.admin.client import FROZEN_HINT, AdminClient
 from nefia.api.kv import KvConnect
-from nefia.base.errors import NoDaemon, OutcomeUnknown, UnknownAction
+from nefia.base.errors import OutcomeUnknown, UnknownAction
 
 MAX_IDLE = 8
 """The most idle connections of one process, to all sockets together."""
@@ -39,8 +39,9 @@ class _Idle:
     inode: int
     """It tells this connection from another file that has got the descriptor's number, in a
     program that has closed all its files to become a daemon."""
-    pid: int
-    """The process that has made the connection. uWSGI forks without running Python's hooks."""
+    owner: tuple[int, int]
+    """The process that has made the connection, and its user at that time. uWSGI forks without
+    running Python's hooks, and a program that gives up root must not keep root's connection."""
 
     def reopened(self) -> socket.socket | None:
         """Return the connection, or None if the program has closed its descriptor."""
@@ -64,14 +65,14 @@ class StoreConnection(AdminClient):
     """A connection for one call to the store. At the end of its `with` block, it is kept."""
 
     def __init__(self, path: str) -> None:
-        self._pid = os.getpid()
+        self._owner = os.getpid(), os.geteuid()
         # A relative path may fit into a socket's address where the absolute one would not.
         self._place = os.path.abspath(path)
-        borrowed = _borrow(self._place, self._pid)
+        borrowed = _borrow(self._place, self._owner)
         super().__init__(path, borrowed)
         self.is_kept = borrowed is not None
 
-    def declare(self, timeout: float) -> None:
+    def declare(self, timeout: float, request_id: str | None) -> None:
         """Make a new connection one that `is_kept`, unless the daemon is of 0.8.0 or older."""
         if self.is_kept or time.monotonic() < _older_until.get(self.path, -math.inf):
             return
@@ -80,10 +81,11 @@ class StoreConnection(AdminClient):
         except UnknownAction:
             _older_until[self.path] = time.monotonic() + OLDER_DAEMON_SECONDS
         except OutcomeUnknown:  # The caller's own request was not sent yet.
-            raise NoDaemon(
+            raise OutcomeUnknown(
                 f"the daemon at {self.path} has not answered within {timeout:.3g} s",
+                changed=False,
                 hint=FROZEN_HINT,
-                socket=self.path,
+                request_id=request_id,
             ) from None
         else:
             self.is_kept = True
@@ -93,15 +95,16 @@ class StoreConnection(AdminClient):
             super().close()
             return
         descriptor = self._socket.detach()
-        _idle.append(_Idle(self._place, descriptor, os.fstat(descriptor).st_ino, self._pid))
+        _idle.append(_Idle(self._place, descriptor, os.fstat(descriptor).st_ino, self._owner))
         _close(_idle[:-MAX_IDLE])
 
 
-def _borrow(path: str, pid: int) -> socket.socket | None:
+def _borrow(path: str, owner: tuple[int, int]) -> socket.socket | None:
     """Take an idle connection that still works. Those that do not are closed."""
+    _close([idle for idle in _idle if idle.owner != owner])
     for idle in reversed(_idle.copy()):
         if idle.path == path and _take(idle) and (connection := idle.reopened()):
-            if idle.pid == pid and _is_open(connection):
+            if idle.owner == owner and _is_open(connection):
                 return connection
             connection.close()
     return None

@@ -274,20 +274,22 @@ class Client:
     ) -> R:
         own = None if self._is_socket_given else socket_of_service(os.environ)
         path = os.fspath(own or self.socket)
+        attempts = StoreAttempts(request, request_id)
 
         def attempt(seconds: float) -> R:
             deadline = time.monotonic() + seconds
             with StoreConnection(path) as connection:
-                connection.declare(seconds)
+                connection.declare(seconds, attempts.request_id)
+                knows_slots = connection.is_kept  # Both have come with one release.
                 return connection.ask(
-                    attempts.request_in_slot if connection.is_kept else request,
+                    attempts.request_in_slot if knows_slots else request,
                     timeout=max(deadline - time.monotonic(), min(seconds, RETRY_SECONDS)),
                     request_id=attempts.request_id,
                     forward=True,
                     consistency=consistency,
                 )
 
-        with StoreAttempts(request, request_id) as attempts:
+        with attempts:
             return _repeated(attempt, attempts, self.timeout, path)
 
     def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:

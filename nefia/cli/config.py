@@ -293,8 +293,8 @@ class SignedPush:
         for path in checked.result.unequal_files:
             note(
                 f"warning: {printable(path)} differs between the servers, and a push does not copy "
-                "it, so a failover would run another version. Name it or its directory in the "
-                "service's files:, or copy it yourself."
+                "it, so a failover would use another version. Unless the program itself writes "
+                "that file, name it or its directory in the service's files:."
             )
         return checked
 

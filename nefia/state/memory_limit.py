@@ -211,17 +211,18 @@ class Budget:
 
     # Admission.
 
-    def refusal(self, command: Command, has_id: bool, now: int) -> Refusal | None:
+    def refusal(self, command: Command, adds_id: bool, now: int) -> Refusal | None:
         """Return the refusal of `command` if there is no room for it, else None.
 
-        `has_id` says that the change has a new request id. This runs for every change, so the
-        common ones do not measure a state that is far from full.
+        `adds_id` says that the change has a new request id, which does not replace its slot's last
+        one. This runs for every change, so the common ones do not measure a state that is far from
+        full.
         """
         if type(command) is commands.PushBeaconEvent and (over := self._over_share(command, now)):
             return over
         limit = self.limit
         if limit is None:
-            return self._requests.refusal() if has_id else None
+            return self._requests.refusal() if adds_id else None
         if type(command) is PushTasks:
             most_bytes = _most_bytes(command.tasks)
         elif isinstance(command, PutValue):
@@ -229,7 +230,7 @@ class Budget:
         elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
             most_bytes = 0
         elif type(command) in _ONGOING_WORK:
-            most_bytes = max(0, self._growth_bytes(command, has_id, now))
+            most_bytes = max(0, self._growth_bytes(command, adds_id, now))
         else:
             self.spare_bytes = 0
             if _is_essential(command):
@@ -237,9 +238,9 @@ class Budget:
             most_bytes = 1
         if most_bytes <= self.spare_bytes:
             self.spare_bytes -= most_bytes
-        elif refusal := self._exact_refusal(command, limit, has_id, now):
+        elif refusal := self._exact_refusal(command, limit, adds_id, now):
             return refusal
-        return self._requests.refusal() if has_id else None
+        return self._requests.refusal() if adds_id else None
 
     def early_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
         """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
@@ -285,7 +286,7 @@ class Budget:
     def _over_share(self, event: commands.PushBeaconEvent, now: int) -> Refusal | None:
         if self.has_share_left(event.sender):
             return None
-        if not self._growth_bytes(event, has_id=False, now=now):
+        if not self._growth_bytes(event, adds_id=False, now=now):
             return None  # A repeated event has its tasks already.
         held = format_size(self.bytes_of_sender(event.sender))
         total = format_size(self.bytes_of_senders)
@@ -298,10 +299,10 @@ class Budget:
         )
 
     def _exact_refusal(
-        self, command: Command, limit: StateLimit, has_id: bool, now: int
+        self, command: Command, limit: StateLimit, adds_id: bool, now: int
     ) -> Refusal | None:
         used_bytes = self.used_bytes
-        growth_bytes = max(0, self._growth_bytes(command, has_id, now))
+        growth_bytes = max(0, self._growth_bytes(command, adds_id, now))
         is_ongoing = type(command) in _ONGOING_WORK
         ceiling_bytes = _ceiling(command, limit, self._queue.unfinished)
         fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
@@ -327,9 +328,9 @@ class Budget:
             f"To make room, {step}, or raise state_limit.",
         )
 
-    def _growth_bytes(self, command: Command, has_id: bool, now: int) -> int:
+    def _growth_bytes(self, command: Command, adds_id: bool, now: int) -> int:
         """Return the bytes that a change adds. With a request id, the outcome repeats its texts."""
-        id_bytes, copies = (_ANSWER_BYTES, 2) if has_id else (0, 1)
+        id_bytes, copies = (_ANSWER_BYTES, 2) if adds_id else (0, 1)
         if isinstance(command, commands.AckTask):
             result_bytes = copies * footprint.weighted(len(command.result))
             return id_bytes + result_bytes - footprint.UNFINISHED_BYTES
@@ -339,13 +340,13 @@ class Budget:
             tasks = command.tasks
             if type(command) is commands.PushBeaconEvent:
                 tasks = self._queue.tasks_of_event(command, now)
-            id_bytes = footprint.of_pushed_outcome(tasks) if has_id else 0
+            id_bytes = footprint.of_pushed_outcome(tasks) if adds_id else 0
             growth_bytes = self._queue.growth_bytes(tasks, now)
             if growth_bytes and type(command) is commands.PushPeriod:
                 growth_bytes += footprint.PERIOD_BYTES * len(tasks)
             return id_bytes + growth_bytes
         if isinstance(command, PutValue):
-            return self._growth_of_put(command, has_id)
+            return self._growth_of_put(command, adds_id)
         if type(command) is commands.OpenSession:
             return id_bytes + copies * footprint.of_session(command)
         if type(command) is commands.UpdateSession:
@@ -357,13 +358,13 @@ class Budget:
             return id_bytes + footprint.UNFINISHED_BYTES
         return id_bytes
 
-    def _growth_of_put(self, put: PutValue, has_id: bool) -> int:
+    def _growth_of_put(self, put: PutValue, adds_id: bool) -> int:
         if self._kv.refusal(put):  # A deposed writer must learn that, even in a full state.
             return 0
         growth_bytes = self._kv.growth_bytes(put)
-        if has_id:
+        if adds_id:
             growth_bytes += footprint.REQUEST_BYTES
-        if has_id and type(put) is commands.PutValueInSlot:
+        if adds_id and type(put) is commands.PutValueInSlot:
             growth_bytes += footprint.SLOT_BYTES
         return growth_bytes
 

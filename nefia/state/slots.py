@@ -15,11 +15,20 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 
+from nefia.base.errors import Conflict, NefiaError
 from nefia.state import footprint
 from nefia.state.commands import WriteInSlot
 from nefia.state.limits import MAX_EXPIRIES_PER_APPLY
 from nefia.state.records import Refusal, Request, Slot
 from nefia.state.tables import SortedTable
+
+
+class LateWrite(Refusal, frozen=True, tag=22):
+    """The refusal of a write whose slot has gone on since. It is never remembered."""
+
+    def to_error(self) -> NefiaError:
+        hint = "Take a new slot. An earlier copy of this write may have happened."
+        return Conflict(self.message, hint=hint, slot_is_ahead=True)
 
 
 class Slots:
@@ -48,7 +57,7 @@ class Slots:
         slot = self.table.records.get(write.slot)
         if slot is None or slot.last.expires_ms <= now or write.counter > slot.counter:
             return None
-        return Refusal(
+        return LateWrite(
             "conflict",
             f'The slot "{slot.name}" has reached the counter {slot.counter}, so its write with '
             f"the counter {write.counter} comes too late.",
@@ -56,6 +65,7 @@ class Slots:
 
     def store(self, slot: Slot) -> None:
         """Store a slot's new answer in place of its last one."""
+        # A request id that is still remembered is answered, and never stored again.
         if expired := self._by_request_id.get(slot.last.id):
             self._remove(expired)
         if before := self.table.records.get(slot.name):

@@ -9,6 +9,7 @@ import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from copy import deepcopy
 from types import SimpleNamespace
 
 import pytest
@@ -16,9 +17,10 @@ import trio
 
 import nefia
 from nefia.admin import kept_connections, server, typed_client
-from nefia.admin.attempts import IdleSlots
+from nefia.admin.attempts import SLOTS, IdleSlots
 from nefia.admin.client import AdminClient
 from nefia.base.errors import UnknownAction
+from nefia.testing import Store
 
 WRITTEN = {"key": "a", "version": 1}
 FOUND = WRITTEN | {"value": "1"}
@@ -27,6 +29,8 @@ FOUND = WRITTEN | {"value": "1"}
 @pytest.fixture(autouse=True)
 def _short_pauses_and_no_leftovers(monkeypatch):
     monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
+    SLOTS.retire_all()
+    SLOTS.give_back(SLOTS.borrow())  # A slot's first write would go without it.
     yield
     kept_connections.close_idle()
 
@@ -115,6 +119,45 @@ def test_an_unknown_outcome_retires_the_slot_even_if_a_retry_succeeds(client, tm
     assert following[1] != first[1]
 
 
+def test_a_process_that_writes_once_takes_no_slot(client, tmp_path):
+    SLOTS.retire_all()
+    with daemon_in(tmp_path) as daemon:
+        client.kv.put("a", "1")
+        client.kv.put("a", "2")
+    assert [each.slot_counter for each in puts(daemon)] == [0, 1]
+
+
+def test_a_process_that_was_set_back_gives_up_its_slot():
+    kv = Store().kv
+    kv.put("a", "1")
+    earlier = deepcopy(SLOTS._idle)
+    for _ in range(3):
+        kv.put("a", "2")
+    SLOTS._idle[:] = earlier
+    with pytest.raises(nefia.Conflict, match="comes too late"):
+        kv.put("a", "3")
+    assert kv.put("a", "3") == kv.get("a")
+
+
+def test_a_connection_is_closed_once_its_process_has_another_user(client, tmp_path, monkeypatch):
+    with daemon_in(tmp_path):
+        client.kv.put("a", "1")
+        monkeypatch.setattr(os, "geteuid", lambda: 54321)
+        with pytest.raises(nefia.NoDaemon):
+            nefia.Client(tmp_path / "workers.sock", timeout=0.01).kv.get("a")
+        assert not kept_connections._idle
+
+
+def test_a_frozen_daemon_gives_the_error_that_programs_expect(client):
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(client.socket))
+        listener.listen()
+        with pytest.raises(nefia.OutcomeUnknown) as raised:
+            nefia.Client(client.socket, timeout=0.05).kv.put("a", "1")
+    assert raised.value.changed is False
+    assert raised.value.details["request_id"]
+
+
 def test_a_late_answer_does_not_reach_the_next_call(client, tmp_path):
     go_on = threading.Event()
 
@@ -156,8 +199,9 @@ def test_a_connection_that_is_closed_with_the_request_unread_is_no_unknown_outco
 
         with ThreadPoolExecutor() as pool:
             pool.submit(close_too_late)
-            with pytest.raises(nefia.NoDaemon):
+            with pytest.raises(nefia.NefiaError) as raised:
                 nefia.Client(client.socket, timeout=0.3).kv.put("a", "1")
+    assert raised.value.changed is False
 
 
 def test_an_older_daemon_gets_neither_slots_nor_idle_connections(client, tmp_path):
@@ -176,14 +220,15 @@ def test_a_forked_child_has_its_own_connection_and_slot(client, tmp_path):
         client.kv.put("a", "parent")
         if (pid := os.fork()) == 0:
             try:
+                client.kv.put("a", "its first write has no slot")
                 client.kv.put("a", "child")
             finally:
                 os._exit(0)
         os.waitpid(pid, 0)
         client.kv.put("a", "parent")
-    before, child, after = puts(daemon)
+    before, _, child, after = puts(daemon)
     assert connections_to(daemon) == 2
-    assert before.slot == after.slot != child.slot
+    assert before.slot == after.slot != child.slot != ""
 
 
 def test_a_fork_without_hooks_retires_the_slots():
@@ -212,7 +257,7 @@ def test_many_threads_leave_few_connections_and_never_share_a_slot(client, tmp_p
         assert [*written] == [*numbers]
         assert len(kept_connections._idle) <= kept_connections.MAX_IDLE
     last = {}
-    for each in puts(daemon):
+    for each in filter(lambda put: put.slot, puts(daemon)):
         assert each.slot_counter > last.get(each.slot, 0)
         last[each.slot] = each.slot_counter
 

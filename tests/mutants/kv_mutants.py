@@ -73,8 +73,8 @@ KV_MUTANTS = (
     _mutant(
         "a slot goes on after an unknown attempt, so its id is forgotten too early",
         "nefia/admin/attempts.py",
-        "if self._slot and is_answered and not self._may_have_happened:",
-        "if self._slot and is_answered:",
+        "_leaves_slot_usable(error) and not self._may_have_happened:",
+        "_leaves_slot_usable(error):",
         f"{CLIENT_TESTS}::test_an_unknown_outcome_retires_the_slot_even_if_a_retry_succeeds",
         simulated=True,
     ),

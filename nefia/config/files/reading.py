@@ -163,7 +163,7 @@ def digests(service: ServiceBase) -> dict[str, bytes]:
 
     The key is the path with a final slash. Members compare each key that both have, and nefia 0.8.0
     has the plain path, with a digest that covers `BYTECODE`. So the plain path is a key too, unless
-    it is a directory with Python modules.
+    it is a directory with Python modules. That second key can go once no member of 0.8.0 may join.
     """
     reader = Reader(is_lenient=True)
     found = {}

@@ -21,9 +21,9 @@ MAX_COMPARED_BYTES = 16 * 1024 * 1024
 """Of a larger file, only the size and this much of its beginning are compared."""
 OF_DISTRIBUTION = ("/usr", "/bin", "/sbin", "/lib")
 """The distribution's programs differ whenever one server is upgraded before the others."""
-OF_OPERATOR = "/usr/local"
-OF_MACHINE = ("/run", "/var/log", "/dev", "/proc", "/sys")
-"""The places of logs, pid files and flags, which are meant to differ."""
+OF_OPERATOR = ("/usr/local", "/usr/src")
+OF_MACHINE = ("/run", "/var/cache", "/var/lib", "/var/log", "/dev", "/proc", "/sys")
+"""The places of data, logs, pid files and flags, which are meant to differ."""
 OPTION = re.compile(r"^-[^=]*=")
 """What precedes the path in an argument such as `--config=/opt/app/app.conf`."""
 
@@ -51,8 +51,10 @@ def _named_paths(service: dict[str, Any]) -> Iterator[Path]:
     directory = Path(service.get("directory") or "")
     for key in ("run", "on_promote", "on_demote"):
         line = service.get(key)
-        for word in line if isinstance(line, list) else ():
-            path = directory / OPTION.sub("", str(word))
+        arguments = [*map(str, line)] if isinstance(line, list) else []
+        of_scripts = [word for each in arguments for word in each.split()]  # As after `sh -c`.
+        for word in dict.fromkeys(arguments + of_scripts):
+            path = directory / OPTION.sub("", word)
             if path.is_absolute():
                 yield Path(os.path.normpath(path))
 
@@ -72,7 +74,7 @@ def _should_be_equal(path: Path) -> bool:
     if path.name == "nefia":  # Each installation's launcher names its own environment.
         return False
     real = Path(os.path.realpath(path))
-    if real.is_relative_to(OF_OPERATOR):
+    if any(map(real.is_relative_to, OF_OPERATOR)):
         return True
     return not any(map(real.is_relative_to, OF_DISTRIBUTION + OF_MACHINE))
 
