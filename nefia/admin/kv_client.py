@@ -156,8 +156,8 @@ def socket_of_service(environ: Mapping[str, str]) -> Path | None:
     if workers := environ.get(OWN_WORKER_SOCKET):
         return _path(workers)
     raise Permission(
-        f"this service's user may not use the admin socket {admin}, and the workers' socket "
-        "granted no keys when the service started",
+        f"this service's user may not use the admin socket {admin}, and worker_socket.kv "
+        "granted no keys on the workers' socket when the service started",
         hint="set worker_socket.kv and worker_socket.group in nefia.yaml, reload the daemon, and "
         "restart the service",
     )

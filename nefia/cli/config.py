@@ -293,8 +293,8 @@ class SignedPush:
         for path in checked.result.unequal_files:
             note(
                 f"warning: {printable(path)} differs between the servers, and a push does not copy "
-                "it, so a failover would use another version. Unless the program itself writes "
-                "that file, name it or its directory in the service's files:."
+                "it, so a failover would use another version. Unless it is the program's own "
+                "data, name it or its directory in the service's files:."
             )
         return checked
 

@@ -90,7 +90,7 @@ def _choose_log_format() -> None:
         os.environ["NEFIA_LOG"] = "json"
 
 
-@root.command()
+@root.command(context_settings={"allow_interspersed_args": False})
 @click.option(
     "--nodes",
     type=click.IntRange(1, MAX_DEV_NODES),

@@ -215,7 +215,7 @@ def test_a_program_goes_on_after_a_failover(start: Start, temporary, tmp_path, m
 def test_a_program_that_ends_is_explained_and_a_kept_cluster_takes_another(start, tmp_path) -> None:
     kept = "--nodes", "1", "--directory", str(tmp_path / "kept")
     for word in ("first", "second"):
-        dev = start(*kept, "--", "sh", "-c", f"echo {word} -o json; exit 3")
+        dev = start(*kept, "sh", "-c", f"echo {word} -o json; exit 3")
         dev.until(SCREEN)
         assert dev.until(r"node-1 \| (.*)\n")[1] == f"{word} -o json"
         dev.until(r"the program has failed on node-1: .* 3.*\n.*is started again")

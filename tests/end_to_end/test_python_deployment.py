@@ -43,6 +43,13 @@ def test_a_push_names_the_program_that_differs_and_is_not_copied(workdir):
         assert "Nothing to push" in said
         assert f"{first.seen}/src/importer.py differs between the servers" in said
 
+        first.write("src/importer.py", PROGRAM)
+        first.write("src/rows.py", "VERSION = 2\n")
+        in_directory = importer(second, directory=f"{first.seen}/src")
+        first.config.write_text(json.dumps(first.settings() | {"services": [in_directory]}))
+        assert f"{first.seen}/src/ differs" in first.ok("config", "push", "--dry-run")
+
+        first.write("src/importer.py", f"{PROGRAM}# the second version\n")
         listed = importer(second, files=[f"{first.seen}/src"])
         first.config.write_text(json.dumps(first.settings() | {"services": [listed]}))
         assert "differs" not in first.ok("config", "push", "--yes")

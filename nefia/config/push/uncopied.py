@@ -2,7 +2,8 @@
 
 Suppose that a service runs `python /opt/app/importer.py`, without `files:`. The operator edits the
 script on one server and pushes. Nothing in the bundle has changed, so the next failover would run
-the old code. The servers therefore compare such files during the check of a push.
+the old code. The servers therefore compare such files during the check of a push, and also the
+Python modules in a service's `directory`.
 """
 
 from __future__ import annotations
@@ -11,14 +12,19 @@ import os
 import re
 from collections.abc import Collection, Iterator, Mapping
 from hashlib import blake2b
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from nefia.config.files.sets import BYTECODE
 from nefia.config.push.plan import PushPlan
 
 DIGEST_BYTES = 16
 MAX_COMPARED_BYTES = 16 * 1024 * 1024
 """Of a larger file, only the size and this much of its beginning are compared."""
+MAX_DIRECTORIES = 500
+MAX_MODULES = 2000
+"""Only this many directories and modules below a service's `directory` are compared."""
 OF_DISTRIBUTION = ("/usr", "/bin", "/sbin", "/lib")
 """The distribution's programs differ whenever one server is upgraded before the others."""
 OF_OPERATOR = ("/usr/local", "/usr/src")
@@ -37,13 +43,26 @@ def digests(plan: PushPlan, salt: bytes) -> dict[str, str]:
                 continue
             if digest := _digest(path, salt):
                 found[str(path)] = digest
+        directory = service.get("directory")
+        if directory and (digest := _digest_of_modules(plan, directory, salt)):
+            found[f"{os.path.normpath(directory)}/"] = digest
     return found
 
 
 def differing(servers: Collection[Mapping[str, str]]) -> list[str]:
-    """Return the paths that are not the same in the `digests` of all servers."""
-    paths = {path for server in servers for path in server}
-    return sorted(path for path in paths if len({server.get(path) for server in servers}) > 1)
+    """Return the paths that are not the same in the `digests` of all servers.
+
+    A directory, whose path ends with a slash, counts only where it is, since it may be a volume
+    that only the leader has mounted.
+    """
+    found = []
+    for path in sorted({path for server in servers for path in server}):
+        versions = {server.get(path) for server in servers}
+        if path.endswith("/"):
+            versions.discard(None)
+        if len(versions) > 1:
+            found.append(path)
+    return found
 
 
 def _named_paths(service: dict[str, Any]) -> Iterator[Path]:
@@ -77,6 +96,29 @@ def _should_be_equal(path: Path) -> bool:
     if any(map(real.is_relative_to, OF_OPERATOR)):
         return True
     return not any(map(real.is_relative_to, OF_DISTRIBUTION + OF_MACHINE))
+
+
+def _digest_of_modules(plan: PushPlan, directory: str, salt: bytes) -> str:
+    """Return one digest of the uncopied modules, or "" if there is none.
+
+    Other files are left out, since they may be the program's own data.
+    """
+    modules = islice(_modules_below(directory), MAX_MODULES)
+    listing = [(str(it), _digest(it, salt)) for it in modules if not _is_copied(plan, it)]
+    if not listing:
+        return ""
+    return blake2b(repr(listing).encode(), digest_size=DIGEST_BYTES).hexdigest()
+
+
+def _modules_below(directory: str) -> Iterator[Path]:
+    """Yield the Python modules in order, from packages, but not from a virtual environment."""
+    for parent, directories, files in islice(os.walk(directory), MAX_DIRECTORIES):
+        if "pyvenv.cfg" in files:
+            directories.clear()
+            continue
+        # `os.walk` goes on with the names that are left in this list.
+        directories[:] = sorted(it for it in directories if it.isidentifier() and it != BYTECODE)
+        yield from (Path(parent, name) for name in sorted(files) if name.endswith(".py"))
 
 
 def _digest(path: Path, salt: bytes) -> str:
