@@ -21,7 +21,7 @@ def set_mtu(site, node, size):
 
 
 def suspects_the_mtu(node):
-    return "Suspect the MTU" in (node.status().get("warning") or "")
+    return "suspect the MTU" in (node.status().get("warning") or "")
 
 
 @pytest.mark.parametrize("mtu_with_tls", [None, 576], ids=["plain", "no TLS handshake passes"])

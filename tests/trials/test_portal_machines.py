@@ -77,7 +77,11 @@ class Caretaker(Desk):
         dead = company.site.settle()
         with faults.kill(dead):
             company.hub()
-            self.eventually_sees("What to do", "down")
+            self.eventually_sees(f"{dead.node_id} is down, or cut off", "down")
+            advice = self.page.get_by_text("For whoever runs the machines").first
+            expect(advice).to_be_hidden()
+            self.page.locator("[data-code=member_unreachable] summary").click()
+            expect(advice).to_be_visible()
             expect(self.row(dead.node_id).first).to_contain_text("Down")
             expect(self.page.locator("#failovers")).to_contain_text(f"{dead.node_id} to")
             for other in company.site.others(dead):
