@@ -253,7 +253,10 @@ class ProgramService(ExternalService[P]):
     async def failed(self) -> ServiceFailed:
         error = await super().failed()
         if self._failure.startswith("exit code 0"):
-            advice = "if it goes to the background, use its option for staying in the foreground"
+            advice = (
+                "if it goes to the background, use its option for staying in the foreground, and "
+                "if its work is done, make it a scheduled job"
+            )
             return ServiceFailed(f"{error.message}; {advice}")
         return error
 
