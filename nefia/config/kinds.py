@@ -14,7 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.config.queue_worker import undeclared_workers
+from nefia.config.queue_worker import undeclared_workers, wrong_stop_signals
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
@@ -137,6 +137,7 @@ def advice(config: Config) -> Iterator[str]:
     yield from services.env_file_advice(config)
     yield from undeclared_workers(config.services)
     yield from (f"{each}." for each in unfenced_containers(config.services))
+    yield from wrong_stop_signals(config.services)
     yield from workers_behind_shells(config.services)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import dropwhile
 from pathlib import Path
 
 from nefia.base.search_path import SearchPath
@@ -44,8 +45,16 @@ def is_shell_without_exec(argv: Sequence[str], scripts: SearchPath | None) -> bo
 
     `scripts` says where a script is found. With None, none is read, so no disk is needed.
     """
+    argv = _without_env(argv)
     code = _inline_code(argv) or (_script_code(argv, scripts) if scripts else "")
     return bool(code) and not _EXEC.search(_COMMENT.sub("", code))
+
+
+def _without_env(argv: Sequence[str]) -> Sequence[str]:
+    """Return the COMMAND of `env NAME=VALUE... COMMAND`, and any other command as it is."""
+    if Path(argv[0]).name != "env":
+        return argv
+    return [*dropwhile(lambda word: "=" in word or word.startswith("-"), argv[1:])] or argv
 
 
 def _inline_code(argv: Sequence[str]) -> str:

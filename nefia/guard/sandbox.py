@@ -51,10 +51,16 @@ def hint(output: str, unit: str, directory: str | None = None) -> str:
     if not unit:
         return ""
     if closed := _closed_directory(output, directory):
-        return (
+        advice = (
             f"; the likely cause is the sandbox of {unit}: on each node, add "
             f"ReadWritePaths={closed} with systemctl edit {unit}, and restart that unit"
         )
+        if directory and PurePath(closed).is_relative_to(directory):
+            advice += (
+                "; if files: has that directory, write to /var/lib instead, since a push deletes "
+                "the data"
+            )
+        return advice
     for sign, effect in _OTHER_SIGNS.items():
         if re.search(sign, output, re.MULTILINE):
             return (
