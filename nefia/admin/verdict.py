@@ -76,6 +76,7 @@ def verdict_of(
     explanation = [] if is_ok and affected == "nobody" else [Sentence(summary)]
     explanation += why.explanation(status, leader_services)
     explanation += (_recorded_sentence(each) for each in conditions if not each.is_seen_here)
+    explanation = _with_consequences_marked(explanation, conditions)
     next_step = "\n".join(each.text for each in explanation if each.level == STEP)
     if not next_step and (next_step := _first_remedy(conditions)):
         explanation.append(Sentence(next_step, STEP))
@@ -165,6 +166,21 @@ def _urgency(condition: Condition, status: Status) -> tuple[bool, int]:
 def _recorded_sentence(condition: Condition) -> Sentence:
     text = f"Recorded {condition.where_and_when}: {condition.level}: {condition.message}"
     return Sentence(text.removesuffix(".") + ".", condition.level, condition.code)
+
+
+def _with_consequences_marked(
+    explanation: list[Sentence], conditions: Sequence[Condition]
+) -> list[Sentence]:
+    """Otherwise the reader may follow a consequence's advice before that of its cause."""
+    folds = folded(conditions)
+    causes = {each.code for fold in folds for each in fold.causes}
+    consequences = {each.code for fold in folds for each in fold.consequences} - causes
+    return [
+        replace(each, text=f"As a result: {each.text}")
+        if each.code in consequences and each.level != "fault"
+        else each
+        for each in explanation
+    ]
 
 
 # Who is affected.

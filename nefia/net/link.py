@@ -42,6 +42,8 @@ RENEWAL_SECONDS = 0.2
 
 REFRESH_SECONDS = 15.0
 """How often a peer is asked for its welcome, so that configuration drift shows within 30 s."""
+ONE_WAY_ATTEMPTS = 3
+"""After the time of this many dials, a peer that only dials in is taken to be unreachable."""
 MAX_LOGGED_ERRORS = 8
 """The limit on different errors that are logged during one outage of a peer."""
 
@@ -101,6 +103,8 @@ class Link:
         self._logged: set[str] = set()
         """The errors of the present outage that were logged."""
         self._since = context.clock.now()
+        self._in_contact_since = math.inf
+        """Since when there has been a connection in either direction."""
 
     def retarget(self, target: PeerTarget) -> None:
         """Adopt a new target whose address is the old one, or `reached_at`."""
@@ -224,9 +228,18 @@ class Link:
             error="; ".join(filter(None, map(self._errors.get, failing))),
             said_goodbye=self.liveness.said_goodbye and not self._refuses,
             parted=self._parted and not up,
-            # After a loss of power, they may stay open for longer than this node's own lanes.
-            dials_in=any(up or each.heard_at > self._since for each in inbound),
+            dials_in=bool(inbound) if up else self._is_one_way(inbound),
         )
+
+    def _is_one_way(self, inbound: Sequence[Channel]) -> bool:
+        """Return whether the peer's lanes work, although this node's are down.
+
+        After a boot, the peer's lanes come up before this node's next attempt. After a loss of
+        power, they may stay open for longer than this node's. Neither counts.
+        """
+        patience = ONE_WAY_ATTEMPTS * self._context.attempt_seconds
+        has_lasted = self._context.clock.now() >= self._in_contact_since + patience
+        return has_lasted and any(each.heard_at > self._since for each in inbound)
 
     # Addresses.
 
@@ -326,6 +339,8 @@ class Link:
     # Events from the lanes and the acceptor. `connection` is any object that identifies one.
 
     def opened(self, connection: object, incarnation: str) -> None:
+        if not self.liveness.connected:
+            self._in_contact_since = self._context.clock.now()
         if self.liveness.opened(connection, incarnation):
             self._lost()
 

@@ -64,6 +64,9 @@ def test_a_dead_member_is_one_cause_with_one_action():
         "  code: ca_key_missing (consequence)",
     ]
     assert pointer == "For more, run nefia why."
+    details = verdict_of(shown, []).explanation
+    marked = [each.code for each in details if each.text.startswith("As a result: ")]
+    assert marked == ["no_standby_ready", "ca_key_missing"]
 
 
 def test_conditions_of_one_code_are_one_line_with_all_names_and_figures():

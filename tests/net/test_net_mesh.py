@@ -13,7 +13,7 @@ from nefia.net.channel import MAX_QUEUE_FRAMES
 from nefia.net.handshake import Rejection, encode
 from nefia.net.interfaces import MAX_ATTEMPT_SECONDS, PeerTarget
 from nefia.net.lane import MAX_BACKOFF_SECONDS
-from nefia.net.link import REFRESH_SECONDS
+from nefia.net.link import ONE_WAY_ATTEMPTS, REFRESH_SECONDS
 from nefia.raft.messages import AppendEntries, Message, RequestVote, TimeoutNow, VoteReply
 from tests.net.net_driver import LANES, Meshes, Node, connect, large, small
 from tests.waiting import eventually
@@ -365,3 +365,20 @@ async def test_two_nodes_that_reject_each_other_do_not_spin(
             await trio.sleep(0.001)
     assert len(meshes.net.dials) <= 2 * 80 * LANES
     assert one.events.lost == two.events.lost == []
+
+
+async def test_a_peer_that_only_dials_in_is_noticed_but_not_at_once(
+    autojump_clock: MockClock, meshes: Meshes
+) -> None:
+    """A machine that has just booted looks the same until the next attempt reaches it."""
+    one, two = meshes.nodes("one", "two")
+    await meshes.start(one, two)
+    two.me = evolve(two.me, address="closed:9700")
+    one.mesh.set_peers({"two": PeerTarget("closed:9700")})
+    two.knows(one)
+    await trio.sleep(MAX_ATTEMPT_SECONDS)
+    assert not one.mesh.status()["two"].dials_in
+    await trio.sleep(ONE_WAY_ATTEMPTS * MAX_ATTEMPT_SECONDS)
+    assert one.mesh.status()["two"].dials_in
+    assert two.mesh.status()["one"].lanes_up
+    assert not two.mesh.status()["one"].dials_in
