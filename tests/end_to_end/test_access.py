@@ -109,6 +109,8 @@ def test_a_contractor_reaches_only_his_ports(site: Site) -> None:
     office.tunnel("set", "laptop", "--group", "contracotrs")
     assert not connects(laptop, SERVER, ALLOWED)
     assert "access_groups_without_rules" in warnings(site)
+    office.tunnel("set", "laptop", "--group", "Contractors")
+    assert "it differs from contractors only in case" in str(site.leader().status())
     office.tunnel("access", "revoke", "contractors")
     assert not connects(laptop, SERVER, ALLOWED)
     office.tunnel("access", "off", "--yes")

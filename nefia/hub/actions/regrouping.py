@@ -132,7 +132,8 @@ class GroupChange:
             profile = tunnels.profiles.of(*place)
             group = rule.terms(peer, profile, people, now=0).group
             name = person_name(profile, people)
-            label = f"{peer.name} of {name}" if name else peer.name
+            # An invitation may have named a guest after the device.
+            label = peer.name if name in ("", peer.name) else f"{peer.name} of {name}"
             members[place] = Member(label, group, profile.identity)
         for who in self._without_devices:
             person = tunnels.person(who)
