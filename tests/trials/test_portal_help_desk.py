@@ -234,6 +234,8 @@ class HelpDesk(Desk):
         self.change_rules("Add rule", {"Group": "finance", "May reach": "payroll"}, "Gains")
         self.follow("People", "Fred")
         self.submit("Save", {"Group": "finance"})
+        self.sees(f"This opens {PAYROLL} (payroll) to Fred", "asks-first")
+        click(self.page, "Confirm")
         self.sees("changed the group of these devices: Fred", "regrouped")
         until(lambda: connects(company.phone, PAYROLL, WEB), "finance reaches payroll")
         self.follow("Access")
