@@ -22,6 +22,8 @@ PATH_VARIABLES = frozenset({"PATH", "PYTHONPATH", "VIRTUAL_ENV"})
 
 _RESTS = range(MIN_SECRET_CHARACTERS, FRAGMENT_CHARACTERS)
 """The lengths of a secret's beginning or end that are masked where the output was cut."""
+_STYLE = re.compile(r"\x1b\[[0-9;]{0,40}[mK]")
+"""A terminal's code for a colour, or for clearing the line. It could stand inside a value."""
 _ELLIPSIS = re.compile(r" ?\.{3,}")
 _NUMBER = re.compile(rf"[0-9]{{{MIN_SECRET_CHARACTERS},}}")
 _NO_PATH = re.compile(rb"\0{%d,}" % MIN_SECRET_CHARACTERS)
@@ -84,11 +86,13 @@ class Mask:
 
     def line(self, text: str) -> str:
         """Return a whole line of output without the values."""
+        text = _STYLE.sub("", text)
         return self._replaced(text, self._spans(text))
 
     def output(self, output: str | bytes | bytearray) -> str:
         """Return a program's output, which may be cut at both ends, without the values."""
         text = output if isinstance(output, str) else output.decode(errors="replace")
+        text = _STYLE.sub("", text)
         # A cut may have left less than a fragment, and may have split a character.
         start = len(text) - len(text.lstrip("\ufffd"))
         end = len(text.rstrip("\ufffd").rstrip())

@@ -27,12 +27,12 @@ def test_a_line_from_before_a_reboot_goes_by_the_clock():
 
 
 def test_the_journals_lines_are_masked_and_stay_text():
-    messages = ["key Zq7Xw9Kp", [*b"\x1b[31mZq7Xw9Kp\xff"], None, "two\nlines", ""]
+    messages = ["key Zq7Xw9Kp", [*b"\x1b[2J\x1b[31mZq7X\x1b[0mw9Kp\xff"], None, "two\nlines", ""]
     records = "".join(
         json.dumps({"__CURSOR": f"s={n}", "__REALTIME_TIMESTAMP": "1000000", "MESSAGE": it}) + "\n"
         for n, it in enumerate(messages)
     )
     lines, cursor = lines_of(records, Mask([("KEY", "Zq7Xw9Kp")]))
-    texts = ["key ${KEY}", "\ufffd[31m${KEY}\ufffd", TOO_LONG, "two", "lines", ""]
+    texts = ["key ${KEY}", "\ufffd[2J${KEY}\ufffd", TOO_LONG, "two", "lines", ""]
     assert [each.text for each in lines] == texts
     assert cursor == "s=4"
