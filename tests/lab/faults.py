@@ -75,25 +75,25 @@ def kill_with_guard(node: Node) -> Iterator[float]:
 @contextmanager
 def freeze(node: Node) -> Iterator[float]:
     """The daemon gets SIGSTOP, and afterwards SIGCONT."""
-    with _stopped(node.pid) as began:
+    with stopped(node.pid) as began:
         yield began
 
 
 @contextmanager
 def freeze_guard(node: Node) -> Iterator[float]:
-    with _stopped(_guard_of(node)) as began:
+    with stopped(_guard_of(node)) as began:
         yield began
 
 
 @contextmanager
 def freeze_all(machine: Machine) -> Iterator[float]:
     """All its processes stop. Its kernel runs on, and still has the addresses."""
-    with _stopped(*set(machine.host.processes()) - {machine.host.pid}) as began:
+    with stopped(*set(machine.host.processes()) - {machine.host.pid}) as began:
         yield began
 
 
 @contextmanager
-def _stopped(*pids: int) -> Iterator[float]:
+def stopped(*pids: int) -> Iterator[float]:
     def send(number: signal.Signals) -> None:
         for pid in pids:
             with suppress(ProcessLookupError):  # A frozen process may be killed meanwhile.

@@ -85,6 +85,8 @@ class NspawnMachine(Machine):
     """It boots `image`. If that has nefia, the shipped units run it."""
 
     is_supervised = True
+    options: tuple[str, ...] = ()
+    """Further options of systemd-nspawn."""
 
     def __init__(self, place: Place, image: Path) -> None:
         super().__init__(place)
@@ -113,7 +115,7 @@ class NspawnMachine(Machine):
         self._group = group = Path(tempfile.mkdtemp(prefix=f"nefia-{self}-", dir=own_group()))
         argv = [*self.host.prefix, "sh", "-ec", CONFINED, str(group), "systemd-nspawn", "--boot"]
         argv += ["--quiet", "--register=no", "--keep-unit", "--console=pipe", "--link-journal=no"]
-        argv += [f"--machine={self}", f"--directory={self.root}"]
+        argv += [f"--machine={self}", f"--directory={self.root}", *self.options]
         argv += ["--capability=CAP_NET_ADMIN,CAP_IPC_LOCK"]  # The network is that of `host`.
         with self._console.open("ab") as log:
             self._container = subprocess.Popen(

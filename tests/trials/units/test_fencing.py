@@ -3,94 +3,42 @@
 A test named `without_...` takes one mechanism away, and fails unless that shows.
 """
 
-import os
-import re
-import signal
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.lab import faults
-from tests.lab.freezer import has_freezer, unkillable
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.network import VIRTUAL_IP, VIRTUAL_IPV6
 from tests.lab.observer import Check
-from tests.lab.patched import Patch, planted
+from tests.lab.patched import Patch
 from tests.lab.site import Site
 from tests.lab.sniffer import TUNNEL
+from tests.trials.units.faults import (
+    NO_WATCHDOG,
+    SYSTEMD,
+    all_killed,
+    frozen,
+    guard_and_daemon_stuck,
+    guard_stuck,
+    needs_freezer,
+    without,
+)
 from tests.trials.units.services import CGROUPS, STUBBORN, running, settled
 from tests.trials.units.signs import Signs
 
 LIFETIME_SECONDS = 4.0
 """A virtual IP has a lifetime of 3 s, and the kernel may take another second to remove it."""
-NO_WATCHDOG = Patch(
-    "nefia/guard/watchdog.py", "        self._is_wanted = True\n", "        return\n"
-)
-SYSTEMD = "nefia/guard/kinds/systemd.py"
 NO_FENCE_UNIT = Patch(SYSTEMD, "            _fence_unit(unit),\n", "")
-needs_freezer = pytest.mark.skipif(not has_freezer(), reason="needs the freezer of cgroup v1")
 
 
 @pytest.fixture(scope="module")
 def signs(site: Site, client) -> Signs:
     return Signs(site, client.host)
-
-
-# Faults that pick processes by their units.
-
-
-def signal_nefia(machine: NspawnMachine, number: signal.Signals) -> None:
-    """Signal the daemon, the guard, their helpers and the fence units, but not the guard's
-    services."""
-    for procs in list(machine.system_slice.glob("nefia*.service/cgroup.procs")):
-        with suppress(OSError):
-            for pid in procs.read_text().split():
-                with suppress(ProcessLookupError):
-                    os.kill(int(pid), number)
-
-
-@contextmanager
-def frozen(machine: NspawnMachine) -> Iterator[None]:
-    """The guard that systemd starts next could clean up, so it is kept from starting."""
-    drop_in = "etc/systemd/system/nefia-guard.service.d/hold.conf"
-    hold = machine.write(drop_in, "[Service]\nRestart=no\n")
-    machine.run("systemctl", "daemon-reload")
-    signal_nefia(machine, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        hold.unlink()
-        signal_nefia(machine, signal.SIGCONT)
-        machine.type("systemctl daemon-reload && systemctl start nefia-guard")
-
-
-@contextmanager
-def guard_stuck(machine: NspawnMachine) -> Iterator[None]:
-    """Nothing confirms that the services are gone, so the old leader must not say so."""
-    with unkillable(machine.main_pid("nefia-guard")):
-        yield
-        status = machine.status()
-        assert {each["state"] for each in status["services"]} == {"stopping"}, status
-        named = re.search("fencing has failed, and (.*?) may still run", status["warning"])
-        assert named, status
-        assert {*named[1].split(", ")} == {each["name"] for each in status["services"]}, status
-        machine.refused("cluster", "status", "--check")
-
-
-@contextmanager
-def guard_and_daemon_stuck(machine: NspawnMachine) -> Iterator[None]:
-    with unkillable(*(machine.main_pid(unit) for unit in ("nefia-guard", "nefia"))):
-        yield
-
-
-@contextmanager
-def all_killed(machine: NspawnMachine) -> Iterator[None]:
-    signal_nefia(machine, signal.SIGKILL)
-    yield
 
 
 def test_a_switchover_stops_the_units_gracefully(site: Site, signs: Signs):
@@ -128,32 +76,6 @@ def test_nothing_overlaps_when_the_daemon_fails(signs: Signs, sized, fault):
 
 
 # With a mechanism taken away.
-
-
-@contextmanager
-def without(site: Site, *patches: Patch) -> Iterator[None]:
-    """Within the block, all machines run nefia with these changes to its source or its units."""
-    changed = {}
-    for machine in site.machines:
-        [packages] = machine.root.glob("usr/lib/nefia/lib/*/site-packages")
-        for patch in patches:
-            root = packages if patch.file.endswith(".py") else machine.root / "lib/systemd/system"
-            changed[root / patch.file] = planted(patch, root)
-    original = {path: path.read_text() for path in changed}
-    try:
-        restart_with(site, changed)
-        yield
-    finally:
-        restart_with(site, original)
-
-
-def restart_with(site: Site, files: dict[Path, str]) -> None:
-    for machine in site.machines:
-        machine.type("systemctl stop nefia nefia-guard")
-    for path, text in files.items():
-        path.write_text(text)
-    for machine in site.machines:
-        machine.type("systemctl daemon-reload && systemctl start nefia")
 
 
 @needs_freezer
