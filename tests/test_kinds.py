@@ -40,6 +40,13 @@ OWN_MODULES = {
         "nefia.config.validation.services",
     ),
     "hook": ("nefia.services.guarded.promotions",),
+    "compose": (
+        "nefia.config.compose",
+        "nefia.config.schema.compose",
+        "nefia.config.validation.compose",
+        "nefia.services.compose",
+        "nefia.services.guarded.compose_service",
+    ),
     "systemd": ("nefia.config.validation.services",),
     "portal": (
         "nefia.api.judgement",

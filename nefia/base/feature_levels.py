@@ -31,6 +31,8 @@ GATEWAY_LEVEL = 4
 """A member can load a configuration with the key `gateway`."""
 LATE_LEVEL = 4
 """A member knows the connection on which an expired certificate is renewed."""
+PORTAL_LEVEL = 4
+"""A member can load a configuration with `kind: portal`."""
 PROFILES_LEVEL = 4
 """A peer has an owner, a group and settings for its file."""
 STANDING_LEVEL = 4
@@ -92,6 +94,8 @@ STARVATION_LEVEL = 9
 
 COMMAND_KEYS_LEVEL = 10
 """A member can load a configuration with the keys `directory`, `env_file` and `stop_signal`."""
+COMPOSE_LEVEL = 10
+"""A member can load a configuration with `kind: compose`."""
 SERVICE_LOGS_LEVEL = 10
 """A member tells another what its services have printed."""
 OPENINGS_LEVEL = 10

@@ -81,7 +81,8 @@ def check(setup: Setup, file: str | None) -> None:
         setup.config = file
     config = setup.load()
     _require_usable_env_files(config)
-    notes = [*_lacking(config), *cluster.advice(config), *advice(config)]
+    lacks = _require_no_mistakes(config)
+    notes = [*lacks, *_lacking(config), *cluster.advice(config), *advice(config)]
     notes += systemd_units.leaving(config.state_dir, config.services)
     notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
     try:
@@ -121,8 +122,8 @@ _dry_run = click.option(
 @click.option(
     "--force",
     is_flag=True,
-    help="Push even if nothing differs, this node lacks the newest version, or a file has become "
-    "too large to be copied.",
+    help="Push even if nothing differs, this node lacks the newest version or what a Compose "
+    "project needs, or a file has become too large to be copied.",
 )
 @pass_setup
 def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
@@ -132,6 +133,10 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     that is down catches up when it returns. It needs root, mTLS and the operator key.
     """
     config = config_to_push(setup)
+    # The other servers check the files that change there, but this one has them already.
+    if (lacks := _require_no_mistakes(config)) and not force:
+        hint = "to push something else meanwhile, add --force"
+        raise InvalidConfiguration(" ".join(lacks).removesuffix("."), hint=hint)
     signed = push_of(setup, config, force=force)
     checked = signed.check()
     if left_out := ", ".join(_left_out(config)):
@@ -472,6 +477,16 @@ def _require_usable_env_files(config: Config) -> None:
             with_env_file(service)
         except UnusableFile as error:
             raise InvalidConfiguration(str(error)) from None
+
+
+def _require_no_mistakes(config: Config) -> list[str]:
+    """Raise InvalidConfiguration for a mistake in a Compose project. Return what they lack here."""
+    from nefia.config.kinds import kind_of
+
+    found = [kind_of(each).obstacles(config) for each in config.services if config.cluster.may_lead]
+    if mistakes := [each for of_service, _ in found for each in of_service]:
+        raise InvalidConfiguration(".\n".join(mistakes))
+    return [f"{each}." for _, lacks in found for each in lacks]
 
 
 def _unsafe_paths(config: Config) -> list[str]:

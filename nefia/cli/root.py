@@ -84,6 +84,15 @@ def write_files(setup: Setup) -> None:
     note(serve(path, setup.state_dir, sys.stdin.buffer, sys.stdout.buffer))
 
 
+@root.command("remove-gates", cls=click.Command, hidden=True)
+def remove_gates() -> None:
+    """Remove the gates of Compose projects. The scripts that remove nefia call this."""
+    from nefia.services.compose.gates import remove_all_gates
+
+    for sentence in remove_all_gates():
+        note(sentence)
+
+
 def _choose_log_format() -> None:
     """Make `-o json` mean NEFIA_LOG=json, which a guard inherits."""
     if is_data():

@@ -15,6 +15,7 @@ from typing import assert_never
 from attrs import field, frozen
 
 from nefia.config.queue_worker import undeclared_workers, wrong_stop_signals
+from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
@@ -29,7 +30,7 @@ from nefia.config.schema.services import (
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.shell_wrappers import workers_behind_shells
-from nefia.config.validation import portal, reactor, services, virtual_ips, wireguard
+from nefia.config.validation import compose, portal, reactor, services, virtual_ips, wireguard
 from nefia.config.validation.findings import Check
 
 
@@ -55,6 +56,13 @@ class ConfigKind:
     script_files: Mapping[str, Path] = field(factory=dict)
     """The files that contain commands, by key. Only root may change them, and all nodes must have
     the same."""
+    root_only_files: Mapping[str, Sequence[Path]] = field(factory=dict)
+    """Further files that decide what root runs, by key. They need not exist."""
+    obstacles: Callable[[Config], tuple[Sequence[str], Sequence[str]]] = lambda config: ((), ())
+    """Returns the mistakes that only another program can find, and what this machine lacks for the
+    service. A daemon must start without that program, so only the commands ask."""
+    images: Callable[[], Iterable[tuple[str, object]]] = tuple
+    """Yields each container image that is here, with a value that is equal for equal images."""
     programs: Iterable[str] = ()
     """The programs that nefia runs for it, and that may be installed later."""
     problems: Callable[[], Iterable[str]] = tuple
@@ -96,6 +104,13 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 checks=(services.check_units,),
                 host_checks=(services.check_container,),
                 may_mount=True,
+            )
+        case ComposeConfig():
+            return ConfigKind(
+                host_checks=(compose.check_host,),
+                root_only_files={"file": tuple(map(Path, service.own_files))},
+                obstacles=partial(compose.obstacles, service),
+                images=partial(compose.images, service),
             )
         case ReactorConfig():
             return ConfigKind(

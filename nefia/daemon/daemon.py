@@ -110,7 +110,7 @@ from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
 from nefia.services.guarded import promotion_file
 from nefia.services.logs import LogCollector
-from nefia.services.systemd_units import remove_gates
+from nefia.services.systemd_units import gated_slices, remove_gates
 from nefia.storage.file_store import FileStore, open_store
 
 if TYPE_CHECKING:
@@ -296,7 +296,9 @@ class Daemon:
         make_state_dir(self._config)
         async with trio.open_nursery() as self._guard_nursery:
             # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
-            if promotion_file.exists(self._config.state_dir):
+            # Its client also removes the gate of a Compose project that has left that file.
+            state_dir = self._config.state_dir
+            if promotion_file.exists(state_dir) or gated_slices(state_dir):
                 self._guard = await self._guard_nursery.start(self._keep_guard)
             await self._open_guard()
             if self._guard is None:

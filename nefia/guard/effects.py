@@ -47,6 +47,7 @@ class Spawn:
     """This is the service's long-running process. `TenureMachine.executed` reports its exec."""
     account: Account | None = None
     directory: str | None = None
+    secrets: tuple[tuple[str, str], ...] = ()
 
 
 @frozen

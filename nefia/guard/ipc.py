@@ -109,6 +109,19 @@ class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The stages of the script that do anything. Without `create`, the guard adds the link."""
 
 
+class ProjectFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """What the guard needs of a Compose project. The daemon asks Compose for it."""
+
+    name: str
+    files: tuple[str, ...]
+    parts: tuple[str, ...]
+    """The services of the Compose file."""
+    start: str
+    """The label by which the daemon will know the containers of this start."""
+    secrets: tuple[tuple[str, str], ...]
+    """The variables to mask in the containers' output."""
+
+
 class Start(_Message, frozen=True, tag="start"):
     """Start a service. The answer comes when it is ready or has failed to start."""
 
@@ -117,8 +130,10 @@ class Start(_Message, frozen=True, tag="start"):
     environment: dict[str, str]
     hub: HubFacts | None = None
     """Present for a tunnel."""
+    project: ProjectFacts | None = None
+    """Present for a Compose project."""
     account: Account | None = None
-    """Present for a `command` or `hook`."""
+    """Present for a `command`, a `hook` or a Compose project."""
     triggers: tuple[str, ...] = ()
     """The socket, path and timer units of a `systemd` service that have failed at its start gate.
     They are started with it."""

@@ -368,6 +368,7 @@ class Lifecycles:
                 is_main=is_main,
                 account=service.plan.account,
                 directory=service.plan.directory,
+                secrets=service.plan.secrets,
             )
         )
         return number

@@ -124,6 +124,8 @@ class Plan:
     account: Account | None = None
     """The user that the commands run as, with a minimal environment. None means the guard's user
     and environment."""
+    secrets: tuple[tuple[str, str], ...] = ()
+    """Further variables to mask in the commands' output, which the commands do not get."""
     directory: str | None = None
     """The working directory of the commands. None means the guard's."""
     environment: Mapping[str, str] = field(factory=dict)

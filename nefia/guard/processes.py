@@ -79,7 +79,7 @@ class Child:
     @cached_property
     def mask(self) -> Mask:
         """Masks the service's `env` in the output."""
-        variables = self.spawn.environment.items()
+        variables = (*self.spawn.environment.items(), *self.spawn.secrets)
         return _mask_of(tuple(each for each in variables if each[0] not in OWN_VARIABLES))
 
     def read_output(self) -> bytes | None:

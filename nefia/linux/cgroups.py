@@ -89,6 +89,36 @@ def remove(group: Path) -> None:
             os.rmdir(directory)
 
 
+def remove_below(group: Path) -> None:
+    """Remove the cgroups below a cgroup, as far as they are empty."""
+    with suppress(OSError):
+        for child in group.iterdir():
+            if child.is_dir():
+                remove(child)
+
+
+def has_descendants(group: Path) -> bool:
+    """Return True if there is a cgroup below this one. Raises OSError."""
+    try:
+        return b"nr_descendants 0\n" not in (group / "cgroup.stat").read_bytes()
+    except OSError as error:
+        if error.errno not in _GONE:
+            raise
+        return False
+
+
+def limit_descendants(group: Path, most: int | None) -> None:
+    """Limit the cgroups that can be made below a cgroup, if it exists. Raises OSError.
+
+    Those that are there already stay. The daemon's sandbox keeps it from setting a limit.
+    """
+    try:
+        _write(group / "cgroup.max.descendants", b"max" if most is None else b"%d" % most)
+    except OSError as error:
+        if error.errno not in (*_GONE, errno.EROFS):
+            raise
+
+
 def join(group: Path) -> None:
     """Move this process into a cgroup. Raises OSError."""
     _write(group / "cgroup.procs", b"0")

@@ -41,6 +41,8 @@ KEY_NAME = "settings.key"
 KEY_BYTES = 32
 PIN = "operator key"
 """The name under which the pinned operator key is among the digests."""
+IMAGE = "the image "
+"""How the name of a container image begins among the digests."""
 MAX_LOG_BYTES = 64 * 1024 * 1024
 """The limit on the trailing log kept before a snapshot, and on the log after it unless the state is
 larger."""
@@ -188,7 +190,8 @@ def _may_be_secret(value: object) -> bool:
 
 
 def file_digests(config: Config) -> dict[str, str]:
-    """Return a digest of each file of the services by its absolute path, and of the `PIN`.
+    """Return a digest of each file of the services by its absolute path, of each container
+    image, and of the `PIN`.
 
     The distribution's programs and compiled binaries are not compared, because they differ during a
     rolling upgrade. This blocks for as long as the disk stalls.
@@ -206,6 +209,9 @@ def file_digests(config: Config) -> dict[str, str]:
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
         digest.is_in_level_3 = path in scripts
         digests[path] = digest
+    for service in config.services if config.cluster.may_lead else ():
+        for name, value in kind_of(service).images():
+            digests[IMAGE + name] = SecretDigest(digest_of(value))
     if config.path is not None and config.cluster.tls_enabled:
         pin = _content(directory_of(config) / OPERATOR_PIN)
         digests[PIN] = digest_of(clean_pem(pin).split()) if pin else ""

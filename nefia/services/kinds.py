@@ -16,6 +16,7 @@ from attrs import frozen
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
+from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
@@ -87,6 +88,8 @@ class Kind:
     has_leftovers: bool = True
     """The guard needs its configuration to remove what an earlier guard has left."""
     needs_portal_socket: bool = False
+    has_containers: bool = False
+    """Every node has to keep its containers from running outside the fence."""
 
 
 def kind_of(config: Supervisable) -> Kind:
@@ -135,6 +138,14 @@ def kind_of(config: Supervisable) -> Kind:
                 guarded=partial(WorkerUnit if config.is_worker else UnitService, config),
                 can_run=("units", _why_units_cannot_run),
             )
+        case ComposeConfig():
+            return Kind(
+                fences=fencing_status.of_unit,
+                guarded=partial(_project, config),
+                slow_module="nefia.services.guarded.compose_service",
+                can_run=("docker", _why_projects_cannot_run),
+                has_containers=True,
+            )
         case ReactorConfig():
             return Kind(
                 fences=fencing_status.in_daemon,
@@ -159,6 +170,18 @@ def _reactor(config: ReactorConfig, parts: Parts) -> Service:
     return Reactor(
         config, node=parts.node, clock=parts.clock, network=parts.network, nursery=parts.nursery
     )
+
+
+def _project(config: ComposeConfig, guard: GuardLink) -> ExternalService[ServiceConfig]:
+    from nefia.services.guarded.compose_service import ComposeService, WorkerProject
+
+    return WorkerProject(config, guard) if config.is_worker else ComposeService(config, guard)
+
+
+async def _why_projects_cannot_run(services: Sequence[ServiceConfig]) -> str:
+    from nefia.services.guarded.compose_service import why_projects_cannot_run
+
+    return await why_projects_cannot_run(services)
 
 
 async def _why_units_cannot_run(services: Sequence[ServiceConfig]) -> str:

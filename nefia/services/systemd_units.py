@@ -38,6 +38,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.base.execute import execute
 from nefia.base.mask import Mask
 from nefia.base.program_output import cause_of_failure
+from nefia.config.schema.compose import SLICE_PREFIX
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS, ungated_warning
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
@@ -51,7 +52,7 @@ dependency: systemd.unit(5)."""
 POLL_SECONDS = 1.0
 """The pause between checks of the drop-ins and of the running units."""
 
-_OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
+OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
 _SCHEDULE = ("Type", "RemainAfterExit", "TriggeredBy")
 """The properties that `_idle_timers` reads."""
 _USABILITY = ("Id", "LoadState", "DropInPaths", "ExecCondition", *_SCHEDULE)
@@ -86,7 +87,7 @@ def drop_in(state_dir: Path, unit: str, *, is_reset: bool = False, stop_seconds:
     pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
     blocked = f"[Unit]\nRequires={MISSING_UNIT}\n" if is_reset else ""
     timeout = f"TimeoutStopSec={stop_seconds}\n" if stop_seconds else ""
-    return f"""{_heading(state_dir)}
+    return f"""{heading_of(state_dir)}
 # This unit starts only while nefia holds the lease for it.
 {blocked}[Service]
 ExecCondition=+/bin/sh -c '{_SCRIPT}' {GATES}/%n
@@ -100,8 +101,8 @@ def _stop_seconds_in(text: str) -> int:
     return int(found[1]) if found else 0
 
 
-def _heading(state_dir: Path) -> str:
-    return f"{_OWNER}{json.dumps(str(state_dir))}"
+def heading_of(state_dir: Path) -> str:
+    return f"{OWNER}{json.dumps(str(state_dir))}"
 
 
 def _path_of(unit: str) -> Path:
@@ -113,8 +114,18 @@ def gated_units(state_dir: Path) -> dict[str, str]:
     found = {}
     for path in DROP_INS.glob(f"*.service.d/{DROP_IN_NAME}"):
         with suppress(OSError, ValueError):
-            if (text := path.read_text()).startswith(_heading(state_dir)):
+            if (text := path.read_text()).startswith(heading_of(state_dir)):
                 found[path.parent.name.removesuffix(".d")] = text
+    return found
+
+
+def gated_slices(state_dir: Path) -> dict[str, str]:
+    """Return the unit files that this daemon has written for Compose projects, by slice."""
+    found = {}
+    for path in DROP_INS.glob(f"{SLICE_PREFIX}*.slice"):
+        with suppress(OSError, ValueError):
+            if (text := path.read_text()).startswith(heading_of(state_dir)):
+                found[path.name] = text
     return found
 
 
@@ -126,9 +137,14 @@ def leaving(state_dir: Path, services: Iterable[ServiceBase]) -> list[str]:
 
 def other_owner(state_dir: Path, unit: str) -> Path | None:
     """Return the state directory of another daemon that gates this unit, if it still exists."""
+    return owner_of(state_dir, _path_of(unit))
+
+
+def owner_of(state_dir: Path, path: Path) -> Path | None:
+    """Return the state directory of another daemon that has written a gate, if it still exists."""
     with suppress(OSError, ValueError, TypeError):
-        heading = _path_of(unit).read_text().partition("\n")[0]
-        owner = Path(json.loads(heading.removeprefix(_OWNER)))
+        heading = path.read_text().partition("\n")[0]
+        owner = Path(json.loads(heading.removeprefix(OWNER)))
         if not owner.samefile(state_dir):
             return owner
     return None

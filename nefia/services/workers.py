@@ -58,7 +58,7 @@ class SupervisedWorkers(Workers):
         guard, as before a reboot.
         """
         config = each.service.config
-        has_units = isinstance(config, ServiceBase) and bool(config.units)
+        has_units = isinstance(config, ServiceBase) and bool(config.fenced_units)
         return has_units and not each.serves and self._node.duplicates.leaving
 
     async def await_change(self) -> None:

@@ -9,6 +9,8 @@ FILES = {
     "async_worker.py": "tests/admin/test_worker.py",
     "README.md": "tests/manual/test_programs.py",
     "docs/start/python.md": "tests/trials/programs/test_python.py",
+    "docs/start/compose.md": "tests/trials/compose/test_life.py",
+    "docs/guides/compose.md": "tests/trials/compose/test_life.py",
     "docs/start/fleet.md": "tests/trials/test_fleet.py",
     "docs/guides/worker-socket.md": "tests/trials/test_worker_socket.py",
     "docs/guides/scheduled-jobs.md": "tests/trials/test_scheduled_jobs.py",

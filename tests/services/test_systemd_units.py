@@ -99,9 +99,9 @@ def test_a_guard_leaves_alone_the_unit_that_another_runs(tmp_path: Path) -> None
     plan = systemd.plan_of(config, {}, ())
     for steps in (plan.start, plan.stop):
         perform(steps)
-        assert not list(systemd.removal_of(config).leftovers)
+        assert not list(systemd.removal_of(config.unit).leftovers)
     plan.fence()  # The lock is free, as after the guard's death.
-    assert "stop" in next(iter(systemd.removal_of(config).leftovers)).argv
+    assert "stop" in next(iter(systemd.removal_of(config.unit).leftovers)).argv
 
 
 @pytest.mark.skipif(shutil.which("flock") is None, reason="needs flock")

@@ -97,8 +97,8 @@ class IsDrained(Cause, tag="drained"):
 
 class FailedCheck(Struct):
     check: str
-    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `can_run`, `role`
-    or `apply`."""
+    """`guard`, `hold`, `nftables`, `files`, `units`, `docker`, `link`, `uplink`, `port`,
+    `can_run`, `role` or `apply`."""
     service: Public[str] = ""
     """The service of a `link`, an `uplink`, a `port`, a `can_run` or a `role`."""
 

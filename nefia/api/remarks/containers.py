@@ -14,7 +14,7 @@ class ContainersNotFenced(Notice, tag="containers_not_fenced"):
 
     headline = "the containers of {service} are not fenced"
     remedy = (
-        "Run the program itself as `kind: command` or `kind: systemd`. Keep the containers only if "
+        "Run the containers as `kind: compose`, which fences them. Keep the command only if "
         "two copies at once do no harm, and look for leftovers with `docker ps` on each node."
     )
     service: Public[str]
@@ -25,4 +25,4 @@ class ContainersNotFenced(Notice, tag="containers_not_fenced"):
         "{key} of {service} starts containers through Docker, which are not fenced, so after a "
         "switchover or a failover they may run on two nodes"
     )
-    advice = "run the program itself as kind: command or kind: systemd"
+    advice = "run the containers as kind: compose"

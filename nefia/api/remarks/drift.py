@@ -25,6 +25,8 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     push_helps: bool
     unpushed: Public[tuple[str, ...]] = ()
     needs_restart: bool = False
+    has_images: bool = False
+    """Whether one tag names different container images on two servers."""
 
     def fact(self) -> str:
         return "; ".join(
@@ -44,6 +46,11 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
             sentences.append(
                 f"To make {listed(self.unpushed)} equal, copy from the node with the right "
                 "version, or add the path to the service's files: and push"
+            )
+        if self.has_images:
+            sentences.append(
+                "To make an image equal, run docker pull for it on each server, or copy it with "
+                "docker save and docker load"
             )
         if self.needs_restart:
             which = "the keys below cluster.raft" if sentences else "these keys"

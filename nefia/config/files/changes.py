@@ -5,7 +5,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -78,8 +78,11 @@ class Change(msgspec.Struct, frozen=True):
         return self.old.kind == "directory" and self.new.entry.kind == "directory"
 
 
-def changes_of(config: Config, sets: Sequence[FileSet]) -> list[Change]:
-    """Return the changes that give this machine `sets`, from the top down. Raises NefiaError."""
+def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str] = ()) -> list[Change]:
+    """Return the changes that give this machine `sets`, from the top down. Raises NefiaError.
+
+    The files at the `absent` paths are deleted.
+    """
     old: dict[Path, Entry] = {}
     new: dict[Path, Entry] = {}
     parents: dict[Path, Entry] = {}
@@ -99,6 +102,12 @@ def changes_of(config: Config, sets: Sequence[FileSet]) -> list[Change]:
                     f"{path} is a {old[real].kind} here, and a {new[real].kind} at its source",
                     hint="move it away",
                 )
+    for path in absent:
+        with failing_as(path, "read"):
+            # Of a symlink, only the link goes.
+            real = real_path(config, normal(os.path.dirname(path))) / os.path.basename(path)
+            if not real.is_dir():
+                old |= {Path(name): it for name, it in reader.tree(str(real), real).items()}
     return changes_between(old, with_parents(new, parents))
 
 

@@ -57,9 +57,10 @@ def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
 
 def _empty_set(service: ServiceBase) -> FileSet:
     user, group = service.account
+    absent = [path for path in service.optional_files if not os.path.lexists(path)]
     return FileSet(
         service=service.name,
-        paths=service.all_files,
+        paths=tuple(path for path in service.all_files if path not in absent),
         entries={},
         validate=service.validate,
         env=with_usable_env_file(service).env if service.validate else service.env,

@@ -31,11 +31,8 @@ INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", "HOME", "USER", "LOGNAME")
 
 def run_validator(files: FileSet, changes: Sequence[Change]) -> None:
     """Raise NefiaError unless `validate` accepts the machine as `changes` would leave it."""
-    inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
-    with failing_as(f"validate of {files.service}", "run"), tempfile.TemporaryDirectory() as root:
-        account = files.user, files.group
-        job = view.Job(root, [*changes], files.validate, inherited, dict(files.env), *account)
-        code, output = _run(msgspec.msgpack.encode(job))
+    account = files.user, files.group
+    code, output = run_in_view(files.validate, dict(files.env), changes, account=account)
     if code == 0:
         return
     if code is None:
@@ -47,11 +44,28 @@ def run_validator(files: FileSet, changes: Sequence[Change]) -> None:
     raise InvalidConfiguration(f"validate of {files.service} {outcome}\n{cause}".strip())
 
 
-def _run(job: bytes) -> tuple[int | None, bytes]:
-    """Return the exit code, which is None after the time limit, and the end of the output."""
+def run_in_view(
+    command: tuple[str, ...],
+    env: dict[str, str],
+    changes: Sequence[Change],
+    *,
+    account: tuple[str | None, str | None] = (None, None),
+    seconds: float | None = None,
+) -> tuple[int | None, bytes]:
+    """Run a command that sees the machine as `changes` would leave it. Raises NefiaError.
+
+    Return the exit code, which is None after the time limit, and the end of the output.
+    """
+    inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
+    with failing_as(command[0], "run"), tempfile.TemporaryDirectory() as root:
+        job = view.Job(root, [*changes], command, inherited, env, *account)
+        return _run(msgspec.msgpack.encode(job), seconds or VALIDATE_SECONDS)
+
+
+def _run(job: bytes, seconds: float) -> tuple[int | None, bytes]:
     runner = CommandRunner(module_command(view.__name__), os.environ, text=job)
-    limit = threading.Timer(VALIDATE_SECONDS, runner.kill)
-    deadline = time.monotonic() + VALIDATE_SECONDS
+    limit = threading.Timer(seconds, runner.kill)
+    deadline = time.monotonic() + seconds
     limit.start()
     try:
         code = runner.run()

@@ -11,6 +11,7 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -21,14 +22,17 @@ from nefia.base.container import is_container
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, Permission
 from nefia.base.places import resolve_state_dir
 from nefia.config.files import writing
+from nefia.config.files.changes import Change
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
 from nefia.config.parsing.reader import read_file
+from nefia.config.parsing.services_block import services_in
 from nefia.config.push import DIRECTORY
 from nefia.config.push.bundle import KIND, MAX_BUNDLE_BYTES, Bundle, check_audience, digest_of
 from nefia.config.push.plan import PushPlan
 from nefia.config.report import Report
+from nefia.config.schema.compose import sections_of_projects
 from nefia.config.schema.top_level import ClusterConfig, Config
-from nefia.config.service_files import directory_of
+from nefia.config.service_files import current_text, directory_of
 from nefia.state.records import Statement
 from nefia.tls.keystore import write_file
 from nefia.tls.operator_key import format_public_key, require_pin, require_signed
@@ -185,11 +189,21 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
         with opened(resolve(records)) as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             _require_not_replayed(push, records / RECORD)
-            writing.check(config, plan.file_sets, plan.files)
+            absent = plan.absent_files()
+            changes = writing.check(config, plan.file_sets, plan.files, absent)
             if request.is_check:
+                _check_projects(config, plan, changes)
                 return []
             write_file(records / RECORD, msgspec.json.encode(push), 0o600)
-            return writing.install(config, plan.file_sets)
+            return writing.install(config, plan.file_sets, absent)
+
+
+def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:
+    """Only a check does this. A node that catches up without an image becomes ineligible."""
+    if any(sections_of_projects(plan.services())):
+        from nefia.config.compose.pushed import check_projects
+
+        check_projects(plan.services(), services_in(current_text(config)), changes)
 
 
 def _verified(directory: Path, request: Request) -> Installed:

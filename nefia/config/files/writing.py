@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -45,23 +45,30 @@ class ReadOnly(Permission):
 
 
 def check(
-    config: Config, sets: Sequence[FileSet], extra: Mapping[Path, File] | None = None
-) -> None:
-    """Raise NefiaError unless `sets` can be installed and pass their validators.
+    config: Config,
+    sets: Sequence[FileSet],
+    extra: Mapping[Path, File] | None = None,
+    absent: Collection[str] = (),
+) -> list[Change]:
+    """Return the changes that `install` would make. Raises NefiaError if it could not make them, or
+    if a validator refuses them.
 
     The validators also see `extra`: other files that are about to be written.
     """
-    changes = _writable_changes(config, sets)
+    changes = _writable_changes(config, sets, absent)
     validated = [each for each in sets if each.validate and config.cluster.may_lead]
-    if validated and extra:
-        changes += _shown(extra)
+    shown = _shown(extra) if validated and extra else []
     for each in validated:
-        run_validator(each, changes)
+        run_validator(each, changes + shown)
+    return changes
 
 
-def install(config: Config, sets: Sequence[FileSet]) -> list[str]:
-    """Install all of `sets` or nothing, and return the changed paths. Raises NefiaError."""
-    changes = _writable_changes(config, sets)
+def install(config: Config, sets: Sequence[FileSet], absent: Collection[str] = ()) -> list[str]:
+    """Install all of `sets` and delete the `absent` files, or do nothing. Raises NefiaError.
+
+    Return the changed paths.
+    """
+    changes = _writable_changes(config, sets, absent)
     directories = {Path(change.path).parent for change in changes}
     if config.cluster.may_lead:
         directories |= _directories_of(sets)
@@ -107,8 +114,10 @@ def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, bytes]:
     }
 
 
-def _writable_changes(config: Config, sets: Sequence[FileSet]) -> list[Change]:
-    changes = changes_of(config, sets) if config.cluster.may_lead else []
+def _writable_changes(
+    config: Config, sets: Sequence[FileSet], absent: Collection[str]
+) -> list[Change]:
+    changes = changes_of(config, sets, absent) if config.cluster.may_lead else []
     for path in (Path(change.path) for change in changes):
         if not os.access(path.parent, os.W_OK):
             raise ReadOnly(f"{path} cannot be written, since {path.parent} is read-only")

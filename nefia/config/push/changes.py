@@ -80,7 +80,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines += _ports_left_behind(before, after)
     lines += provider_warnings(old.values(), new.values())
     lines += _services(old, new, reveal)
-    secret_paths = _env_files(before, after)
+    secret_paths = _secret_files(before, after)
     for path, file in after.files.items():
         was = before.files.get(path)
         is_tunnel = path.name in tunnels
@@ -91,6 +91,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
                 new_side = new_side._replace(is_secret=True)
             lines += _file(path, old_side, new_side, reveal)
     lines += _sets(before.file_sets, after.file_sets, secret_paths, reveal)
+    lines += _absent(before, after)
     lines = [line.replace("\t", "    ") for line in lines]
     if reveal:
         return [printable(line, sys.maxsize) for line in lines]
@@ -98,9 +99,9 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     return [printable(line, MAX_LINE_CHARACTERS) for line in lines[:MAX_LINES]] + more
 
 
-def _env_files(*plans: PushPlan) -> set[str]:
-    """Return the paths of what is an environment file in any of the plans, also behind symlinks."""
-    named = {path for plan in plans for path in plan.env_files()}
+def _secret_files(*plans: PushPlan) -> set[str]:
+    """Return the paths that any of the plans keeps secret, with the targets of symlinks."""
+    named = {path for plan in plans for path in plan.secret_files()}
     sets = [each for plan in plans for each in plan.file_sets]
     linked = {each.followed(path) for each in sets for path in named}
     return named | linked | {os.path.realpath(path) for path in named}
@@ -242,6 +243,14 @@ def _sets(
     for path, side in old.items():
         if path not in new and any(above in new for above in path.parents):
             yield f"{side.kind} {path}: removed"
+
+
+def _absent(before: PushPlan, after: PushPlan) -> list[str]:
+    """Name the optional files that go, unless `_sets` has done so for a directory above them."""
+    old = {path for each in before.file_sets for path in each.entries}
+    new = {path for each in after.file_sets for path in each.entries}
+    gone = (path for path in after.absent_files() if path in old)
+    return [f"file {path}: removed" for path in gone if os.path.dirname(path) not in new]
 
 
 def _validator(each: FileSet) -> tuple[object, ...]:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from attrs import fields, frozen
+from attrs import frozen
 from msgspec import UNSET
 
 from nefia.base.errors import Conflict
-from nefia.base.feature_levels import COMMAND_KEYS_LEVEL, FINISHES_JOBS_LEVEL
+from nefia.base.feature_levels import COMMAND_KEYS_LEVEL, FILE_SETS_LEVEL, FINISHES_JOBS_LEVEL
 from nefia.base.text import format_size
 from nefia.config.loader import load
 from nefia.config.push import bundle
@@ -43,10 +43,8 @@ class Draft:
     data: bytes
     """The encoded bundle."""
     has_file_sets: bool
-    new_kinds: list[str]
-    """Its kinds of service that members of 0.2.0 cannot read."""
-    key_levels: dict[str, int]
-    """The keys of its services that older members do not know, with their feature levels."""
+    levels: dict[str, int]
+    """The kinds and keys that it uses, and the feature level that each of them needs."""
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
 
@@ -79,12 +77,18 @@ def draft(
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
     plan = PushPlan.of(running, Bundle.decode(data))
-    sections = [each for each in plan.services() if isinstance(each, dict)]
-    kinds = (KINDS.get(str(each.get("kind"))) for each in sections)
-    new_kinds = [fields(of).kind.default for of in kinds if of and not of.is_in_level_3]
-    key_levels = {key: KEY_LEVELS[key] for each in sections for key in each if key in KEY_LEVELS}
     changes = describe(before, plan) if before else None
-    return Draft(data, bool(plan.file_sets), new_kinds, key_levels, changes)
+    return Draft(data, bool(plan.file_sets), _levels(plan), changes)
+
+
+def _levels(plan: PushPlan) -> dict[str, int]:
+    levels = {"files:": FILE_SETS_LEVEL} if plan.file_sets else {}
+    for section in plan.services():
+        if isinstance(section, dict):
+            if kind := KINDS.get(str(section.get("kind"))):
+                levels[f"kind: {section['kind']}"] = kind.feature_level
+            levels |= {key: KEY_LEVELS[key] for key in section if key in KEY_LEVELS}
+    return levels
 
 
 def not_portable(config: Config) -> list[Path]:

@@ -32,6 +32,7 @@ from nefia.config.parsing.services_block import services_block, services_in, wit
 from nefia.config.parsing.writer import move_paths, with_paths
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
+from nefia.config.schema.compose import companion_files, sections_of_projects
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
     COPIED_MODE,
@@ -125,6 +126,8 @@ class PushPlan:
             for each in like.file_sets
             if (paths := tuple(path for path in each.paths if path not in known))
         ]
+        if doomed := tuple(path for path in like.absent_files() if path not in known):
+            others.append(FileSet("", doomed, {}))
         sets += tuple(each for each in reading.current(config, others) if each.entries)
         assert config.path is not None
         text = current_text(config)
@@ -228,6 +231,18 @@ class PushPlan:
         """Return the paths of the services' environment files."""
         sections = (each for each in self.services() if isinstance(each, dict))
         return {os.path.normpath(str(each["env_file"])) for each in sections if "env_file" in each}
+
+    def secret_files(self) -> set[str]:
+        """Return the paths of the files that are secret whatever their mode."""
+        files = [each["file"] for each in sections_of_projects(self.services())]
+        return self.env_files() | {it for file in files for it in (file, *companion_files(file))}
+
+    def absent_files(self) -> list[str]:
+        """Return the optional files that the source lacks, and that no server may have either."""
+        files = [each["file"] for each in sections_of_projects(self.services())]
+        present = {path for each in self.file_sets for path in each.entries}
+        optional = (path for file in files if file in present for path in companion_files(file))
+        return [path for path in optional if path not in present]
 
 
 def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:

@@ -8,6 +8,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from attrs import field, frozen
 
+from nefia.base.feature_levels import PORTAL_LEVEL
 from nefia.base.text import PEER_NAME, InvalidValue, format_address, ip_of, is_loopback
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
@@ -265,7 +266,7 @@ class PortalConfig(ServiceBase):
     """The [portal](../guides/portal.md) of a tunnel. Its failures affect no other service."""
 
     is_vital = False
-    is_in_level_3 = False
+    feature_level = PORTAL_LEVEL
 
     kind: str = kind_of("portal")
     start_timeout: float = setting(

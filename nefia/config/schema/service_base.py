@@ -97,8 +97,8 @@ class ServiceBase:
     is_vital: ClassVar[bool] = True
     """If False, the service starts last and stops first, and its failures affect no other service.
     """
-    is_in_level_3: ClassVar[bool] = True
-    """True if members at feature level 3 (nefia 0.2.0) know this kind."""
+    feature_level: ClassVar[int] = 1
+    """The level from which a member knows this kind."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 
@@ -255,12 +255,20 @@ class ServiceBase:
         return self
 
     @property
+    def own_files(self) -> tuple[str, ...]:
+        """The files that its other keys bring. They count as `files`, and are always secret."""
+        return (self.environment_file,) if self.environment_file else ()
+
+    @property
+    def optional_files(self) -> tuple[str, ...]:
+        """Those of `own_files` that need not exist. A push deletes one that its source lacks."""
+        return ()
+
+    @property
     def all_files(self) -> tuple[str, ...]:
-        """The paths of `files`, and the environment file unless one of those has it."""
-        path = self.environment_file
-        if path is None or any(PurePath(path).is_relative_to(top) for top in self.files):
-            return self.files
-        return (*self.files, path)
+        """The paths of `files`, and those of `own_files` that none of them has."""
+        own = (it for it in self.own_files if not any(map(PurePath(it).is_relative_to, self.files)))
+        return (*self.files, *own)
 
     @property
     def created_interface(self) -> str | None:
@@ -282,13 +290,18 @@ class ServiceBase:
         """Its systemd units."""
         return ()
 
+    @property
+    def fenced_units(self) -> tuple[str, ...]:
+        """The units, of any type, that the guard gates and kills for it."""
+        return self.units
+
     def destinations(self, table: str, but: str) -> list[str]:
         """Return the networks to which it has routes in a table, except on the interface `but`."""
         return []
 
 
 def finishes_jobs_key() -> bool:
-    """Declare the key `finishes_jobs`, which commands and units have."""
+    """Declare the key `finishes_jobs`, which commands, units and projects have."""
     finishes_jobs: bool = setting(
         BOOLEAN,
         False,

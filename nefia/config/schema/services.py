@@ -12,6 +12,7 @@ from typing import Self, TypeAlias, get_args
 from attrs import evolve, field, fields, frozen
 
 from nefia.base.text import InvalidValue
+from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.keys import (
     BOOLEAN,
     DIAL_ADDRESS,
@@ -445,6 +446,7 @@ ServiceConfig: TypeAlias = (
     | CommandConfig
     | HookConfig
     | SystemdConfig
+    | ComposeConfig
     | ReactorConfig
     | PortalConfig
 )

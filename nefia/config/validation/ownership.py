@@ -124,6 +124,8 @@ def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
     for number, service in enumerate(config.services):
         for name, path in (*kind_of(service).script_files.items(), *_run_as_root(service)):
             yield f"services[{number}].{name}", path
+        for name, paths in kind_of(service).root_only_files.items():
+            yield from ((f"services[{number}].{name}", path) for path in paths)
 
 
 def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:

@@ -14,6 +14,7 @@ from attrs import evolve, fields, frozen
 from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
+from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import (
@@ -26,7 +27,7 @@ from nefia.config.schema.services import (
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard import REASON, STOP_TIMEOUT
 from nefia.guard.ipc import GuardMessageMalformed, HubFacts, Section, Start
-from nefia.guard.kinds import systemd, wireguard
+from nefia.guard.kinds import compose, systemd, wireguard
 from nefia.guard.kinds.virtual_ip import service as virtual_ip
 from nefia.guard.plan import Plan, Run
 
@@ -79,8 +80,13 @@ def kind_of(config: ServiceConfig) -> GuardKind:
                     start.environment | _told_to_worker(config) | dict(config.env),
                     start.triggers,
                 ),
-                removal=lambda: systemd.removal_of(config),
+                removal=lambda: systemd.removal_of(config.unit),
                 commands_get_env=False,
+            )
+        case ComposeConfig():
+            return GuardKind(
+                plan=lambda start: _project_plan(config, start),
+                removal=lambda: systemd.removal_of(config.slice),
             )
         case PortalConfig():  # The daemon starts it as a command.
             return GuardKind(plan=lambda start: Plan())
@@ -100,6 +106,13 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
         directory=config.directory,
         environment=UNBUFFERED | _told_to_worker(config),
     )
+
+
+def _project_plan(config: ComposeConfig, start: Start) -> Plan:
+    if start.project is None:
+        raise OSError("the daemon has not read its project")
+    plan = compose.plan_of(config, start.project, start.environment | _told_to_worker(config))
+    return evolve(plan, account=start.account)
 
 
 def _told_to_worker(config: ServiceConfig) -> dict[str, str]:

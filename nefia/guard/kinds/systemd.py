@@ -35,6 +35,8 @@ could start the unit."""
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """The PATH of the commands that systemd runs for nefia."""
 
+_GATE_PATTERNS = ("*.service", "*.service.closed", "*.slice", "*.slice.closed")
+
 
 def own_unit() -> str:
     """Return the unit whose main process this is; empty if there is none."""
@@ -67,9 +69,24 @@ def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Seq
     )
 
 
-def removal_of(config: SystemdConfig) -> Plan:
-    """Return a plan that stops the unit, unless the guard of another daemon runs it."""
-    unit = _Unit(config.unit)
+def plan_of_slice(gated: GatedSlice, settings: str) -> Plan:
+    """Return the part of a plan that opens and fences a slice. See `GatedSlice.settings_file`."""
+    return Plan(
+        start=(
+            Do(f"open the start gate of {gated.name}", lambda: gated.open_with(settings)),
+            _fence_unit(gated),
+            _systemctl("start", gated.name),
+            Do(f"open {gated.name}", gated.admit_cgroups),
+        ),
+        fence=gated.fence,
+        after=_removal(gated),
+        is_present=gated.is_present,
+    )
+
+
+def removal_of(name: str) -> Plan:
+    """Return a plan that stops a unit or a slice, unless the guard of another daemon runs it."""
+    unit = _named(name)
 
     def leftovers() -> Iterator[Run | Do]:
         if not unit.has_guard():
@@ -86,7 +103,7 @@ def units_of(guard: int) -> list[str]:
     """Return the units whose gates the guard with this PID has opened, and not yet removed."""
     found = []
     with suppress(OSError):
-        for gate in (*GATES.glob("*.service"), *GATES.glob("*.service.closed")):
+        for gate in (it for pattern in _GATE_PATTERNS for it in GATES.glob(pattern)):
             with suppress(FileNotFoundError):
                 if gate.read_bytes() == b"%d" % guard:
                     found.append(gate.name.removesuffix(".closed"))
@@ -95,7 +112,7 @@ def units_of(guard: int) -> list[str]:
 
 def kill_unit(name: str) -> None:
     """Kill a unit in place of its guard, so that it cannot restart. Raises OSError."""
-    unit = _Unit(name)
+    unit = _named(name)
     unit.close_gate()
     unit.fence()
 
@@ -106,7 +123,7 @@ def end_fence_units(names: Collection[str]) -> None:
     This ends a start that has just passed its gate, and works without cgroup v2.
     """
     kill = ("systemctl", "--no-ask-password", "kill", "--kill-who=main", "--signal=SIGKILL")
-    argv = (*kill, *(_Unit(name).fence_unit for name in names))
+    argv = (*kill, *(_named(name).fence_unit for name in names))
     quiet = [(os.POSIX_SPAWN_OPEN, 2, os.devnull, os.O_WRONLY, 0)]  # They may have ended already.
     os.waitpid(os.posix_spawnp(argv[0], argv, {}, file_actions=quiet, setsigmask=()), 0)
 
@@ -200,15 +217,21 @@ class _Unit:
         self.gate = GATES / name
         self.kill_script = GATES / f"{name}.kill"
         self._closed_gate = GATES / f"{name}.closed"
-        self._environment_file = GATES / f"{name}.env"
+        self.settings_file = GATES / f"{name}.env"
         self._lock: int | None = None
         self._cgroup: Path | None = None
 
+    def _script(self) -> str:
+        return _kill_script(self)
+
     def open_gate(self, environment: Mapping[str, str]) -> None:
-        GATES.mkdir(mode=0o700, exist_ok=True)
         lines = (f'{name}="{_escaped(value)}"\n' for name, value in environment.items())
-        self._environment_file.write_text("".join(lines), encoding="utf-8")
-        self.kill_script.write_text(_kill_script(self))
+        self.open_with("".join(lines))
+
+    def open_with(self, settings: str) -> None:
+        GATES.mkdir(mode=0o700, exist_ok=True)
+        self.settings_file.write_text(settings, encoding="utf-8")
+        self.kill_script.write_text(self._script())
         # The file is locked before it gets its name, since a test of the gate briefly locks it
         # too.
         unnamed = GATES / f"{self.name}.new"
@@ -243,7 +266,7 @@ class _Unit:
         return group is not None and cgroups.is_populated(group)
 
     def remove_files(self) -> None:
-        for path in (self.gate, self._closed_gate, self._environment_file, self.kill_script):
+        for path in (self.gate, self._closed_gate, self.settings_file, self.kill_script):
             path.unlink(missing_ok=True)
 
     def _find_cgroup(self) -> Path | None:
@@ -252,6 +275,70 @@ class _Unit:
             with suppress(OSError):
                 self._cgroup = _find_below(cgroups.directory_of(1).parent, self.name)
         return self._cgroup
+
+
+class GatedSlice(_Unit):
+    """A slice that holds the processes of another program, such as the containers of Docker.
+
+    That program starts them in cgroups of their own, and may do so at any time: after a restart
+    policy, or for a request that it got long ago. So whoever kills the slice first *closes* it. A
+    slice that runs is closed by allowing it no further cgroup. One that is stopped cannot start,
+    because its unit file asserts that the gate exists (`services.compose.gates`).
+    """
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.fence_unit += ".service"
+        self.settings_file = GATES / f"{name}.yaml"
+        """What the program needs in order to use the slice."""
+
+    def _script(self) -> str:
+        """Return a script that does what `fence` does. A dead guard leaves its gate in place."""
+        gate = shlex.quote(str(self.gate))
+        return f"""[ $# = 0 ] || flock --shared 0 < {gate}
+            exec 2> /dev/null
+            if cd /sys/fs/cgroup/{shlex.quote(self.name)}; then
+                echo 0 > cgroup.max.descendants
+                echo 1 > cgroup.kill
+                rmdir ./*/
+                echo 1 > cgroup.kill
+            fi
+            rm -f {gate}
+            exit 0
+        """
+
+    def admit_cgroups(self) -> None:
+        """Undo an earlier `close_gate`, in case systemd has not stopped the slice since."""
+        group = self._find_cgroup()
+        if group is None or not (group / "cgroup.kill").exists():
+            raise OSError("it could not be fenced, for which it needs cgroup v2 and Linux 5.14")
+        cgroups.limit_descendants(group, None)
+
+    def close_gate(self) -> None:
+        super().close_gate()
+        if group := self._find_cgroup():
+            cgroups.limit_descendants(group, 0)
+
+    def fence(self) -> None:
+        self.close_gate()
+        super().fence()
+        # systemd makes a cgroup first, and then moves a process into it, which the kill would miss.
+        # After this, each cgroup is either gone, or had its process before the second kill.
+        if group := self._find_cgroup():
+            cgroups.remove_below(group)
+            cgroups.kill(group)
+
+    def has_processes(self) -> bool:
+        return super().is_present()
+
+    def is_present(self) -> bool:
+        """A cgroup below it counts even while it is empty, since a process could still join it."""
+        group = self._find_cgroup()
+        return group is not None and (self.has_processes() or cgroups.has_descendants(group))
+
+
+def _named(name: str) -> _Unit:
+    return GatedSlice(name) if name.endswith(".slice") else _Unit(name)
 
 
 def _find_below(slice_: Path, unit: str) -> Path | None:

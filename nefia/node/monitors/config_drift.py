@@ -40,7 +40,7 @@ from nefia.net.calls import Calls
 from nefia.net.handshake import Welcome
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.node.replication.forwarding import Forwarder
-from nefia.node.settings import DIGEST_BYTES, PIN, FileDigest, SecretDigest, digest_of
+from nefia.node.settings import DIGEST_BYTES, IMAGE, PIN, FileDigest, SecretDigest, digest_of
 
 CHECK_SECONDS = 5.0
 ASK_SECONDS = 1.0
@@ -285,9 +285,14 @@ class DriftMonitor:
         keys = dict.fromkeys(key for each in found for key in self._keys_of(each) or ())
         digests = {key: it for key in keys if isinstance(it := self._raw.get(key), FileDigest)}
         unpushed = tuple(path for path, digest in digests.items() if not digest.is_pushed)
-        push_helps = any(not (key.startswith("cluster.") or key in unpushed) for key in keys)
+        push_helps = any(
+            not (key.startswith(("cluster.", IMAGE)) or key in unpushed) for key in keys
+        )
         needs_restart = any(key.startswith("cluster.") for key in keys)
-        return ConfigDrift(leader_id, node_id, found, push_helps, unpushed, needs_restart)
+        has_images = any(key.startswith(IMAGE) for key in keys)
+        return ConfigDrift(
+            leader_id, node_id, found, push_helps, unpushed, needs_restart, has_images
+        )
 
     @property
     def pin_warning(self) -> OperatorKeysDiffer | None:
@@ -306,7 +311,8 @@ class DriftMonitor:
 
 
 def _is_file(key: str) -> bool:
-    return key.startswith("/")
+    """An image is compared like a file: only if both sides have it."""
+    return key.startswith(("/", IMAGE))
 
 
 def _with_whole_services(

@@ -34,7 +34,6 @@ from nefia.base.errors import (
     PeerUnreachable,
     ShuttingDown,
 )
-from nefia.base.feature_levels import FILE_SETS_LEVEL
 from nefia.config import Config
 from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND
@@ -170,11 +169,7 @@ class Sender:
         drafted = await self._bundles.on_disk(
             draft, self._config(), self._node().node_id, history, last, source, statement.body
         )
-        levels = dict(drafted.key_levels)
-        if drafted.has_file_sets:
-            levels["files:"] = FILE_SETS_LEVEL
-        levels |= {f"kind: {each}": FILE_SETS_LEVEL for each in drafted.new_kinds}
-        for what, level in levels.items():
+        for what, level in drafted.levels.items():
             if self._node().replica.feature_level < level:
                 raise NewerFormat(
                     f"a member runs a version of nefia that does not know {what}", hint=UPGRADE_HINT

@@ -26,6 +26,7 @@ import signal
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 import structlog
@@ -77,6 +78,9 @@ from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
 
+if TYPE_CHECKING:
+    from nefia.services.compose.keeper import ProjectKeeper
+
 UNIT_ONLY = "NEFIA_GUARD"
 """If this variable is `unit`, systemd runs the guard, and the daemon never starts one itself."""
 RETRY_SECONDS = 0.5
@@ -124,6 +128,8 @@ class GuardClient:
             lambda: _units_of(self.started.values()),
             lambda: worker_units.stop_seconds([*self._configs, *self.started.values()]),
         )
+        self._projects: ProjectKeeper | None = None
+        self._reconfigured = trio.Event()
         self.state_dir = state_dir
         self._clock = clock
         self._environment = environment
@@ -223,12 +229,14 @@ class GuardClient:
         return answer.tail
 
     def remarks(self) -> list[Remark]:
-        return [*self.promotions.remarks(), *self.units.remarks()]
+        of_projects = self._projects.remarks() if self._projects else []
+        return [*self.promotions.remarks(), *self.units.remarks(), *of_projects]
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Set the configured services. The guard removes their leftovers once nothing runs."""
         self._configs = services
         self.units.reconfigured()
+        self._reconfigured.set()
         if self._connection is not None:
             self._configure(self._connection)
 
@@ -241,6 +249,15 @@ class GuardClient:
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
         """Send a request, and return the error of its answer, or "". Raises GuardLost."""
         return self._masked(await self._connected().ask(make))
+
+    def projects(self) -> ProjectKeeper:
+        if self._projects is None:
+            from nefia.services.compose.keeper import ProjectKeeper  # Few nodes need it.
+
+            self._projects = ProjectKeeper(
+                self.state_dir, self._clock, lambda: self._configs, lambda: self.started
+            )
+        return self._projects
 
     async def sleep(self, seconds: float) -> None:
         await sleep(self._clock, seconds)
@@ -278,6 +295,16 @@ class GuardClient:
                     await self._fence_in_its_place()
                 if earlier_loss is not None:  # A guard that has worked is replaced at once.
                     await sleep(self._clock, RETRY_SECONDS)
+
+    async def keep_projects(self) -> None:
+        """Look after Compose projects and their gates whenever there are any, until cancelled."""
+        has_gates = bool(systemd_units.gated_slices(self.state_dir))
+        while True:
+            self._reconfigured = trio.Event()
+            if has_gates or any(kind_of(each).has_containers for each in self._configs):
+                await self.projects().run()
+                has_gates = False
+            await self._reconfigured.wait()
 
     async def doubt_inherited(self) -> None:
         """Assume that an earlier daemon's services remain, if no guard has denied it by now."""
@@ -543,5 +570,6 @@ async def open_guard(
         nursery.start_soon(client.doubt_inherited)
         nursery.start_soon(client.promotions.run)
         nursery.start_soon(client.units.run, clock)
+        nursery.start_soon(client.keep_projects)
         yield client
         nursery.cancel_scope.cancel()

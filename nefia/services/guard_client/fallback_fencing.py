@@ -37,7 +37,7 @@ def fence_without_guard(state_dir: Path, services: Sequence[ServiceConfig]) -> N
     The addresses come last, because the kernel silences them and their removal may wait for a lock.
     A tunnel is silenced too; the next guard removes its interface and runs PostDown.
     """
-    units = [unit for each in services for unit in each.units]
+    units = [unit for each in services for unit in each.fenced_units]
     try:
         errors = fence_in_place_of_guard(guard_mark(state_dir), recorded_cgroup(state_dir), units)
     except OSError as error:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Generic, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Generic, Protocol, TypeVar, cast
 
 import trio
 from attrs import evolve
@@ -44,6 +44,9 @@ from nefia.services.guarded.hook_script import build_hook_script
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
 
+if TYPE_CHECKING:
+    from nefia.services.compose.keeper import ProjectKeeper
+
 T = TypeVar("T")
 C = TypeVar("C", bound=ServiceConfig, covariant=True)
 
@@ -65,6 +68,7 @@ class GuardLink(Protocol):
     remains: dict[str, Remains]
     promotions: Promotions
 
+    def projects(self) -> ProjectKeeper: ...
     async def ask(self, make: Callable[[int], ToGuard]) -> str: ...
     def send(self, message: ToGuard) -> None: ...
     def forget(self, name: str) -> None: ...

@@ -19,6 +19,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.secret_files import UnusableFile, clean_pem, read_file
 from nefia.config.parsing.reader import parse_text, yaml_text
 from nefia.config.report import Report
+from nefia.config.schema.compose import dot_env
 from nefia.config.service_files import MAX_FILE_BYTES
 from nefia.state.records import Statement
 from nefia.storage.backup.archive import ArchivedFile, Backup
@@ -106,7 +107,8 @@ def _env_files(backup: Backup) -> list[str]:
         services = parse_text(yaml_text(backup.files[path].content), Report(path)).get(
             "services", ()
         )
-        return [service["env_file"] for service in services if service.get("env_file")]
+        files = [service["env_file"] for service in services if service.get("env_file")]
+        return files + [dot_env(service["file"]) for service in services if service.get("file")]
     return []
 
 

@@ -29,7 +29,11 @@ from nefia.provisioning.push.sender import needed_holders
 from nefia.state.cluster.events import what_happened
 from nefia.tls import operator_key
 from nefia.tls.keystore import write_files
-from tests.config.pushed_files import open_directory  # noqa: F401
+from tests.config.pushed_files import (
+    as_root,
+    open_directory,
+)
+from tests.config.pushed_files import open_directory as open_directory
 from tests.node.push.machines import (
     machines,  # noqa: F401
     three,  # noqa: F401
@@ -429,6 +433,18 @@ async def test_older_members_are_never_pushed_a_newer_key(machines, level, key, 
     with (machines.directory("n1") / "nefia.yaml").open("a") as file:
         file.write(f"  - {{name: jobs, kind: command, run: ['true'], {key}: {value}}}\n")
     with pytest.raises(NewerFormat, match=f"does not know {key}"):
+        await machines.check("n1")
+
+
+@as_root
+async def test_older_members_are_never_pushed_a_compose_project(machines, open_directory):
+    machines.settings = evolve(machines.settings, features=9)
+    await machines.form("n1", "n2")
+    await machines.until(lambda: machines.starts)
+    (open_directory / "compose.yaml").touch(0o644)
+    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
+        file.write(f"  - {{name: shop, kind: compose, file: {open_directory}/compose.yaml}}\n")
+    with pytest.raises(NewerFormat, match="does not know kind: compose"):
         await machines.check("n1")
 
 

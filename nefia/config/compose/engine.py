@@ -1,0 +1,109 @@
+"""Asks the Docker daemon of this machine, through its Engine API.
+
+A project is looked at every second, which the command `docker` would make too costly. Only the
+system's own socket is used: the containers of any other daemon could not be fenced from here.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import socket
+from contextlib import closing
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode
+
+from msgspec import Struct, ValidationError, convert, field
+
+from nefia.config.schema.compose import SOCKET
+
+T = TypeVar("T")
+
+ANSWER_SECONDS = 3.0
+MAX_ANSWER_BYTES = 16 * 1024 * 1024
+
+
+class DockerFailed(Exception):
+    """Docker does not answer, or has refused a request."""
+
+
+class _Connection(http.client.HTTPConnection):
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(SOCKET)
+
+
+class Info(Struct, rename="pascal"):
+    cgroup_version: str = ""
+    cgroup_driver: str = ""
+    security_options: list[str] | None = None
+    buildah_version: str = ""
+    """Only Podman has it."""
+
+
+class ImageConfig(Struct, rename="pascal"):
+    volumes: dict[str, object] | None = None
+
+
+class Image(Struct, rename="pascal"):
+    architecture: str = ""
+    created: str = ""
+    config: ImageConfig | None = None
+    root_fs: dict[str, object] | None = field(default=None, name="RootFS")
+
+
+class ExistingVolume(Struct, rename="pascal"):
+    driver: str
+    options: dict[str, str] | None = None
+
+
+class ListedContainer(Struct, rename="pascal"):
+    id: str
+    state: str
+    status: str
+    labels: dict[str, str]
+    names: list[str] | None = None
+
+
+def get(kind: type[T], path: str, **query: str) -> T | None:
+    """Return the answer, or None if there is no such object. Raises DockerFailed."""
+    answer = _request("GET", quote(path) + (f"?{urlencode(query)}" if query else ""))
+    try:
+        return None if answer is None else convert(answer, kind)
+    except ValidationError as error:
+        raise DockerFailed(f"nefia cannot read Docker's answer for {path}: {error}") from None
+
+
+def image(name: str) -> Image | None:
+    """Return None if this machine lacks the image. Raises DockerFailed."""
+    return get(Image, f"/images/{name}/json")
+
+
+def ping() -> None:
+    """Raise DockerFailed unless Docker answers."""
+    _request("HEAD", "/_ping")
+
+
+def post(path: str, body: object = None, seconds: float = ANSWER_SECONDS) -> None:
+    """Raises DockerFailed. An object that is gone is no error."""
+    _request("POST", quote(path), body, seconds)
+
+
+def _request(method: str, url: str, body: object = None, seconds: float = ANSWER_SECONDS) -> Any:
+    content = None if body is None else json.dumps(body)
+    try:
+        with closing(_Connection("docker", timeout=seconds)) as connection:
+            connection.request(method, url, content, {"Content-Type": "application/json"})
+            answer = connection.getresponse()
+            data = answer.read(MAX_ANSWER_BYTES)
+        if answer.status == http.client.NOT_FOUND:
+            return None
+        found = json.loads(data) if data else None
+    except (OSError, http.client.HTTPException, ValueError) as error:
+        why = getattr(error, "strerror", None) or error
+        raise DockerFailed(f"Docker does not answer at {SOCKET}: {why}") from None
+    if answer.status >= http.client.BAD_REQUEST:
+        message = found.get("message") if isinstance(found, dict) else answer.reason
+        raise DockerFailed(f"Docker refuses a request: {message}")
+    return found

@@ -1,0 +1,113 @@
+"""The keys of `kind: compose`: a Docker Compose project that only the leader runs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from attrs import field, frozen
+
+from nefia.base.feature_levels import COMPOSE_LEVEL
+from nefia.config.schema.keys import TEXT, Kind, Texts, described, duration, setting
+from nefia.config.schema.service_base import (
+    COPIED_PATH,
+    LONGEST,
+    SHORTEST,
+    ServiceBase,
+    finishes_jobs_key,
+    kind_of,
+)
+
+KIND = "compose"
+DEFAULT_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+OVERRIDE_NAMES = (
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+)
+"""Beside a file with one of the `DEFAULT_NAMES`, Compose also reads the first of these."""
+MAX_ACCEPTED = 100
+SLICE_PREFIX = "nefia_"
+SOCKET = "/var/run/docker.sock"
+DOCKER = ("docker", f"--host=unix://{SOCKET}")
+"""Neither $DOCKER_HOST nor a context may lead to containers that cannot be fenced from here."""
+COMPOSE = (*DOCKER, "compose", "--ansi=never")
+
+
+def override_files(file: str) -> list[str]:
+    """Return the paths at which Compose looks for the override of a file, in its order."""
+    directory, name = os.path.split(file)
+    return [os.path.join(directory, each) for each in OVERRIDE_NAMES if name in DEFAULT_NAMES]
+
+
+def dot_env(file: str) -> str:
+    return os.path.join(os.path.dirname(file), ".env")
+
+
+def companion_files(file: str) -> tuple[str, ...]:
+    """Return the files that Compose reads beside a file, if they exist."""
+    return (*override_files(file), dot_env(file))
+
+
+def sections_of_projects(sections: Iterable[Any]) -> Iterator[dict[str, Any]]:
+    """Yield the Compose projects among services that are still plain values, as in a push."""
+    for each in sections:
+        if isinstance(each, dict) and each.get("kind") == KIND and "file" in each:
+            yield each | {"file": os.path.normpath(str(each["file"]))}
+
+
+@frozen(kw_only=True)
+class ComposeConfig(ServiceBase):
+    """A Docker Compose project. Its containers can start only on the leader, and are killed when
+    the lease ends."""
+
+    feature_level = COMPOSE_LEVEL
+
+    kind: str = kind_of(KIND)
+    file: str = field(
+        metadata=described(
+            COPIED_PATH,
+            None,
+            "The project's Compose file. It counts as one of `files`, and so do the override file "
+            "and `.env` beside it.",
+        )
+    )
+    accept_local_data: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            Texts(Kind("volume or path", TEXT.convert), MAX_ACCEPTED),
+            "",
+            "The writable volumes and bind mounts whose [data may stay behind](../start/compose.md"
+            "#data-does-not-move) in a failover. `nefia config check` refuses any other, and gives "
+            "its name.",
+        ),
+    )
+    start_timeout: float = setting(
+        duration(SHORTEST, LONGEST),
+        "2m",
+        "The start has failed unless all containers run and are healthy after this long.",
+    )
+    finishes_jobs: bool = finishes_jobs_key()
+
+    @property
+    def is_worker(self) -> bool:
+        return self.finishes_jobs
+
+    @property
+    def slice(self) -> str:
+        """The systemd slice of its containers. A plain dash would make it a part of another."""
+        return SLICE_PREFIX + self.name.replace("-", r"\x2d") + ".slice"
+
+    @property
+    def fenced_units(self) -> tuple[str, ...]:
+        return (self.slice,)
+
+    @property
+    def own_files(self) -> tuple[str, ...]:
+        return (self.file, *self.optional_files)
+
+    @property
+    def optional_files(self) -> tuple[str, ...]:
+        return companion_files(self.file)
