@@ -243,6 +243,18 @@ DEBIAN = (
         sample="the_example or burst or rq_shell",
     ),
     trial(
+        "compose-fence",
+        "compose/test_failovers.py compose/test_quadlet.py",
+        CONTAINERS + FREEZER,
+        sample="docker_frozen and (partition or killed) or without_the",
+    ),
+    trial(
+        "compose-life",
+        "compose/test_life.py compose/test_projects.py",
+        CONTAINERS,
+        sample="first_push or deployment or local_data",
+    ),
+    trial(
         "machines-push",
         scenarios("writer", "push", "files", "secrets"),
         CONTAINERS,

@@ -1,0 +1,86 @@
+"""Projects other than the start page's: with local data, and with jobs to finish."""
+
+import re
+
+import pytest
+
+from tests.lab.procedures import PUSH
+from tests.trials.compose.machines import make_image
+from tests.trials.compose.steps import deployed, settled
+from tests.trials.programs.steps import set_services
+from tests.waiting import at_leisure
+
+SLEEP = "trap exit TERM; sleep 1d & wait"
+DATABASE = """
+services:
+  db:
+    image: db
+    command: store
+    volumes: ["rows:/rows", "./uploads:/uploads", "/etc/hostname:/etc/machine:ro"]
+    tmpfs: [/tmp]
+volumes: {rows: {}}
+"""
+WORK = """trap 'stopping=yes' TERM
+until [ "$stopping" ]; do
+    echo "begins on $NEFIA_NODE_ID" >> /shared/jobs
+    sleep 4
+    echo "ends on $NEFIA_NODE_ID" >> /shared/jobs
+done"""
+WORKER = """
+services:
+  worker: {image: worker, command: work, volumes: ["/shared:/shared"], stop_grace_period: 1s}
+"""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def images(site) -> None:
+    make_image(site.machines, "db", {"store": SLEEP}, "VOLUME /data")
+    make_image(site.machines, "worker", {"work": WORK})
+
+
+def test_local_data_is_refused_until_it_is_accepted_and_is_never_deleted(site):
+    first = site.machines[0]
+    first.write("srv/db/compose.yaml", DATABASE)
+    set_services(first, "services: [{name: db, kind: compose, file: /srv/db/compose.yaml}]\n")
+    for command in ("nefia config check", PUSH):
+        refusal = first.type(command, fails=True)
+        assert all(name in refusal for name in ("rows", "/srv/db/uploads", "db:/data")), refusal
+        assert "/etc/hostname" not in refusal
+    assert not any(machine.containers("--all") for machine in site.machines)
+
+    [advice] = re.findall(r"accept_local_data: \[.*?\]", refusal)
+    with deployed(site, "db", DATABASE, advice) as leader:
+        leader.type("docker exec db-db-1 touch /rows/first /data/first")
+        leader.type("nefia service restart db")
+        assert settled(site, "db") is leader
+        leader.type("docker exec db-db-1 ls /rows/first /data/first")
+    assert len(list(leader.root.glob("var/lib/docker/volumes/*/_data/first"))) == 2
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("compose.yaml", 'services: {db: {image: db, environment: {KEY: "hunter2${secret"}}}'),
+        (".env", 'KEY="hunter2'),
+    ],
+)
+def test_an_error_of_compose_quotes_no_secret(site, file, text):
+    first = site.machines[0]
+    first.write("srv/typo/compose.yaml", "services: {db: {image: db}}")
+    first.write(f"srv/typo/{file}", text)
+    set_services(first, "services: [{name: typo, kind: compose, file: /srv/typo/compose.yaml}]\n")
+    refusal = first.type("nefia config check", fails=True)
+    assert "docker compose refuses /srv/typo/compose.yaml" in refusal
+    assert "hunter2" not in refusal
+
+
+def test_a_switchover_waits_for_a_containers_job(site):
+    jobs = site.machines[0].shared / "jobs"
+    keys = "finishes_jobs: true, stop_timeout: 30s, accept_local_data: [/shared]"
+    with deployed(site, "worker", WORKER, keys) as old:
+        at_leisure(jobs.exists, "a job begins")
+        old.type("nefia cluster transfer-leader")
+        new = settled(site, "worker")
+        at_leisure(lambda: f"begins on {new}" in jobs.read_text(), "the next leader works")
+        before, _, _ = jobs.read_text().partition(f"begins on {new}")
+    assert before.count(f"begins on {old}") == before.count(f"ends on {old}") > 0
