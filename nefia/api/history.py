@@ -501,8 +501,7 @@ class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
     networks: Public[tuple[str, ...]]
     """The peer's addresses and the networks behind it."""
     settings: tuple[str, ...] = ()
-    """The new value of each of `owner`, `group` and `expires_at` that has changed, and
-    `key: revoked` if the device needs a new file."""
+    """The new value of each of `owner`, `group` and `expires_at` that has changed."""
 
 
 class PeerRenamed(Happening, tag="peer_renamed"):
@@ -622,13 +621,28 @@ class PersonChanged(Happening, tag="person_changed"):
     """The new value of each of `group`, `expires_at` and `device_limit` that has changed."""
 
 
-class DeviceAssigned(Happening, tag="device_assigned"):
+class DeviceAssigned(Happening, tag="device_assigned", omit_defaults=True):
     group = "tunnel"
-    says = "{peer} of {service} belongs to {person}"
     service: Public[str]
     peer: Public[str]
     person: str
     """The person's id, or `nobody`."""
+    name: str = ""
+    """That person's name. Empty before 0.9.0, like the following fields."""
+    former: str = ""
+    """The id and the name of the person whom the device has left."""
+    ended: tuple[str, ...] = ()
+    """What the device has lost: `own group` and `key`."""
+
+    def __str__(self) -> str:
+        said = f"{self.peer} of {self.service} belongs to {self.person}"
+        if self.name:
+            said += f" ({self.name})"
+        if self.former:
+            said += f" instead of {self.former}"
+        if self.ended:
+            said += f", and has lost its {' and its '.join(self.ended)}"
+        return said
 
 
 class LifetimeShortened(Happening, tag="lifetime_shortened"):

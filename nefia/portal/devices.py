@@ -66,7 +66,7 @@ async def add(visit: Visit) -> Response:
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
             keys = _keys(visit, name)
             settings = visit.expires(), visit.owner(), visit.form["group"]
-            effects = await gains.of_newcomers(visit, [visit.form["group"]])
+            effects = await gains.of_newcomers(visit, {name: visit.form["group"]})
             if question := gains.question(visit, effects, back="/add"):
                 return question
             request = api.PortalAdd(visit.secret, name, keys.public, *settings, keys.retry_secret)

@@ -61,9 +61,9 @@ def page(visit: Visit, title: str, regroupings: Sequence[Regrouping], back: str)
     )
 
 
-async def of_newcomers(visit: Visit, groups: Iterable[str]) -> Sequence[Regrouping]:
-    """Return what new devices in these groups would gain."""
-    asked = PortalNewcomers(visit.secret, tuple(dict.fromkeys(groups)))
+async def of_newcomers(visit: Visit, groups: dict[str, str]) -> Sequence[Regrouping]:
+    """Return what new devices would gain. `groups` has the group for each device's name."""
+    asked = PortalNewcomers(visit.secret, groups)
     return (await visit.site.ask(asked)).regroupings
 
 

@@ -89,7 +89,7 @@ async def _effects(
 ) -> list[Regrouping]:
     """Return what the person would gain, with their present devices and with the invited one."""
     if detail is None:
-        return [*await gains.of_newcomers(visit, [asked.person_group or asked.group])]
+        return [*await gains.of_newcomers(visit, {asked.name: asked.person_group or asked.group})]
     if asked.person_group or "group" in asked.person_unset:
         change = api.PortalSetPerson(
             detail.person.id,
@@ -105,7 +105,7 @@ async def _effects(
     known_groups.update(each.group or "" for each in detail.regroupings)
     if group in known_groups:
         return [*detail.regroupings]
-    return [*detail.regroupings, *await gains.of_newcomers(visit, [group])]
+    return [*detail.regroupings, *await gains.of_newcomers(visit, {asked.name: group})]
 
 
 def _shared_group(detail: api.PersonDetail) -> str:

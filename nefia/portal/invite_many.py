@@ -22,7 +22,7 @@ async def invite_many(visit: Visit) -> Response:
             group = visit.form["group"]
             guests = [evolve(each, group=each.group or group) for each in listed.guests]
             visit.expires()  # A wrong day is shown before the preview.
-            effects = await gains.of_newcomers(visit, [each.group for each in guests])
+            effects = await gains.of_newcomers(visit, {each.name: each.group for each in guests})
             if step == "invite" and not gains.needs_answer(visit, effects):
                 return await _invite(visit, guests)
             return visit.seeded_page(

@@ -65,7 +65,7 @@ RIGHT_BY_ACTION = {
     "portal_assign_many": ASSIGNMENTS,
     "portal_invite_person": {"person": '"1"'},
     "portal_move_people": {"people": '["1"]'},
-    "portal_newcomers": {"groups": '["1"]'},
+    "portal_newcomers": {"devices": '{"1": "1"}'},
     "identify": {"via": '"MCP"'},
     "queue_remove_all": {"state": '"done"'},
     "tunnel_access_check": {"address": '"10.1.0.1"', "ports": '"53/udp"'},

@@ -150,7 +150,8 @@ async def test_a_confirmation_holds_only_for_the_gains_that_were_shown(web, admi
 async def test_a_list_of_invitations_names_the_gain(web, admin):
     form = await admin.open("/invitations/many")
     preview = await admin.press(form, "Preview", list="zoe@example.com", group="finance")
-    assert OPENS in preview.text
+    assert f"{OPENS} the new device zoe@example.com" in preview.text
+    assert "Gains payroll" in preview.text
     assert "zoe@example.com" in (await admin.press(preview, "Create links")).text
     assert (await web.office.tunnel("invitations"))["invitations"]
 
@@ -230,3 +231,42 @@ async def test_beside_an_older_member_a_leavers_device_is_assigned_with_a_warnin
         assert "keeps its key and its own group" in page.text
         assert OPENS in page.text
     assert "is assigned" in (await admin.press(preview, "Assign devices")).text
+
+
+async def test_a_handover_is_found_in_the_history_by_both_names(web, admin):
+    await web.office.ask("person_suspend", who="Lea")
+    question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
+    await admin.press(question, "Give it to Ivy")
+
+    for name in ("Lea", "Ivy"):
+        history = await admin.open(f"/history?search={name}")
+        assert "(Lea), and has lost its own group and its key" in history.text
+    assert "Needs a new file" in (await person_page(admin, "Ivy")).text
+
+
+async def test_an_own_group_that_the_persons_overrides_is_shown(web, admin):
+    await web.office.ask("person_set", who="Lea", group="staff")
+
+    assert "laptop" in (await admin.open("/group?name=finance")).one(id="overridden").text
+    lea = await person_page(admin, "Lea")
+    assert "own group finance applies again" in lea.text
+    assert "by the device's own group" in (await admin.press(lea, "Save", group="")).text
+
+
+@pytest.mark.parametrize("field", ["group", "device_group"])
+async def test_an_invitation_into_finance_has_one_event_by_whoever_made_it(web, admin, field):
+    question = await invite(admin, "new=Zoe", name="till", **{field: "finance"})
+    assert f"{OPENS} the new device till" in question.text
+    told = len(await web.office.history())
+
+    await admin.press(question, "Confirm")
+
+    [by] = [by for detail, by in (await web.office.history())[told:] if "payroll" in detail]
+    assert by.startswith("desk (portal")
+
+
+async def test_a_move_to_a_group_without_rules_says_so(web, admin):
+    staff = await admin.open("/group?name=staff")
+    first = staff.all("input", type="checkbox")[0].attrs["name"]
+    question = await admin.press(staff, "Move", group="stuff", **{first: "yes"})
+    assert "The group stuff has no rules" in question.text

@@ -453,8 +453,8 @@ class AccessApply(Change[AccessResult]):
     service: Tunnel = ""
     dry_run: DryRun = False
     keep_guarded_names: bool = False
-    """Refuse a policy that gives other addresses to a name that an exception or an expectation
-    guards, as an outdated file would."""
+    """Refuse a policy that deletes or moves a name that an exception or an expectation guards, as
+    an outdated file would."""
 
 
 PolicyChange: TypeAlias = (

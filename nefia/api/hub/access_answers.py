@@ -135,6 +135,8 @@ class Regrouping(Struct, frozen=True, kw_only=True):
     """Some gains or losses are left out, of these devices or of further pairs of groups."""
     has_more_guarded: bool = False
     """Some guarded gains are left out, of these devices or of further pairs of groups."""
+    reaches_nothing: bool = False
+    """No rule applies to `group`."""
     similar_group: str | None = None
     """If `group` has no rules, a group with rules whose name differs from it only in case."""
 

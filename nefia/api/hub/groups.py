@@ -77,6 +77,9 @@ class GroupDetail(Struct):
     """The first 200 of the group's people, sorted by name."""
     unowned_devices: list[str]
     """The names of the first 200 devices in the group that belong to nobody."""
+    overridden_devices: list[str]
+    """The names of the first 200 devices that have this group as their own, but are in their
+    person's. They return if that is cleared."""
 
 
 class PortalGroup(WithSecret[GroupDetail]):
@@ -97,14 +100,14 @@ class GroupEffects(Struct):
 
 
 class PortalNewcomers(WithSecret[GroupEffects]):
-    """Say which guarded addresses a new device would reach in each of these groups. For
+    """Say which guarded addresses these new devices would reach. For
     administrators. Internal."""
 
     action = "portal_newcomers"
     reads_only = True
 
-    groups: Annotated[tuple[str, ...], Meta(max_length=MAX_LISTED)]
-    """The groups."""
+    devices: Annotated[dict[str, str], Meta(max_length=MAX_LISTED)]
+    """The group of each device, by the device's name."""
 
 
 class PortalMovePeople(WithSecret[GroupEffects]):

@@ -101,6 +101,8 @@ class PersonDevice(Struct, kw_only=True):
     """What the access rules open to it while it is active. Null if its tunnel has none."""
     own_group: str | None = None
     """The group that an administrator gave the device, whether or not it is in force."""
+    needs_file: bool = False
+    """The device's key is revoked, as after a loss or a handover, and it has no new one yet."""
 
 
 class PersonDetail(ReadResult, kw_only=True):

@@ -84,11 +84,18 @@ def guarded_gains(
 
 
 def require_unmoved(before: AccessPolicy, after: AccessPolicy) -> None:
-    """Raise Conflict if a name that either policy guards gets other addresses."""
+    """Raise Conflict if a name that either policy guards is deleted, or loses an address."""
     guarded = {each.place for policy in (before, after) for each in _guards(policy)}
     old = before.networks_by_name
+    if deleted := sorted(guarded & (old.keys() - after.networks_by_name.keys())):
+        raise Conflict(
+            f"this would delete the guarded name {deleted[0]}",
+            hint="if the file is out of date, correct it; if the name is to go, apply the file "
+            "once without --keep-guarded-names",
+        )
     for each in after.names:
-        if each.name in guarded and old.get(each.name, each.networks) != each.networks:
+        left = Spans.of_networks(old.get(each.name, ())) - Spans.of_networks(each.networks)
+        if each.name in guarded and left:
             now = listed([*map(api.in_short, old[each.name])])
             then = listed([*map(api.in_short, each.networks)])
             raise Conflict(

@@ -13,7 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.history import DeviceAssigned, PeerChanged, PersonChanged
+from nefia.api.history import DeviceAssigned, PersonChanged
 from nefia.api.hub import assignments as api
 from nefia.api.hub.access import described
 from nefia.api.hub.people import PersonAssign, PortalAssign
@@ -82,11 +82,10 @@ class Assigning:
             after = _assigned_peer(hubs.node.machine.tunnels, directory, command)
             profiles = hubs.node.machine.tunnels.profiles.table.records
             old_profile = directory.registry.profiles.get((command.service, peer.public_key))
-            changed = profiles.get((command.service, after.public_key)) != old_profile
-            if after.identity != peer.identity:
-                await self._record(command, after.name)
-            elif changed:
-                await self._record_ends(command, after.name)
+            new_profile = profiles.get((command.service, after.public_key))
+            changed = new_profile != old_profile or after.public_key != peer.public_key
+            if changed:
+                await self._record(command, peer, after)
             regroupings = await change.announce()
             in_effect = await hubs.sync_all() and not tunnel.is_left_out(after.public_key)
         return PeerResult(
@@ -173,13 +172,13 @@ class Assigning:
         if wrong := next((each for each in results if each.problem), None):
             raise Conflict(f"{wrong.device} cannot be assigned: {wrong.problem}", changed=False)
         try:
-            await self._commit([each for each in steps if each.command], by)
+            await self._commit(directory, [each for each in steps if each.command], by)
         finally:  # A part of the list may be assigned.
             regroupings = await change.announce()
         in_effect = await self._hubs.sync_all()
         return replace(answer, changed=bool(commands), in_effect=in_effect, regroupings=regroupings)
 
-    async def _commit(self, steps: Sequence[Step], by: str) -> None:
+    async def _commit(self, directory: PeerDirectory, steps: Sequence[Step], by: str) -> None:
         grants = self._gate.grants
         added = set()
         for done, step in enumerate(steps):
@@ -196,25 +195,25 @@ class Assigning:
                 if not done and not added:
                     raise
                 raise error.with_unknown_outcome() from None
-            await self._record(step.command, step.result.device)
+            old = directory.of_record(directory.records[step.command.public_key])
+            new = _assigned_peer(self._hubs.node.machine.tunnels, directory, step.command)
+            await self._record(step.command, old, new)
 
-    async def _record(self, command: AssignDevice, device: str) -> None:
-        person = command.identity.id if command.identity else "nobody"
-        await self._hubs.record(DeviceAssigned(command.service, device, person))
-        if command.drops_group or command.placeholder_key:
-            await self._record_ends(command, device)
-
-    async def _record_ends(self, command: AssignDevice, device: str) -> None:
-        """Record that the command has dropped the device's own group, or ended its key."""
-        key = command.placeholder_key or command.public_key
-        peer = self._hubs.node.machine.tunnels.table.records.get((command.service, key))
-        settings = []
+    async def _record(self, command: AssignDevice, old: KnownPeer, new: KnownPeer) -> None:
+        ended = []
         if command.drops_group:
-            settings.append("group: none")
+            ended.append("own group")
         if command.placeholder_key:
-            settings.append("key: revoked")
-        networks = peer.allowed_ips if peer else ()
-        event = PeerChanged(command.service, device, "changed", networks, tuple(settings))
+            ended.append("key")
+        has_left = old.identity not in (None, new.identity)
+        event = DeviceAssigned(
+            command.service,
+            new.name,
+            new.person or "nobody",
+            new.person_name,
+            former=f"{old.person} ({old.person_name})" if has_left else "",
+            ended=tuple(ended),
+        )
         await self._hubs.record(event)
 
 
@@ -228,9 +227,16 @@ def _assigned_peer(state: Tunnels, directory: PeerDirectory, command: AssignDevi
 def _change_by(
     hubs: Hubs, commands: Sequence[AssignDevice], *, is_retry: bool = False
 ) -> GroupChange:
-    keys = [(it.service, key) for it in commands for key in (it.public_key, it.placeholder_key)]
+    places = [(each.service, each.public_key) for each in commands]
+    new_keys = {
+        (each.service, each.public_key): (each.service, each.placeholder_key)
+        for each in commands
+        if each.placeholder_key
+    }
     same = [(each.service, each.public_key) for each in commands if each.is_same_human]
-    return GroupChange(hubs, devices=keys, in_same_hands=same, is_retry=is_retry)
+    return GroupChange(
+        hubs, devices=places, in_same_hands=same, new_keys=new_keys, is_retry=is_retry
+    )
 
 
 def _reach_by_group(

@@ -13,7 +13,6 @@ from msgspec.structs import asdict, replace
 from nefia.admin.actions.action import performs
 from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
 from nefia.api.hub import grants as api
-from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
 from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
@@ -24,6 +23,7 @@ from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
+from nefia.hub.access.events import opened_by_groups
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.regrouping import Move, effects_of
 from nefia.hub.hubs import Hubs, hub_of
@@ -246,8 +246,16 @@ class GrantActions:
         return replace(grant, invited_by=describe_caller(self._node.node_id)), warnings
 
     async def store_invitation(
-        self, grant: Grant, secret: str, valid: Duration | None, by: str, warnings: tuple[str, ...]
+        self,
+        grant: Grant,
+        secret: str,
+        valid: Duration | None,
+        by: str,
+        warnings: tuple[str, ...],
+        *,
+        is_gain_recorded: bool = False,
     ) -> api.Invited:
+        """With `is_gain_recorded`, the history has this request's guarded gains already."""
         portal, service = self.portal()
         tunnels = self._node.machine.tunnels
         if self._hubs.has_people and (sponsor := tunnels.grants.table.records.get(by)):
@@ -258,6 +266,11 @@ class GrantActions:
         if grant.hash not in before:  # A retry adds no event.
             await self._hubs.record(InvitationChanged(service, grant.name, "made"))
         shown = self._invitation(grant)
+        invitee = Move(service, f"the invited {grant.name}", None, shown.group_in_force or "")
+        regroupings = await effects_of(self._hubs, [] if grant.replaces else [invitee])
+        opening = opened_by_groups(service, regroupings)
+        if opening and grant.hash not in before and not is_gain_recorded:
+            await self._hubs.record(opening)
         dropped = await name_servers.of_invitation(self._hubs, grant, shown.group_in_force or "")
         access = tunnels.access.table.records.get(service)
         excesses = () if grant.replaces else comparison.excesses(grant, tunnels, self._hubs.now())
@@ -269,12 +282,8 @@ class GrantActions:
             warnings=warnings + dropped,
             excesses=tuple(excesses),
             may_reach=access.may_reach(shown.group_in_force or "") if access else None,
-            regroupings=() if grant.replaces else await self._effects_of_use(shown, service),
+            regroupings=regroupings,
         )
-
-    async def _effects_of_use(self, invitation: api.Invitation, service: str) -> Regroupings:
-        newcomer = Move(service, invitation.name, None, invitation.group_in_force or "")
-        return await effects_of(self._hubs, [newcomer])
 
     async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
         if who:

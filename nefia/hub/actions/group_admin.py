@@ -48,8 +48,10 @@ class GroupAdmin:
     async def portal_newcomers(self, request: api.PortalNewcomers) -> api.GroupEffects:
         async with self._gate.visit(request, admin=True) as visit:
             service = visit.grant.service
-            groups = dict.fromkeys(map(as_stored, request.groups))
-            moves = [Move(service, "a new device", None, group) for group in groups]
+            moves = [
+                Move(service, f"the new device {as_stored(name)}", None, as_stored(group))
+                for name, group in request.devices.items()
+            ]
             return api.GroupEffects(await effects_of(self._hubs, moves))
 
     @performs(api.PortalMovePeople)

@@ -51,12 +51,19 @@ class Inviting:
             await self._require_free_name(visit, as_stored(request.name), person)
             secret = request.new_secret or new_secret()
             invitation, warnings = await self._gate.grants.prepare_invitation(asked, secret)
+            has_gained = False
             if is_changed or request.new_person:
                 is_known = self._hubs.node.machine.tunnels.person(person.identity).name
-                await self._people.change(change, "changed" if is_known else "added")
+                detail = await self._people.change(change, "changed" if is_known else "added")
+                has_gained = any(each.guarded for each in detail.regroupings)
             invitation = replace(invitation, invitee=person.identity)
             return await self._gate.grants.store_invitation(
-                invitation, secret, request.valid, visit.grant.hash, warnings
+                invitation,
+                secret,
+                request.valid,
+                visit.grant.hash,
+                warnings,
+                is_gain_recorded=has_gained,
             )
 
     async def _invitee(self, request: PortalInvitePerson) -> Person:

@@ -24,6 +24,7 @@ from nefia.hub.actions.regrouping import GroupChange
 from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.peer_settings import duration_ms
 from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import ChangePerson
@@ -273,6 +274,7 @@ class PersonAdmin:
             expires_at=roster.instant(terms.expires_ms),
             may_reach=access.may_reach(terms.group) if access else None,
             own_group=group_sources.own_group(profile) or None,
+            needs_file=is_placeholder(key),
         )
 
 

@@ -9,7 +9,7 @@ command to a `trial` copy of the state instead.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from nefia.api.hub import access_answers as answers
 from nefia.api.hub.access import in_other_case
-from nefia.api.hub.people import LOST
+from nefia.api.hub.people import LOST, GroupSource
 from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import listed
 from nefia.hub.access.events import opened_by_groups
@@ -46,6 +46,7 @@ class Member(NamedTuple):
     label: str
     group: str
     holder: Identity | None
+    group_from: GroupSource
 
 
 class Move(NamedTuple):
@@ -66,11 +67,13 @@ class GroupChange:
         people: Collection[Identity] = (),
         devices: Collection[Place] = (),
         in_same_hands: Collection[Place] = (),
+        new_keys: Mapping[Place, Place] | None = None,
         is_retry: bool = False,
     ) -> None:
         """The change is about these `devices`, and all those of these `people`.
 
         A device `in_same_hands` may get another identity, which stands for the same human.
+        `new_keys` leads from the place of a device to the one that it has with its next key.
 
         `is_retry` says that an earlier attempt has changed a group or a holder already. Its leader
         may have died before the announcement, and the former groups are gone. So all devices count
@@ -84,6 +87,10 @@ class GroupChange:
         of_people = [(it.service, it.public_key) for some in owned.values() for it in some]
         self._places = [*dict.fromkeys((*of_people, *devices))]
         self._before = {} if is_retry else self._members(tunnels)
+        for old, new in (new_keys or {}).items():
+            self._places.append(new)
+            if old in self._before:
+                self._before[new] = self._before[old]
 
     @property
     def _present(self) -> Tunnels:
@@ -120,7 +127,7 @@ class GroupChange:
             if old is None or (old.holder != new.holder and place not in self._in_same_hands):
                 yield Move(service, new.label, None, new.group)
             elif old.group != new.group:
-                yield Move(service, new.label, old.group, new.group)
+                yield Move(service, new.label + _cause(old, new), old.group, new.group)
 
     def _members(self, tunnels: Tunnels) -> dict[Place, Member]:
         people = tunnels.people.records
@@ -130,17 +137,24 @@ class GroupChange:
             if peer is None or peer.is_removed or peer.is_undone:
                 continue
             profile = tunnels.profiles.of(*place)
-            group = rule.terms(peer, profile, people, now=0).group
+            terms = rule.terms(peer, profile, people, now=0)
             name = person_name(profile, people)
             # An invitation may have named a guest after the device.
             label = peer.name if name in ("", peer.name) else f"{peer.name} of {name}"
-            members[place] = Member(label, group, profile.identity)
+            members[place] = Member(label, terms.group, profile.identity, terms.group_from)
         for who in self._without_devices:
             person = tunnels.person(who)
             if own_group := person.group or person.claimed_group:
+                member = Member(person.name or who.subject, own_group, who, "person")
                 for service in self._hubs.tunnels():
-                    members[service, who.id] = Member(person.name or who.subject, own_group, who)
+                    members[service, who.id] = member
         return members
+
+
+def _cause(old: Member, new: Member) -> str:
+    """Explain a group that nobody has just typed, because the person's group had hidden it."""
+    is_uncovered = old.group_from == "person" and new.group_from == "device"
+    return " (by the device's own group)" if is_uncovered and new.group not in ("", LOST) else ""
 
 
 async def effects_of(hubs: Hubs, moves: Iterable[Move]) -> answers.Regroupings:
@@ -215,6 +229,7 @@ def _regrouping(terrain: Terrain, policy: AccessPolicy, move: Move) -> answers.R
         guarded=outcome.guarded,
         has_more_differences=not is_newcomer and outcome.more_differences > 0,
         has_more_guarded=outcome.has_more_guarded,
+        reaches_nothing=move.group not in with_rules,
         similar_group=similar or None,
     )
 

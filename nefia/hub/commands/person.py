@@ -11,6 +11,7 @@ from nefia.admin.client import Answer
 from nefia.api.hub import assignments
 from nefia.api.hub import people as api
 from nefia.api.hub.access import described
+from nefia.base import text
 from nefia.base.errors import Conflict
 from nefia.base.spreadsheets import read_list
 from nefia.cli.completion import peer_names
@@ -19,7 +20,13 @@ from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.person_move import move
-from nefia.hub.commands.regrouping import DRY_RUN, dry_run_option, note_handover, note_regroupings
+from nefia.hub.commands.regrouping import (
+    AS_IF_DONE,
+    DRY_RUN,
+    dry_run_option,
+    note_handover,
+    note_regroupings,
+)
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
 from nefia.hub.commands.tunnel.requests import note_obstacles, require_in_effect, send
@@ -123,7 +130,7 @@ def set_person(
     answer = setup.answer(api.PersonSet(who, dry_run=dry_run, **asked))
     note_regroupings(answer.result.regroupings)
     if dry_run:
-        note("It would then be as follows.")
+        note(AS_IF_DONE)
     _report(answer)
     if dry_run:
         note(DRY_RUN)
@@ -200,9 +207,11 @@ def _hand_over(setup: Setup, request: api.PersonAssign) -> None:
     show(answer, f"{result.peer.name} {verb} to {request.who or 'nobody'}.")
     if request.who and not request.dry_run:
         check_name_servers(setup, request.service, result.peer.public_key)
+    if request.dry_run:
+        note(AS_IF_DONE)
     note_obstacles(result)
     if result.handover:
-        note_handover(result.peer.name, result.handover)
+        note_handover(result.peer.name, request.who, result.handover)
     if request.dry_run:
         note(DRY_RUN)
     require_in_effect(setup, in_effect=result.in_effect)
@@ -259,10 +268,18 @@ def assign_many(
     if not show_data(answer):
         rows = (_row_of(each) for each in answer.result.results if not each.problem)
         show_records("DEVICE PERSON ID FROM STATE GROUP EXPIRES-AT", "ISSUER", rows)
+    if dry_run and any(map(_leaves_person, answer.result.results)):
+        note(AS_IF_DONE)
     note_regroupings(answer.result.regroupings)
     for each in filter(_leaves_person, answer.result.results):
         assert each.handover is not None
-        note_handover(each.device, each.handover)
+        note_handover(each.device, each.person_id or "", each.handover)
+    settled = [it.device for it in answer.result.results if not it.problem and not it.changes]
+    if settled and (drop_group or end_key):
+        note(
+            f"warning: the options do not apply to {text.listed(settled)}, whose person stays the "
+            "same. For such a device, give them to nefia person assign WHO DEVICE."
+        )
     for each in wrong:
         note(f"{each.device}: {each.problem}")
     if wrong:
@@ -353,4 +370,8 @@ def _access_of(device: api.PersonDevice) -> str:
         f"in the {device.group_from}'s group {device.group}" if device.group else "without a group"
     )
     until = f", until {device.expires_at}" if device.expires_at else ""
+    if device.own_group not in (None, device.group):
+        why += f", which overrides its own group {device.own_group}"
+    if device.needs_file:
+        return f"needs a new file, and may then reach {reach}, {why}{until}"
     return f"may reach {reach}, {why}{until}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 
 import click
@@ -11,6 +12,7 @@ from nefia.api.hub.access_answers import Regrouping
 from nefia.api.hub.tunnels import Handover
 from nefia.cli.output import note
 
+AS_IF_DONE = "Without --dry-run, this would be the result:"
 DRY_RUN = "This was a dry run, so nothing was changed."
 
 dry_run_option = click.option(
@@ -34,12 +36,13 @@ def note_regroupings(regroupings: Iterable[Regrouping]) -> None:
             note(f"warning: {case_advice(each.group, each.similar_group)}")
 
 
-def note_handover(device: str, handover: Handover) -> None:
-    """Say what a device keeps, and how to end that."""
+def note_handover(device: str, who: str, handover: Handover) -> None:
+    """Say what a device keeps on its way to `who`, or to nobody, and how to end that."""
+    command = shlex.join(["nefia", "person", *(["assign", who] if who else ["unassign"]), device])
     if handover.own_group:
         note(
             f"{device} keeps its own group {handover.own_group}, which applies unless its person "
-            "has one. --drop-group deletes it."
+            f"has one. To delete it, run: {command} --drop-group"
         )
     if not handover.keeps_key:
         note(
@@ -50,5 +53,5 @@ def note_handover(device: str, handover: Handover) -> None:
         level = "" if handover.is_former_active else "warning: "
         note(
             f"{level}{device} keeps its key, so a copy that {handover.former_person} has of its "
-            "file works too. --end-key revokes it."
+            f"file works too. To revoke it, run: {command} --end-key"
         )

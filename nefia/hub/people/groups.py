@@ -21,6 +21,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.survey import Survey
 from nefia.hub.people.listing import Roster
 from nefia.state.records import Identity, PeerState, Person, flatten
+from nefia.state.tunnels import group_sources
 
 
 @frozen
@@ -72,7 +73,20 @@ class Groups:
             api.GroupPerson(self._roster.shown(it, counts[it.identity]), tuple(owned[it.identity]))
             for it in self._people.get(group, [])[: api.MAX_LISTED]
         ]
-        return api.GroupDetail(self._summary(group), people, owned[None][: api.MAX_LISTED])
+        unowned = owned[None][: api.MAX_LISTED]
+        overridden = self._overridden(group)[: api.MAX_LISTED]
+        return api.GroupDetail(self._summary(group), people, unowned, overridden)
+
+    def _overridden(self, group: str) -> list[str]:
+        """Return the devices whose own group this is, although they are in another."""
+        service = self._survey.directory.service
+        names = []
+        for other, devices in self._devices.items():
+            for device in devices if group and other != group else ():
+                profile = self._roster.profiles.get((service, device.public_key))
+                if profile and group_sources.own_group(profile) == group:
+                    names.append(device.name)
+        return sorted(names)
 
     def _summary(self, group: str) -> api.GroupSummary:
         policy = self._survey.directory.policy

@@ -104,10 +104,13 @@ async def test_the_options_work_after_the_device_was_given_away_without_them(off
     key = await with_laptop(office)
     await give(office, "Ivy")
 
-    assert (await give(office, "Ivy", drop_group=True))["changed"]
-    assert access(office)[key][0] == set()
-    assert (await give(office, "Ivy", end_key=True))["changed"]
+    ended = await give(office, "Ivy", end_key=True)
+    assert ended["changed"]
+    assert not opened(ended)
     assert key not in access(office)
+    dropped = await give(office, "Ivy", drop_group=True)
+    assert dropped["changed"]
+    assert dropped["peer"]["group"] == "(lost)"
 
 
 async def test_a_retry_ends_no_second_key(office):
@@ -234,10 +237,12 @@ async def test_may_reach_has_the_policys_names(office):
 async def test_an_outdated_file_can_be_kept_from_moving_a_guarded_name(office):
     await with_laptop(office)
     await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
-    wider = POLICY | {"names": {"office": ["10.99.0.0/23"], "payroll": ["10.99.0.21"]}}
+    wider = POLICY | {"names": {"office": ["10.99.0.0/23"], "payroll": ["10.99.0.21", "fd01::21"]}}
 
     with pytest.raises(Conflict, match=r"guarded name payroll from \S+21 to \S+20"):
         await office.tunnel("access_apply", policy=POLICY, keep_guarded_names=True)
+    with pytest.raises(Conflict, match="delete the guarded name payroll"):
+        await office.tunnel("access_apply", policy={"default": "none"}, keep_guarded_names=True)
     assert (await office.tunnel("access_apply", policy=wider, keep_guarded_names=True))["changed"]
 
     await office.tunnel("access_apply", policy=POLICY)

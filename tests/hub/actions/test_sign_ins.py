@@ -51,7 +51,7 @@ def requests():
     values |= {"digest": "0", "new_person": "guest", "to": "hub", "edit": {}}
     values["assignments"] = [{"device": "printer", "person": "ada"}]
     values["id"] = "n1"
-    values |= {"group": "office", "groups": ["office"], "people": ["ada"]}
+    values |= {"group": "office", "devices": {"pc": "office"}, "people": ["ada"]}
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:
             continue

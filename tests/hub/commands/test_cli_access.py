@@ -221,3 +221,13 @@ def test_a_handover_says_what_the_device_keeps(tmp_path):
         assert sent(fake) == {"who": "", "drop_group": True, "end_key": True}
     assert "a keeps its own group finance" in said
     assert "warning: a keeps its key, so a copy that Lea has of its file works too" in said
+    assert "run: nefia person unassign a --end-key" in said
+
+
+def test_a_list_that_is_assigned_again_says_that_its_options_come_too_late(tmp_path):
+    rights = {"person": "Ivy", "state": "active", "group": None, "expires_at": None}
+    row = {"device": "a", "person_id": "k3xq7m2a", "before": rights, "after": rights}
+    (tmp_path / "list").write_text("a,Ivy")
+    with FakeDaemon(tmp_path, person_assign_many={"results": [row]}):
+        said = run("person", "assign-many", str(tmp_path / "list"), "--end-key").stderr
+    assert "warning: the options do not apply to a," in said

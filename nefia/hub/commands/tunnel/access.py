@@ -229,7 +229,7 @@ def export(setup: Setup, service: str) -> None:
 @click.option(
     "--keep-guarded-names",
     is_flag=True,
-    help="Refuse a file that moves a name which an exception or an expectation guards.",
+    help="Refuse a file that moves or lacks a name which an exception or expectation guards.",
 )
 @service_option
 @dry_run_option
