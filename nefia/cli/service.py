@@ -43,8 +43,10 @@ def list_(setup: Setup) -> None:
         since = format_duration(each.since_ms // 1000)
         wide = (_fencing(each), _stop_timeout(each)) if is_wide else ()
         error = f"earlier: {each.error}" if each.error and each.state == "running" else each.error
-        if each.awaits_jobs:
-            error = "the running jobs may finish first"
+        if each.awaits_jobs and each.state == "stopping":
+            error = "its running jobs may finish first"
+        elif each.awaits_jobs:
+            error = "it has no job, and starts once a move or the jobs of other workers have ended"
         return (*what, since, each.term, each.failures, *wide, error)
 
     headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING STOP' if is_wide else ''} ERROR"

@@ -60,7 +60,14 @@ def _transfer(setup: Setup, to: str | None, reason: str) -> None:
     if seconds > LONG_STOP_SECONDS:
         note(f"The services may take up to {format_duration(seconds)} to stop.")
     timeout = setup.timeout or SLOW_SECONDS + seconds
-    answer = setup.answer(TransferLeader(to, reason), timeout=timeout)
+    try:
+        answer = setup.answer(TransferLeader(to, reason), timeout=timeout)
+    except KeyboardInterrupt:
+        note(
+            "A switchover that has begun goes on. While it waits for jobs, "
+            "nefia cluster transfer-leader --cancel calls it off."
+        )
+        raise
     phases = ", ".join(
         f"{name.removesuffix('_ms').replace('_', ' ')} {ms} ms"
         for name, ms in answer.result.phases.items()
