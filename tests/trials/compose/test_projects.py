@@ -51,8 +51,9 @@ def test_local_data_is_refused_until_it_is_accepted_and_is_never_deleted(site):
     [advice] = re.findall(r"accept_local_data: \[.*?\]", refusal)
     with deployed(site, "db", DATABASE, advice) as leader:
         leader.type("docker exec db-db-1 touch /rows/first /data/first")
+        before = leader.run("docker", "ps", "--quiet").stdout
         leader.type("nefia service restart db")
-        assert settled(site, "db") is leader
+        at_leisure(lambda: leader.run("docker", "ps", "--quiet").stdout not in ("", before), "new")
         leader.type("docker exec db-db-1 ls /rows/first /data/first")
     assert len(list(leader.root.glob("var/lib/docker/volumes/*/_data/first"))) == 2
 

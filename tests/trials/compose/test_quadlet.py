@@ -10,6 +10,17 @@ from tests.trials.compose.steps import push
 from tests.trials.units.faults import all_killed, frozen, guard_and_daemon_stuck, needs_freezer
 
 QUADLET, SERVICES = section("docs/guides/compose.md", "Podman")
+STORAGE = """[storage]
+driver = "vfs"
+runroot = "/run/containers/storage"
+graphroot = "/var/lib/containers/storage"
+"""
+SETTINGS = """[containers]
+pids_limit = 0
+[network]
+firewall_driver = "iptables"
+"""
+"""The machines have no nft, and may lack the controller of cgroups that limits processes."""
 STUCK = pytest.param(guard_and_daemon_stuck, marks=needs_freezer)
 
 
@@ -17,7 +28,9 @@ STUCK = pytest.param(guard_and_daemon_stuck, marks=needs_freezer)
 def judges(site) -> Judges:
     make_image(site.machines[:1], "localhost/web:1", {"serve": SERVE}, 'CMD ["serve"]')
     for machine in site.machines:
-        machine.write("etc/containers/storage.conf", '[storage]\ndriver = "vfs"\n')
+        machine.write("etc/containers/storage.conf", STORAGE)
+        machine.write("etc/containers/containers.conf", SETTINGS)
+        machine.type("iptables --policy FORWARD ACCEPT")  # Docker has changed that.
         machine.type("podman load --input=/shared/image.tar")
         for_judges = f"Volume=/shared:/shared\nEnvironment=NEFIA_NODE_ID={machine.node_id}\n"
         quadlet = f"{QUADLET.text}{for_judges}StopTimeout=1\n"
