@@ -47,6 +47,7 @@ UNFENCED_CHANCE = 0.2
 SLOTS_CHANCE = 0.8
 FORK_CHANCE = 0.05
 DELAY_CHANCE = 0.1
+DUPLICATE_CHANCE = 0.5
 MAX_DELAY_SECONDS = 3.0
 REPEAT_CHANCE = 0.3
 MAX_ATTEMPTS = 6
@@ -161,6 +162,8 @@ class KvClient(Client):
         name = random.choice(sorted(world.up))
         request = attempts.request if name in world.older else attempts.request_in_slot
         args = request.params() | {"request_id": attempts.request_id, "forward": True}
+        if "slot" in args:
+            world.journal.count("attempts in a slot")
         call = partial(world.call, name, self.name, request.action, args, CALL_TIMEOUT_SECONDS)
         if random.random() < DELAY_CHANCE:
             world.nursery.start_soon(self._later, name, call, "attempts delayed")
@@ -169,7 +172,7 @@ class KvClient(Client):
         if said and said["ok"] and "slot" in args and not world.was_mixed:
             # No client sees the copy's answer, so the history shows whatever effect it has.
             copy = partial(world.serve, name, {"action": request.action, **args})
-            if random.random() < DELAY_CHANCE:
+            if random.random() < DUPLICATE_CHANCE:
                 world.nursery.start_soon(self._later, name, copy, "writes duplicated")
         return said or unknown
 

@@ -98,7 +98,7 @@ def test_a_value_has_one_version_and_a_version_one_value():
 @pytest.mark.release
 def test_the_store_is_linearizable_through_faults():
     counts = Counter()
-    for seed in range(4):
+    for seed in range(6):
         report = simulate(seed, 20.0)
         assert not report.violation, f"seed {seed}: {report.violation}"
         counts += report.counts
@@ -110,5 +110,5 @@ def test_the_store_is_linearizable_through_faults():
     assert counts["kv_put with a version: conflict"] > 0
     assert counts["kv_put: lease_lost"] > 0
     for fault in ("clients forked", "attempts delayed", "writes duplicated", "nodes upgraded"):
-        assert counts[fault] > 0
+        assert counts[fault] > 0, fault
     assert counts["writes repeated under their id"] > 0
