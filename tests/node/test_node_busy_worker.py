@@ -121,7 +121,7 @@ async def test_a_worker_that_still_awaits_its_check_may_finish_its_job(nodes, nu
     answer = await nodes.ask("n1", "transfer_leader", to="n2")
 
     assert not worker.interruptions
-    assert answer["phases"]["jobs_ms"] >= JOB_SECONDS * 1000
+    assert answer["phases"].get("jobs_ms", 0) >= JOB_SECONDS * 1000
 
 
 async def test_a_switchover_that_is_called_off_at_its_last_step_does_not_go_on():
