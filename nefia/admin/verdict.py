@@ -230,6 +230,8 @@ def _who_is_affected(
 def _why_not_running(services: Sequence[ServiceStatus]) -> str:
     """A service that is only moving, or was stopped, is no fault. But its clients do wait."""
     if moving := [each.name for each in services if each.wanted]:
+        if any(each.state == "stopping" for each in services):
+            return f"Clients of {', '.join(moving)} are affected by a switchover or a restart."
         them = "it" if len(moving) == 1 else "them"
         return f"Clients of {', '.join(moving)} are affected until the leader has started {them}."
     names = ", ".join(each.name for each in services)

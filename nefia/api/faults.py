@@ -77,11 +77,18 @@ def services_down(
         return []
     down = [
         _why_down(each, leader)
-        for each in services
+        for each in _without_idle_workers(services)
         if (each.wanted or each.awaits_jobs) and each.state != "running"
         if not (ignore_moving and _is_moving(each))
     ]
     return [*down, *(ServiceMissing(name, leader) for name in missing)]
+
+
+def _without_idle_workers(services: Sequence[ServiceStatus]) -> Sequence[ServiceStatus]:
+    """While one worker finishes its jobs, the others only wait for it."""
+    if any(each.awaits_jobs and each.state == "stopping" for each in services):
+        return [each for each in services if each.state == "stopping" or not each.awaits_jobs]
+    return services
 
 
 def _why_down(service: ServiceStatus, leader: str) -> Fault:
@@ -129,7 +136,7 @@ def unreachable(peer: PeerLink) -> MemberUnreachable:
         silent_ms=peer.heard_ms if peer.connected else peer.since_ms,
         is_connected=peer.connected,
         is_stopped=peer.said_goodbye,
-        link_error=peer.error.removeprefix(f"{peer.address}: ").removeprefix(f"{peer.address} "),
+        link_error=peer.error.removeprefix(f"{peer.address}: ").replace(f"{peer.address} ", "it "),
         dials_in=bool(peer.dials_in) and not (peer.connected or peer.said_goodbye),
     )
 

@@ -73,6 +73,7 @@ class Entry(NamedTuple):
     remedy: list[str]
     """What is left for whoever runs the machines. Every second part is a command or a key."""
     has_hidden_details: bool
+    """True if only `nefia why` has some details, and the remedy does not say so."""
 
 
 def entries(cluster: Machines) -> tuple[list[Entry], list[Entry]]:
@@ -99,6 +100,7 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
         remedy = node.DrainForgotten.remedy
     if step or link in _DONE_IN_PORTAL:
         remedy = ""
+    is_cut = any(HIDDEN in str(each.data) for each in fold.causes)
     return Entry(
         code=first.code,
         tone=_tone(fold),
@@ -108,7 +110,7 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
         link=link,
         step=step,
         remedy=remedy.split("`") if remedy else [],
-        has_hidden_details=any(HIDDEN in str(each.data) for each in fold.causes),
+        has_hidden_details=is_cut and "why`" not in remedy,
     )
 
 

@@ -39,7 +39,7 @@ VARYING = {
     r"\d{4}-\d\d-\d\dT[\d:.]+Z|\d+ \w{3} \d{4}, [\d:]+ UTC": "TIME",
     r"(?<![\w.])(\d+m)?\d+(\.\d+)? ?m?s\b": "N s",
     # A dead host is first silent, and has no route once the kernel has given up on ARP.
-    r"did not answer within N s|No route to host": "LINK ERROR",
+    r"it did not answer within N s|No route to host": "LINK ERROR",
 }
 WORKER = """\
   - name: jobs

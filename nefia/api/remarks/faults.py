@@ -50,8 +50,8 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
 
     remedy = (
         "Check that machine's power and network. If it is up, `nefia cluster why` there names a "
-        "stopped daemon, a firewall, a changed address, a full disk or a lack of CPU. If it is "
-        "gone for good, replace it."
+        "stopped or frozen daemon, a firewall, a changed address, a full disk or a lack of CPU. If "
+        "it is gone for good, replace it."
     )
     scope = "cluster"
     explains = ("no_leader",)
@@ -195,10 +195,9 @@ class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
     headline = "service {service} waits for its running jobs"
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
     remedy = (
-        "Wait for the jobs, which takes the worker's `stop_timeout` at most. If the switchover "
-        "cannot wait, end the jobs; for nefia's queue, use `nefia queue list` and `nefia queue "
-        "cancel`. If the switchover was called off, the worker then starts again here; see "
-        "docs/operate/switchover.md."
+        "Wait for the jobs, which takes the worker's `stop_timeout` at most. If a switchover is no "
+        "longer wanted, run `nefia cluster transfer-leader --cancel`. If it cannot wait, end the "
+        "jobs; for nefia's queue, use `nefia queue list` and `nefia queue cancel`."
     )
     scope = "cluster"
     lasts_seconds = 3600.0  # It is planned, and the clients are served meanwhile.

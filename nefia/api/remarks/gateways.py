@@ -184,7 +184,7 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
 class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
     """A firewall drops what a gateway forwards, and nefia cannot or may not change it."""
 
-    headline = "{service}: a firewall blocks its peers"
+    headline = "a firewall blocks the devices of {service}"
     remedy = (
         "Admit the peers' packets in the firewall of each node, and save that with your rules. "
         "`nefia cluster why` on the leader prints the command."
