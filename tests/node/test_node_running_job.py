@@ -133,7 +133,7 @@ async def test_a_worker_whose_job_finishes_is_not_reported_as_down(nodes, nurser
     nursery.start_soon(site.switch_over)
     await trio.sleep(2)  # One worker has stopped, and the other still waits.
     faults = services_down(nodes.up["n1"].node.status())
-    assert faults == [WorkerAwaitsJobs("job", "n1")]
+    assert faults == [WorkerAwaitsJobs("other", "n1")]
     assert nodes.up["n1"].node.services.has_no_failure
 
 
