@@ -108,6 +108,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case ComposeConfig():
             return ConfigKind(
                 host_checks=(compose.check_host,),
+                advice=compose.advice,
                 root_only_files={"file": tuple(map(Path, service.own_files))},
                 obstacles=partial(compose.obstacles, service),
                 images=partial(compose.images, service),

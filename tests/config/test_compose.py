@@ -6,10 +6,20 @@ import json
 import os
 
 import pytest
+from attrs import evolve
 
 from nefia.config.compose import checks, engine
+from nefia.config.compose.advice import notes_on
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.project import Mount, Part, Project, ProjectInvalid, Volume, read_project
+from nefia.config.compose.project import (
+    Dependency,
+    Mount,
+    Part,
+    Project,
+    ProjectInvalid,
+    Volume,
+    read_project,
+)
 from nefia.config.files import writing
 from nefia.config.loader import load
 from nefia.config.push.bundle import Bundle, pack
@@ -131,6 +141,24 @@ def test_local_data_is_refused_until_it_is_accepted(docker, part, name):
 )
 def test_what_is_read_only_volatile_or_shared_passes(docker, part):
     assert obstacles(part, data=NFS) == []
+
+
+def test_a_path_that_is_only_read_must_exist(docker):
+    project = Project("shop", (), {"web": Part("app")}, {}, paths_read=("/etc", "/srv/no-such"))
+    [lack] = checks.judge(SHOP, project).lacks
+    assert "shop mounts /srv/no-such, which this machine lacks" in lack
+
+
+def test_grace_periods_add_up_along_the_dependencies():
+    parts = {
+        "web": Part(stop_grace_period="55s", depends_on={"db": Dependency()}),
+        "worker": Part(stop_grace_period="20s"),
+        "db": Part(),
+    }
+    project = Project("shop", (), parts, {})
+    [note] = notes_on(SHOP, project)
+    assert "may take 1m5s to stop, one after the other, but are killed after 1m" in note
+    assert list(notes_on(evolve(SHOP, stop_timeout=70), project)) == []
 
 
 def test_a_volume_that_exists_counts_as_it_is(docker):

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from pathlib import Path
 
 from attrs import frozen
 
@@ -21,6 +22,7 @@ from nefia.config.compose import engine
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.local_data import local_data
 from nefia.config.compose.project import Project, ProjectInvalid, read_project, recent_project
+from nefia.config.files.reading import HIDDEN_FROM_DAEMON
 from nefia.config.schema.compose import SOCKET, ComposeConfig
 
 INFO_SECONDS = 60
@@ -54,7 +56,7 @@ def obstacles_of(service: ComposeConfig, *, is_fresh: bool = True) -> Obstacles:
 def judge(service: ComposeConfig, project: Project) -> Obstacles:
     mistakes = list(_own_cgroups(service, project))
     try:
-        lacks = list(_missing_images(service, project))
+        lacks = [*_missing_images(service, project), *_missing_paths(service, project)]
         mistakes += _unsuitable_docker(service)
         mistakes += _unaccepted_data(service, project)
     except DockerFailed as error:
@@ -112,6 +114,17 @@ def _missing_images(service: ComposeConfig, project: Project) -> Iterator[str]:
             builder = builders.get(image)
             remedy = project.command("build", builder) if builder else f"docker pull {image}"
             yield f"{service.name} needs the image {image}, which this machine lacks; run {remedy}"
+
+
+def _missing_paths(service: ComposeConfig, project: Project) -> Iterator[str]:
+    """Docker would mount an empty directory in place of each, and report no error."""
+    for path in project.paths_read:
+        is_hidden = any(map(Path(path).is_relative_to, HIDDEN_FROM_DAEMON))
+        if not is_hidden and not os.path.exists(path):
+            yield (
+                f"{service.name} mounts {path}, which this machine lacks; put it on each server, "
+                "or list it under the service's files:"
+            )
 
 
 def _unaccepted_data(service: ComposeConfig, project: Project) -> Iterator[str]:

@@ -30,6 +30,7 @@ NEEDS_COMPOSE = "it needs Docker with Compose 2 or later, installed for all user
 
 _ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_][\w.-]*)\s*[=:]\s*(.*)")
 _VALUE = re.compile(r"""'([^']*)'|"((?:\\.|[^"\\])*)"|["']?(.*?)(?:\s+#.*)?$""")
+_UNSET = re.compile(r'The \\?"(\w+)\\?" variable is not set')
 _QUOTES_A_LINE = re.compile(
     r"(failed to (?:read|load) .*?line \d+|invalid interpolation format for \S*\w).*", re.DOTALL
 )
@@ -67,6 +68,7 @@ class Part(Struct):
     scale: int | None = None
     deploy: Deployment | None = None
     cgroup_parent: str = ""
+    stop_grace_period: str = "10s"
 
     @property
     def replicas(self) -> int:
@@ -81,10 +83,24 @@ class Volume(Struct):
     driver_opts: dict[str, str] = msgspec.field(default_factory=dict)
 
 
+class _Content(Struct):
+    """A secret or a config, which Compose mounts from a file."""
+
+    file: str = ""
+
+
 class _Model(Struct):
     name: str
     services: dict[str, Part] = msgspec.field(default_factory=dict)
     volumes: dict[str, Volume] = msgspec.field(default_factory=dict)
+    secrets: dict[str, _Content] = msgspec.field(default_factory=dict)
+    configs: dict[str, _Content] = msgspec.field(default_factory=dict)
+
+    def paths_read(self) -> tuple[str, ...]:
+        mounts = (mount for part in self.services.values() for mount in part.volumes)
+        paths = [mount.source for mount in mounts if mount.type == "bind" and mount.read_only]
+        paths += [each.file for each in (*self.secrets.values(), *self.configs.values())]
+        return tuple(dict.fromkeys(filter(None, paths)))
 
 
 @frozen
@@ -97,6 +113,10 @@ class Project:
     parts: dict[str, Part] = field(repr=False)
     volumes: dict[str, Volume] = field(repr=False)
     dot_env: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    paths_read: tuple[str, ...] = ()
+    """The files and directories of the machine that its containers get for reading."""
+    unset: tuple[str, ...] = ()
+    """The variables that its files use, and that have no value."""
 
     def image_of(self, part: str) -> str:
         """Compose names an image that it builds after the project and the part."""
@@ -138,17 +158,26 @@ def read_project(service: ComposeConfig) -> Project:
             f"{dot_env(service.file)} sets COMPOSE_FILE, which nefia does not follow; take that "
             f"line out, and include: the other files in {service.file}"
         )
-    answer = _ask_compose(service, files, Mask([*service.env, *variables]))
+    answer, warnings = _ask_compose(service, files, Mask([*service.env, *variables]))
     try:
         model = msgspec.json.decode(answer, type=_Model)
     except msgspec.MsgspecError as error:
         raise ProjectInvalid(f"nefia cannot read the answer of docker compose: {error}") from None
     if not model.services:
         raise ProjectInvalid(f"{service.file} has no service to start")
-    return Project(model.name, files, model.services, model.volumes, tuple(variables))
+    return Project(
+        model.name,
+        files,
+        model.services,
+        model.volumes,
+        tuple(variables),
+        model.paths_read(),
+        tuple(dict.fromkeys(_UNSET.findall(warnings))),
+    )
 
 
-def _ask_compose(service: ComposeConfig, files: tuple[str, ...], mask: Mask) -> bytes:
+def _ask_compose(service: ComposeConfig, files: tuple[str, ...], mask: Mask) -> tuple[bytes, str]:
+    """Return the resolved project, and Compose's warnings. Raises ProjectInvalid."""
     inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
     options = [f"--file={file}" for file in files]
     try:
@@ -164,13 +193,15 @@ def _ask_compose(service: ComposeConfig, files: tuple[str, ...], mask: Mask) -> 
         raise ProjectInvalid(f"docker cannot be run ({error.strerror}); {NEEDS_COMPOSE}") from None
     except subprocess.TimeoutExpired:
         raise ProjectInvalid(f"docker compose took more than {CONFIG_SECONDS:g} s") from None
-    if done.returncode == 0:
-        return done.stdout
     said = done.stderr.decode(errors="replace")
+    if done.returncode == 0:
+        return done.stdout, said
     if re.search(r"is not a docker command|unknown (command|flag: --ansi)", said):
         raise ProjectInvalid(f"docker has no command compose; {NEEDS_COMPOSE}")
     # Some errors go on to quote a line or a value, which no mask may know.
     cause = cause_of_failure(mask.output(_QUOTES_A_LINE.sub(r"\1", said)))
+    if re.search(r"env file \S+ not found", said):
+        cause += "; for a push to copy it, list it under the service's files:"
     raise ProjectInvalid(f"docker compose refuses {service.file}: {cause}")
 
 

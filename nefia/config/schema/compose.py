@@ -89,6 +89,11 @@ class ComposeConfig(ServiceBase):
         "2m",
         "The start has failed unless all containers run and are healthy after this long.",
     )
+    stop_timeout: float = setting(
+        duration(SHORTEST, LONGEST),
+        "1m",
+        "How long all containers together may take to stop, before the rest are killed.",
+    )
     finishes_jobs: bool = finishes_jobs_key()
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 
 from nefia.base.container import is_container
 from nefia.config.schema.compose import ComposeConfig
@@ -30,6 +31,15 @@ def obstacles(service: ComposeConfig, config: Config) -> tuple[tuple[str, ...], 
 
     found = obstacles_of(service)
     return (*found.mistakes, *namesakes(service, config.services)), found.lacks
+
+
+def advice(config: Config) -> Iterator[str]:
+    from nefia.config.compose.advice import notes_on
+    from nefia.config.compose.project import ProjectInvalid, recent_project
+
+    for _, service in services_of_kind(config, ComposeConfig) if config.cluster.may_lead else ():
+        with suppress(ProjectInvalid):  # That is among its obstacles.
+            yield from notes_on(service, recent_project(service))
 
 
 def images(service: ComposeConfig) -> Iterator[tuple[str, object]]:

@@ -154,12 +154,17 @@ class ProjectKeeper:
         if not container.is_alive or (container.start and container.state == "restarting"):
             return
         remarks = self._remarks[service.name]
-        remarks[container.id] = StrayContainerRuns(service.name, container.name, "it is stopping")
+        is_stray = not container.start  # Otherwise Docker has not yet heard of the fence.
+        if is_stray:
+            remarks[container.id] = StrayContainerRuns(
+                service.name, container.name, "it is stopping"
+            )
         try:
             await self.in_thread(containers.stop, container)
         except DockerFailed as error:
             remarks[container.id] = StrayContainerRuns(service.name, container.name, str(error))
-        else:
+            return
+        if is_stray:
             del remarks[container.id]
             _log.warning("stray_container_stopped", service=service.name, container=container.name)
 

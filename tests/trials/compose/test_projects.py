@@ -20,6 +20,18 @@ services:
     tmpfs: [/tmp]
 volumes: {rows: {}}
 """
+READS_FILES = """
+services:
+  web:
+    image: db
+    command: store
+    environment: {GREETING: $GREETING}
+    volumes: ["./www:/www:ro"]
+    tmpfs: [/data]
+    secrets: [token]
+    stop_grace_period: 90s
+secrets: {token: {file: ./token}}
+"""
 WORK = """trap 'stopping=yes' TERM
 until [ "$stopping" ]; do
     echo "begins on $NEFIA_NODE_ID" >> /shared/jobs
@@ -73,6 +85,24 @@ def test_an_error_of_compose_quotes_no_secret(site, file, text):
     refusal = first.type("nefia config check", fails=True)
     assert "docker compose refuses /srv/typo/compose.yaml" in refusal
     assert "hunter2" not in refusal
+
+
+def test_what_only_one_machine_has_is_named_before_any_failover(site):
+    first = site.machines[0]
+    first.write("srv/site/compose.yaml", READS_FILES)
+    first.write("srv/site/www/index.html", "hello")
+    first.write("srv/site/token", "hunter2")
+    set_services(first, "services: [{name: site, kind: compose, file: /srv/site/compose.yaml}]\n")
+    notes = first.type("nefia config check")
+    assert "uses GREETING without a value" in notes
+    assert "may take 1m30s to stop" in notes
+    refusal = first.type(PUSH, fails=True)
+    assert "site mounts /srv/site/www, which this machine lacks" in refusal
+    assert "site mounts /srv/site/token, which this machine lacks" in refusal
+
+    with deployed(site, "site", READS_FILES, "files: [/srv/site]") as old:
+        old.type("nefia cluster transfer-leader")
+        assert settled(site, "site").type("docker exec site-web-1 cat /www/index.html") == "hello"
 
 
 def test_a_switchover_waits_for_a_containers_job(site):
