@@ -84,7 +84,7 @@ def write_files(setup: Setup) -> None:
     note(serve(path, setup.state_dir, sys.stdin.buffer, sys.stdout.buffer))
 
 
-@root.command("remove-gates", cls=click.Command, hidden=True)
+@root.command("remove-gates", hidden=True)
 def remove_gates() -> None:
     """Remove the gates of Compose projects. The scripts that remove nefia call this."""
     from nefia.services.compose.gates import remove_all_gates

@@ -212,7 +212,8 @@ def test_the_guard_leaves_only_the_worker_itself_to_stop_its_commands(words, is_
     service = CommandConfig(name="w", run=tuple(words.split()), stop_timeout=90, env=(("A", "b"),))
     plan = plan_of(service, Start(0, {}, {}))
     told = {"NEFIA_STOP_TIMEOUT": "1m31s"} if is_worker else {}
-    assert (plan.stops_its_children, plan.environment) == (is_worker, {"A": "b"} | told)
+    assert plan.stops_its_children == is_worker
+    assert plan.environment == {"A": "b", "PYTHONUNBUFFERED": "1"} | told
 
 
 def test_the_launcher_of_nefia_is_no_configuration_drift(tmp_path):

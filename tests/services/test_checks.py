@@ -135,7 +135,7 @@ async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results,
 
     own = SimpleNamespace(may_lead=True, reason="", failed=FailedChecks(), turns=0)
     member_health = SimpleNamespace(
-        own=own, update=vars(own).update, turns_of_others=dict, changed=trio.Event()
+        node_id="n1", own=own, update=vars(own).update, turns_of_others=dict, changed=trio.Event()
     )
     links = SimpleNamespace(changed=trio.Event(), is_known=True)
     health = SimpleNamespace(can_run=can_run, links=links, hold=str, obstacle=lambda _: "")

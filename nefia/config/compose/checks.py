@@ -22,8 +22,8 @@ from nefia.config.compose import engine
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.local_data import local_data
 from nefia.config.compose.project import Project, ProjectInvalid, read_project, recent_project
-from nefia.config.files.reading import HIDDEN_FROM_DAEMON
 from nefia.config.schema.compose import SOCKET, ComposeConfig
+from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
 
 INFO_SECONDS = 60
 """For how long Docker's settings are remembered. To tell them, it starts several programs."""

@@ -35,10 +35,9 @@ from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
+from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
 
 MAX_DEPTH = 32
-HIDDEN_FROM_DAEMON = ("/home", "/root", "/tmp", "/var/tmp")
-"""The directories that ProtectHome= and PrivateTmp= can hide."""
 
 
 def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:

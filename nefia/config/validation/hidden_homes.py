@@ -16,6 +16,8 @@ from nefia.config.environment import search_path
 from nefia.config.schema.service_base import ServiceBase
 
 HOMES = ("/home", "/root")
+HIDDEN_FROM_DAEMON = (*HOMES, "/tmp", "/var/tmp")
+"""The directories that ProtectHome= and PrivateTmp= can hide."""
 UNITS = ("nefia", "nefia-guard")
 ASK_SECONDS = 5.0
 _OPENING = (
