@@ -23,7 +23,7 @@ R = TypeVar("R")
 MAX_TERM_DIGITS = 19
 
 _path = lru_cache(maxsize=8)(Path)
-"""Parsing the paths of a service's variables anew would take a third of each call."""
+"""Parsing the paths of a service's variables each time would take a third of each call."""
 
 
 class Ask(Protocol):

@@ -1,7 +1,7 @@
 """What a hub from `nefia setup` says on its ordinary days, in status, the alerts and the portal.
 
 The words are kept in fixtures/ordinary-days, so that a review shows each change of them. To write
-them anew, run the tests with NEFIA_RECORD=1. Times and durations are left out, and so are the
+them again, run the tests with NEFIA_RECORD=1. Times and durations are left out, and so are the
 notices that the healthy cluster has too.
 """
 
