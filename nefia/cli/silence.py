@@ -25,10 +25,10 @@ def telling_of_silence() -> Iterator[None]:
 
 
 def _tell() -> None:
-    look = "read the container's log" if is_container() else "run systemctl status nefia"
+    restart = "restart this container" if is_container() else "run systemctl restart nefia here"
     note(
         f"The daemon has not answered for {SILENT_SECONDS:g} s. It may be frozen, or short of CPU "
         "or memory.\n"
-        "Meanwhile, run nefia status on another node to see whether clients are served, and "
-        f"{look} here. Still waiting..."
+        "Meanwhile, run nefia status on another node, which says whether clients are served. If it "
+        f"calls this node unreachable, {restart}. Still waiting..."
     )

@@ -100,7 +100,7 @@ async def test_the_services_follow_at_once_and_nothing_is_reported(site, seed):
 async def test_no_holder_or_two_are_a_fault_after_the_grace(site, holders, code):
     await site.give_role(*holders, seconds=GRACE - 1)
     assert site.faults("n1") == []
-    assert any(each.endswith(" on n1") for each in site.node("n1").status().notices)
+    assert any(" on n1; this becomes a warning" in it for it in site.node("n1").status().notices)
     await trio.sleep(18)
     assert site.server == "n1"
     assert [site.faults(name) for name in NODES] == [[code]] * 3
