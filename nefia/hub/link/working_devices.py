@@ -71,9 +71,18 @@ class WorkingDevices:
         }
 
     def keys(self, now: float) -> list[str]:
-        """Return the public keys, beginning with the most recent bytes."""
-        recent = self._recent(now)
-        return nlargest(MAX_WORKING, recent, key=lambda key: recent[key].bytes_at(now))
+        """Return the public keys, beginning with the most recent bytes.
+
+        Each further key delays the first ones. So if more devices have traffic than the list can
+        hold, it leaves out those that hardly stand out from that background.
+        """
+        bytes_of = {key: each.bytes_at(now) for key, each in self._recent(now).items()}
+        ranked = nlargest(MAX_WORKING + 1, bytes_of, key=bytes_of.__getitem__)
+        if len(ranked) <= MAX_WORKING:
+            return ranked
+        background = bytes_of[ranked.pop()]
+        enough = min(2 * background, MAX_READING_BYTES)
+        return [key for key in ranked if bytes_of[key] >= enough]
 
     def _recent(self, now: float) -> dict[str, _Activity]:
         return {key: it for key, it in self._activities.items() if it.at > now - WORKING_SECONDS}

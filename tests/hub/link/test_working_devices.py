@@ -74,7 +74,7 @@ def test_unattended_laptops_displace_neither_a_busy_device_nor_a_typist_who_read
         return 96 if second % interval == key % interval else 0
 
     for now, keys in play(bytes_in, [*range(300), "typist", "busy"], seconds=90):
-        assert now < 24 or keys[:2] == ["busy", "typist"]
+        assert now < 24 or keys == ["busy", "typist"]
 
 
 def test_one_download_does_not_outrank_steady_work_for_long():
@@ -85,3 +85,8 @@ def test_one_download_does_not_outrank_steady_work_for_long():
 
     *_, (_, keys) = play(bytes_in, ["download", "typist"], seconds=16)
     assert keys == ["typist", "download"]
+
+
+def test_more_busy_devices_than_the_list_holds_still_fill_it():
+    *_, (_, keys) = play(lambda _key, _second: 5000, range(2 * MAX_WORKING), seconds=16)
+    assert len(keys) == MAX_WORKING
