@@ -119,7 +119,7 @@ def test_a_bad_deployment_is_rolled_back(site, client):
 def test_a_crashed_container_is_dockers_to_restart_and_a_stopped_one_nefias(site, client):
     leader = settled(site, "shop")
     ids = leader.run("docker", "ps", "--quiet").stdout
-    leader.type("docker exec shop-worker-1 killall sleep")
+    leader.type("docker exec --detach shop-worker-1 killall sleep")  # It may die with the rest.
     restarts = ("docker", "inspect", "--format={{.RestartCount}} {{.State.Status}}")
     at_leisure(lambda: leader.run(*restarts, "shop-worker-1").stdout == "1 running\n", "restart")
     assert settled(site, "shop").run("docker", "ps", "--quiet").stdout == ids
