@@ -12,6 +12,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from difflib import unified_diff
 from pathlib import Path
 from textwrap import indent
 
@@ -133,7 +134,8 @@ def compare(day: Day, name: str) -> None:
     if os.environ.get("NEFIA_RECORD"):
         TRANSCRIPTS.mkdir(exist_ok=True)
         file.write_text(text)
-    assert text == file.read_text()
+    changes = list(unified_diff(file.read_text().splitlines(), text.splitlines(), lineterm=""))
+    assert not changes, "\n".join(changes)  # pytest would cut its own comparison short.
 
 
 @contextmanager
