@@ -38,8 +38,13 @@ services:
 """
 SERVICES = f"""services:
   - {{name: vip, kind: address, address: {VIRTUAL_IP}/24}}
-  - {{name: {NAME}, kind: compose, file: /srv/shop/compose.yaml, accept_local_data: [/shared]}}
+  - name: {NAME}
+    kind: compose
+    file: /srv/shop/compose.yaml
+    accept_local_data: [/shared]
+    stop_timeout: 10s
 """
+"""A switchover takes the whole `stop_timeout` if Docker is frozen."""
 
 
 @pytest.fixture(scope="module")
