@@ -6,12 +6,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
 
+import nefia
 from tests.lab.daemon import Daemon, certified
 from tests.lab.node import CALL_SECONDS
 from tests.lab.observer import Observer
 from tests.opened import Opened
 from tests.processes import free_ports
-from tests.waiting import until
+from tests.waiting import LIMIT_SECONDS, until
 
 
 class Cluster(Opened):
@@ -140,6 +141,11 @@ def new_cluster(
             for number, port in enumerate(ports, 1)
         ]
     )
+
+
+def store_of(node: Daemon) -> Any:
+    """Return the key-value store as a program on this node uses it."""
+    return nefia.Client(node.socket, timeout=LIMIT_SECONDS).kv
 
 
 def all_tasks(daemon: Daemon, **which: Any) -> list[dict[str, Any]]:

@@ -19,7 +19,7 @@ import nefia
 from nefia.state.codec import FEATURES
 from tests.lab import faults
 from tests.lab.closed_directories import open_python_to_all
-from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.cluster import all_tasks, new_cluster, store_of
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs_hosts
 from tests.lab.observer import Check
@@ -27,7 +27,7 @@ from tests.lab.services import command
 from tests.lab.trusted import command_line
 from tests.manual.machines import parse
 from tests.manual.pages import blocks, program
-from tests.waiting import LIMIT_SECONDS, repeating, until
+from tests.waiting import repeating, until
 
 PAGE = "docs/guides/kv.md"
 KEY = "importer/cursor"
@@ -51,10 +51,6 @@ def importer(public):
     path = public / "importer.py"
     path.write_text(program("docs/start/python.md", "importer.py"))
     return command("importer", sys.executable, path)
-
-
-def store_of(node):
-    return nefia.Client(node.socket, timeout=LIMIT_SECONDS).kv
 
 
 def cursor_on(node):

@@ -6,11 +6,10 @@ import sys
 import time
 from itertools import cycle
 
-import nefia
 from nefia.admin import kept_connections
 from nefia.base.feature_levels import SLOTS_LEVEL
 from tests.lab import faults
-from tests.lab.cluster import new_cluster
+from tests.lab.cluster import new_cluster, store_of
 from tests.lab.daemon import PATIENT
 from tests.lab.observer import Check
 from tests.lab.services import command
@@ -28,10 +27,6 @@ cursor = kv.get("{KEY}", default="0")
 while True:
     cursor = kv.put(cursor.key, str(int(cursor.value) + 1), if_version=cursor.version)
 """
-
-
-def store_of(node):
-    return nefia.Client(node.socket, timeout=LIMIT_SECONDS).kv
 
 
 def request_ids_bytes(node):

@@ -1,20 +1,23 @@
 """A rolling upgrade of a hub in use.
 
-It has open connections, DNS, a policy with expectations, a running job, an alert channel and a
-Reactor rule.
+It has open connections, DNS, a policy with expectations, a running job, an alert channel, a
+Reactor rule, keys in the store, and writers that repeat their requests.
 """
 
 from __future__ import annotations
 
+import json
 import shlex
 import sys
 import threading
 from pathlib import Path
+from typing import Any
 
 from nefia.state.codec import FEATURES
+from nefia.storage.snapshot.format import SNAPSHOT_FORMAT
 from tests.lab import faults
 from tests.lab.chat import Chat
-from tests.lab.cluster import all_tasks
+from tests.lab.cluster import all_tasks, store_of
 from tests.lab.conversations import lost_among
 from tests.lab.dns import INTRANET, NameServer, needs_dns, seconds_until
 from tests.lab.jobs import JOB
@@ -114,7 +117,73 @@ def assert_rules_and_names_hold(hub: OfficeHub) -> None:
         seconds_until(hub.laptops[1].host, name, [IPV4.server])
 
 
-def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Path) -> None:
+def without_times(answer: Any) -> Any:
+    """Drop the times of tasks. A node converts them from cluster time anew for each answer."""
+    return json.loads(
+        json.dumps(answer),
+        object_hook=lambda fields: {
+            key: it for key, it in fields.items() if not key.endswith("_at")
+        },
+    )
+
+
+class Writers:
+    """Clients that act as if their answers were lost: they repeat each write, with its request id.
+
+    The first writes are in the nodes' snapshots, and the others only in their logs.
+    """
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._first_answers: list[tuple[str, dict, dict]] = []
+        self._write_each_kind("in a snapshot")
+        site.cluster.wait_equal()
+        for machine in site.machines:
+            machine.call("snapshot")
+        self._write_each_kind("in the log")
+        self._stored = self._stored_on(site.serving())
+
+    def _write_each_kind(self, key: str) -> None:
+        first = self._write("kv_put", key=key, value="first")
+        self._write("kv_put", key=key, value="zwölf", if_version=first["version"])
+        self._write("kv_put", key=f"deleted {key}", value="", if_version=0)
+        self._write("kv_delete", key=f"deleted {key}")
+        self._write("queue_push", queue="unanswered", payload=key)
+
+    def _write(self, action: str, **params: object) -> dict:
+        params["request_id"] = f"unanswered-{len(self._first_answers)}"
+        answer = self._site.serving().call(action, **params)
+        self._first_answers.append((action, params, without_times(answer)))
+        return answer
+
+    @staticmethod
+    def _stored_on(machine: NamespaceMachine) -> tuple[list, list]:
+        keys = machine.call("kv_list", consistency="local")["entries"]
+        return keys, without_times(all_tasks(machine, queue="unanswered"))
+
+    def assert_repeats_change_nothing(self) -> None:
+        for machine in self._site.machines:
+            for action, params, first_answer in self._first_answers:
+                answer = machine.call(action, forward=True, **params)
+                assert without_times(answer) == first_answer
+        self._site.cluster.wait_equal()
+        for machine in self._site.machines:
+            assert self._stored_on(machine) == self._stored
+
+
+def restart_from_new_snapshots(site: Site) -> None:
+    # A snapshot has the oldest format that can hold it. The library's writes leave it a slot.
+    kv = store_of(site.serving())
+    kv.delete("new", if_version=kv.put("new", "").version)
+    site.cluster.wait_equal()
+    moves = Moves(site)
+    for machine in moves.in_turn():
+        saved = machine.json("snapshot", "save", str(site.directory / f"{machine}.snapshot"))
+        assert saved["format"] == SNAPSHOT_FORMAT
+        moves.restart(machine)
+
+
+def test_connections_survive_and_each_job_event_and_write_is_handled_once(workdir: Path) -> None:
     with Site(workdir, network=DUAL_STACK) as site:
         for machine in site.machines:
             install(site, machine, RELEASES[-1])
@@ -126,14 +195,17 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         chat = Chat(hub)
         hub.await_endpoints()
         site.add_client(HUB_IN_TUNNEL, on=hub.laptops[1].host)
+        writers = Writers(site)
         moves = Moves(site)
         with hub.traffic(IPV4) as traffic:
             for machine in moves.in_turn():
                 hub.await_copies(len(traffic))
                 upgrade_beside_a_job(site, machine)
                 assert_rules_and_names_hold(hub)
+                writers.assert_repeats_change_nothing()
                 site.serving().ok("event", "send", "--type", "test.step", "--id", machine.node_id)
             until(lambda: site.serving().status()["feature_level"] == FEATURES, "the level rises")
+            writers.assert_repeats_change_nothing()
             hub.await_copies(len(traffic))
             moves.switch_over()
             assert lost_among(traffic) == {}
@@ -142,6 +214,9 @@ def test_connections_survive_and_each_job_and_event_is_handled_once(workdir: Pat
         assert sorted(events(site, "test.step")) == ["node-1", "node-2", "node-3"]
         assert not (workdir / "overlap").exists()
         assert_rules_and_names_hold(hub)
+
+        restart_from_new_snapshots(site)
+        writers.assert_repeats_change_nothing()
 
         lost = site.settle()
         chat.forget()
