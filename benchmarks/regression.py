@@ -32,6 +32,7 @@ from benchmarks.measure import machine, measure, positive, require_known, table
 from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.virtual_ip import in_turn, side_by_side
 from nefia.cli.bench.load import LoadPlan
+from tests.releases.installed import CHECKOUT
 
 TOLERANCE, CHANCE = 1.1, 0.025
 WRITES_PER_RUN = {1: 500, 64: 5000}
@@ -65,11 +66,15 @@ class Cost:
 
 @contextmanager
 def both(start: Callable[..., AbstractContextManager[Any]]) -> Iterator[dict[str, Any]]:
+    """Start both versions, each from an installation of its own.
+
+    In the developers' environment, nefia would load what users do not have, such as greenlet.
+    """
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
         yield {
             name: stack.enter_context(start(Path(tempfile.mkdtemp(dir=root)), release=release))
-            for name, release in VERSIONS.items()
+            for name, release in (VERSIONS | {"nefia": CHECKOUT}).items()
         }
 
 

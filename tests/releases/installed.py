@@ -5,11 +5,14 @@ from __future__ import annotations
 import subprocess
 import sys
 import tempfile
+from functools import cache
 from pathlib import Path
 
 from tests import ROOT
 
 ENVIRONMENTS = ROOT / ".nox" / "releases"
+CHECKOUT = "checkout"
+"""Stands for the working tree where a commit is expected. It is then installed like a release."""
 
 
 def export(commit: str, directory: Path) -> Path:
@@ -20,18 +23,26 @@ def export(commit: str, directory: Path) -> Path:
     return directory
 
 
+@cache
 def install(commit: str) -> Path:
-    """Return the `bin` directory of the release's environment, which is built on first use."""
+    """Return the `bin` directory of the release's environment, which is built on first use.
+
+    The environment of `CHECKOUT` is built anew by each process that uses it.
+    """
     environment = ENVIRONMENTS / commit
-    if not (environment / "bin" / "nefia").exists():
-        uv = (sys.executable, "-m", "uv", "--quiet")
-        with tempfile.TemporaryDirectory() as source:
-            export(commit, Path(source))
-            subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
-            pip = (*uv, "pip", "install", "--compile-bytecode")
-            with_extras = f"{source}[alerts,backup,openid]"
-            subprocess.run([*pip, "-p", environment, with_extras], check=True)
+    if commit == CHECKOUT:
+        _build(environment, ROOT)
+    elif not (environment / "bin" / "nefia").exists():
+        with tempfile.TemporaryDirectory() as directory:
+            _build(environment, export(commit, Path(directory)))
     return environment / "bin"
+
+
+def _build(environment: Path, source: Path) -> None:
+    uv = (sys.executable, "-m", "uv", "--quiet")
+    subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
+    pip = (*uv, "pip", "install", "--compile-bytecode", "--reinstall-package", "nefia")
+    subprocess.run([*pip, "-p", environment, f"{source}[alerts,backup,openid]"], check=True)
 
 
 def program_of(release, name):
