@@ -111,7 +111,7 @@ PURE_IMPORTS = {
                 "typing",
             }
         )
-        for module in ("state_machine", "lifecycle", "plan")
+        for module in ("state_machine", "lifecycle", "plan", "stop_budget")
     },
 }
 """The modules that the pure packages may import besides nefia. There is no clock, file, socket,

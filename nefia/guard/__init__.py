@@ -6,6 +6,7 @@ it stays small and in memory, and it never blocks. See docs/design/guarantees.md
 
 * `state_machine` decides until when services may run, `lifecycle` what each service does next, and
   `fence_proof` when to prove that a tenure is over. They are pure, and return `effects`.
+* `stop_budget` divides the time in which the services must end.
 * `loop` performs the effects, through the kernel interfaces in `nefia.linux`. It leaves the calls
   that may wait for a lock to `workers`.
 * `processes` starts, finds and kills commands. `stop_relay` signals a worker, and spares its jobs.

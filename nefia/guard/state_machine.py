@@ -35,22 +35,11 @@ from nefia.guard.fence_proof import TenureProof
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Ending, Fenced, LeaseHeld, Over, Pledged
 from nefia.guard.lifecycle import Lifecycles, ServiceSpec
 from nefia.guard.plan import Plan
+from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 
-FENCE_AT = 0.5
-"""The fraction of the stop budget in which services may stop gracefully."""
-FENCE_TAKES = 0.25
-"""The fraction of the stop budget that the guard gets for fencing. In the remainder, the death of a
-frozen guard has to take effect."""
 LEFTOVERS_SECONDS = 10.0
 """The time limit for removing one service's leftovers."""
-KEPT_BUDGET = 0.2
-"""The stop budget of kept services, in seconds. It is the least that any process may have."""
 LEASE_ENDED = "the lease has ended"
-
-
-def extension_of(stop_budget: float) -> float:
-    """Return for how long after the lease a service is kept. It has the rest of the budget."""
-    return max(0.0, round(stop_budget - KEPT_BUDGET, 6))
 
 
 @define(eq=False)

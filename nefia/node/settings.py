@@ -29,7 +29,7 @@ from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import programs_run_by
-from nefia.raft.leader_preference import DEFAULT_PRIORITY
+from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.codec import FEATURES
 from nefia.state.commands import DEFAULT_RETENTION, SetRetention

@@ -9,7 +9,7 @@ This package uses no event loop, clock, file, socket or logger, and its randomne
     election, follower, leader, lapse  the behaviour of each role
     progress, pacing                   the leader's view of one follower's log; when it sends
     durability, effects                the interface to the disk and to the driver
-    leader_preference                  the order in which voters are preferred as leader
+    leader_preference, priority        the order in which voters are preferred as leader
     removal                            how a node learns that it was removed
     repair                             recovery from a corrupt log
     validation                         rejection of messages that no honest node sends

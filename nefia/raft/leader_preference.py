@@ -14,8 +14,7 @@ from typing import TypeAlias
 from attrs import frozen
 
 from nefia.api.remarks import Cause, causes
-
-MIN_PRIORITY, DEFAULT_PRIORITY, MAX_PRIORITY = 1, 50, 255
+from nefia.raft.priority import DEFAULT_PRIORITY
 
 
 class Ability(IntEnum):

@@ -13,7 +13,7 @@ from nefia.api.services import Fencing, ServiceDetail
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.kinds.virtual_ip.service import EXPIRY_SECONDS
-from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
+from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""

@@ -45,7 +45,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.guard.ipc import FencingSupport
-from nefia.guard.state_machine import extension_of
+from nefia.guard.stop_budget import extension_of
 from nefia.node.cluster import followers
 from nefia.node.job_wait import JobWait, State
 from nefia.node.leader_services import LeaderServices

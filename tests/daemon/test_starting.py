@@ -168,6 +168,21 @@ cli.main()
             process.kill()
 
 
-def test_the_guard_locks_no_parser_and_no_openssl_into_memory() -> None:
-    unneeded = {"_hashlib", "_ssl", "nefia.config.parsing", "nefia.config.validation"}
-    assert not unneeded & loaded_by("import nefia.guard.__main__")
+def test_the_guard_locks_nothing_into_memory_that_only_the_daemon_needs() -> None:
+    openssl = {"_hashlib", "_ssl"}
+    parser = {"difflib", "nefia.config.parsing", "nefia.config.validation", "nefia.config.compose"}
+    others = {"nefia.api", "nefia.raft.leader_preference", "nefia.services"}
+    assert (openssl | parser | others) & loaded_by("import nefia.guard.__main__") == set()
+
+
+@pytest.mark.release
+def test_a_hubs_daemon_imports_neither_compose_nor_the_guards_own_parts() -> None:
+    hub = "nefia.hub.feature, nefia.provisioning.provisioner, nefia.services.guard_client.client"
+    loaded = loaded_by(f"import nefia.daemon.main, {hub}")
+    compose = {
+        "nefia.config.compose",
+        "nefia.services.compose",
+        "nefia.services.guarded.compose_service",
+    }
+    guard = {"nefia.guard.lifecycle", "nefia.guard.output", "nefia.guard.state_machine"}
+    assert loaded & (compose | guard) == set()

@@ -51,7 +51,7 @@ MUTANTS = {
         "freeze",
     ),
     "the guard uses no force": Mutant(
-        "nefia/guard/state_machine.py",
+        "nefia/guard/stop_budget.py",
         "FENCE_AT = 0.5",
         "FENCE_AT = 50",
         "kill_stubborn",

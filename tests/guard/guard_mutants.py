@@ -9,10 +9,10 @@ from types import ModuleType
 import pytest
 from attrs import frozen
 
-from nefia.guard import lifecycle, state_machine
+from nefia.guard import lifecycle, state_machine, stop_budget
 from nefia.guard.state_machine import TenureMachine
 
-_MODULES = {"state_machine": state_machine, "lifecycle": lifecycle}
+_MODULES = {"state_machine": state_machine, "lifecycle": lifecycle, "stop_budget": stop_budget}
 
 
 @frozen
@@ -119,7 +119,7 @@ MUTANTS = (
     Mutant("only a lease in the kernel keeps", "lifecycle", "plan.has_kernel_lease()", "plan.stop"),
     Mutant(
         "the extension leaves time to stop",
-        "state_machine",
+        "stop_budget",
         "stop_budget - KEPT_BUDGET",
         "stop_budget - KEPT_BUDGET / 2",
     ),
@@ -185,7 +185,7 @@ def mutated(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> type[TenureMachi
     broken = _compiled(mutant.module, (mutant.old, mutant.new))
     if mutant.module == "state_machine":
         return _machine(broken)
-    monkeypatch.setitem(sys.modules, "nefia.guard.lifecycle", broken)
+    monkeypatch.setitem(sys.modules, broken.__name__, broken)
     return _machine(_compiled("state_machine", ("", "")))
 
 

@@ -30,9 +30,10 @@ LEASE = 1.0 * SLOWDOWN
 ADDRESS = AddressConfig(name="ip", addresses=tuple(BOTH), interface="eth0")
 WITH_LOCKS = f"""
 import os, socket, time
-from nefia.guard import state_machine
+from nefia.guard import state_machine, stop_budget
 from nefia.linux import netlink
-state_machine.KEPT_BUDGET *= {SLOWDOWN}  # Or an emulated guard is too slow for its kill timer.
+stop_budget.KEPT_BUDGET *= {SLOWDOWN}  # Or an emulated guard is too slow for its kill timer.
+state_machine.KEPT_BUDGET = stop_budget.KEPT_BUDGET
 class Locking(socket.socket):
     def send(self, data, *flags):
         is_commit = self.proto == netlink.NETLINK_NETFILTER and data[4:6] == bytes([16, 0])

@@ -16,7 +16,8 @@ from nefia.guard.effects import (
 )
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, Fenced, LeaseHeld, Over, Pledged
 from nefia.guard.plan import Plan, Run
-from nefia.guard.state_machine import TenureMachine, extension_of
+from nefia.guard.state_machine import TenureMachine
+from nefia.guard.stop_budget import extension_of
 from tests.guard.orders import SECRET, order, said
 
 HOOK = Plan(after=(Run(("after",)),))

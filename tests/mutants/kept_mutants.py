@@ -24,7 +24,7 @@ KEPT_MUTANTS = (
     ),
     _mutant(
         "the extension is as long as the stop budget",
-        "nefia/guard/state_machine.py",
+        "nefia/guard/stop_budget.py",
         "round(stop_budget - KEPT_BUDGET, 6)",
         "stop_budget",
         OF_NODE + "test_a_kept_tunnel_is_gone_before_the_successor_starts",

@@ -17,8 +17,8 @@ from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
-from nefia.guard.state_machine import KEPT_BUDGET, extension_of
-from nefia.raft.leader_preference import DEFAULT_PRIORITY
+from nefia.guard.stop_budget import KEPT_BUDGET, extension_of
+from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.embedded import EmbeddedConfig

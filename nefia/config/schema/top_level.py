@@ -7,12 +7,10 @@ docs/reference/configuration.md are all derived from them.
 from __future__ import annotations
 
 import re
-from difflib import get_close_matches
 from pathlib import Path
 
 from attrs import field, frozen
 
-from nefia.api.remarks import Notice, StatusWarning, declared
 from nefia.base.text import InvalidValue, is_printable
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
@@ -38,7 +36,7 @@ from nefia.config.schema.keys import (
 from nefia.config.schema.reactor import queue_name
 from nefia.config.schema.services import KINDS as KINDS
 from nefia.config.schema.services import ServiceConfig as ServiceConfig
-from nefia.raft.leader_preference import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
+from nefia.raft.priority import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
 from nefia.tls.keystore import TlsFiles
 
 MAX_SERVICES = 128
@@ -325,6 +323,11 @@ class WorkerSocketConfig:
 
 
 def _warning_code(raw: Scalar) -> str:
+    # The guard imports this module, and parses no file.
+    from difflib import get_close_matches
+
+    from nefia.api.remarks import Notice, StatusWarning, declared
+
     kinds = declared(StatusWarning) | declared(Notice)
     codes = [code for code, kind in kinds.items() if kind.alerts or kind.level == "warning"]
     if raw not in codes:

@@ -34,9 +34,6 @@ from nefia.node.placement.findings import Findings
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
 from nefia.raft.leader_preference import (
-    DEFAULT_PRIORITY,
-    MAX_PRIORITY,
-    MIN_PRIORITY,
     NONE_FAILED,
     NOT_COUNTED,
     UNKNOWN,
@@ -44,6 +41,7 @@ from nefia.raft.leader_preference import (
     Eligibility,
     FailedChecks,
 )
+from nefia.raft.priority import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
 from nefia.state.cluster.placement import AUTO_FAILURES, PlacementState, Strikes
 from nefia.state.cluster.service_lease import ServiceLease
 

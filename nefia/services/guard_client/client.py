@@ -63,7 +63,7 @@ from nefia.guard.ipc import (
     ToGuard,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
+from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 from nefia.services import fencing_status, systemd_units, worker_units
 from nefia.services.guard_client.connection import (
     GuardConnection,

@@ -32,7 +32,7 @@ from nefia.guard.kinds.virtual_ip.announcements import announce
 from nefia.guard.kinds.virtual_ip.lease import AddressLease, remove_tables
 from nefia.guard.kinds.virtual_ip.records import Record, abandoned, in_use
 from nefia.guard.plan import Do, KernelLock, Plan
-from nefia.guard.state_machine import KEPT_BUDGET
+from nefia.guard.stop_budget import KEPT_BUDGET
 from nefia.linux.netlink import (
     IPV4_BYTES,
     NETLINK_ROUTE,
