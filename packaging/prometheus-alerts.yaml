@@ -13,7 +13,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of {{ $labels.job }} has a leader, so the services are down.
-          action: Run `nefia cluster why` on each node.
+          action: Run `nefia why` on each node.
           runbook: docs/operate/troubleshooting.md#there-is-no-leader
 
       - alert: NefiaTwoLeaders
@@ -40,7 +40,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is in no cluster: its state is {{ $labels.state }}."
-          action: Run `nefia cluster why` on that node.
+          action: Run `nefia why` on that node.
           runbook: docs/operate/troubleshooting.md#a-node-does-not-join
 
       - alert: NefiaNoFailureTolerance
@@ -60,7 +60,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} warns of {{ $labels.code }}: data is lost or differs, or services may run twice."
-          action: Run `nefia cluster why` on that node.
+          action: Run `nefia why` on that node.
           runbook: docs/operate/troubleshooting.md
 
       - alert: NefiaWarning
@@ -69,7 +69,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} warns of {{ $labels.code }}."
-          action: Run `nefia cluster why` on that node. To accept it, add the code to ignore_warnings.
+          action: Run `nefia why` on that node. To accept it, add the code to ignore_warnings.
           runbook: docs/reference/codes.md
 
       - alert: NefiaRoleMisplaced
@@ -78,7 +78,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} serves, but is not the one node with the role: {{ $labels.code }}."
-          action: Run `nefia cluster why` on that node.
+          action: Run `nefia why` on that node.
           runbook: docs/reference/codes.md
 
       - alert: NefiaPeerSilent
@@ -87,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The leader has not heard {{ $labels.peer }} for {{ $value | humanizeDuration }}.
-          action: Run `nefia cluster why` on that node.
+          action: Run `nefia why` on that node.
           runbook: docs/operate/troubleshooting.md#a-node-does-not-join
 
       - alert: NefiaPeerLags
@@ -185,7 +185,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          action: Run `nefia cluster why` on that node, and renew the certificate.
+          action: Run `nefia why` on that node, and renew the certificate.
           runbook: docs/operate/certificates.md#renewal
 
       - alert: NefiaServiceDown
@@ -196,7 +196,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Service {{ $labels.service }} is down on the leader {{ $labels.instance }}.
-          action: Run `nefia cluster why` there for its last error.
+          action: Run `nefia why` there for its last error.
           runbook: docs/operate/troubleshooting.md#a-service-is-down-or-on-the-wrong-node
 
       - alert: NefiaDeadTasks

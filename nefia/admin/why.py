@@ -343,7 +343,7 @@ def _votes(status: Status) -> Iterator[str]:
     if refused:
         yield (
             "A voter refuses if it still hears a leader, has voted for another node in this term, "
-            f"or has entries that {status.node_id} lacks. Run nefia cluster why on "
+            f"or has entries that {status.node_id} lacks. Run nefia why on "
             f"{_listed(refused)}."
         )
 

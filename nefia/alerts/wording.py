@@ -244,7 +244,7 @@ def _beginning(situation: Situation, located: LocatedCondition) -> _Item:
         return _machine(situation, located)
     if stopped := situation.stopped_service(located):
         return _stopped(stopped)
-    remedy = located.kind.remedy.replace("`", "") or "Run nefia cluster why."
+    remedy = located.kind.remedy.replace("`", "") or "Run nefia why."
     headline = headline_of(located)
     paragraph = f"{sentence_of(located)}. {remedy} [{located.condition.code}]"
     if located.key in situation.holding:
@@ -363,7 +363,7 @@ def quorum_lost(cluster: str, status: Status, seconds: float) -> Message:
         sentences.append(f"It does not reach {silent}: check the power and the network there.")
     for stalled in status.find(DisksStalled):
         sentences.append(first_sentence(f"{stalled_on(stalled.nodes)}: check both"))
-    sentences.append(f"For more, run nefia cluster why on {status.node_id}.")
+    sentences.append(f"For more, run nefia why on {status.node_id}.")
     return Message(_title(cluster, headline), " ".join(sentences), "failure")
 
 

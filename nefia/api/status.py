@@ -96,7 +96,7 @@ class Repair(Struct):
 
 
 class Evidence(Struct, kw_only=True, omit_defaults=True):
-    """The facts from which `nefia cluster why` explains why there is a leader, or none."""
+    """The facts from which `nefia why` explains why there is a leader, or none."""
 
     voters: list[str]
     """The members that vote."""
@@ -224,7 +224,7 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     services: list[ServiceStatus]
     """The services on this node."""
     evidence: Evidence
-    """The facts behind `nefia cluster why`."""
+    """The facts behind `nefia why`."""
     service_tolerance: int | None = None
     """How many nodes may fail, whichever they are, while the services go on. Unlike
     `failure_tolerance`, it also needs nodes that could take over. Absent before 0.6.0."""

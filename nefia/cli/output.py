@@ -65,11 +65,11 @@ _NEXT_STEPS = {
         "start it with `nefia daemon`, or check the state directory",
     ),
     "no_leader": (
-        "try again in a few seconds, and see `nefia cluster why`",
+        "try again in a few seconds, and see `nefia why`",
         "wait a few seconds, then list the members to see which are unreachable",
     ),
     "no_quorum": (
-        "run `nefia cluster why` to see which members are unreachable",
+        "run `nefia why` to see which members are unreachable",
         "list the members to see which are unreachable, and bring them back",
     ),
     "peer_unreachable": (

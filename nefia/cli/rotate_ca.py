@@ -129,7 +129,7 @@ def _present(survey: Survey, without: Sequence[str], own_id: str) -> list[Survey
     if survey.leader_id in without:
         raise Conflict(f"{survey.leader_id} leads", hint="run nefia cluster transfer-leader")
     if survey.leader_id not in ids:
-        raise NoLeader("no leader answers", hint="see nefia cluster why")
+        raise NoLeader("no leader answers", hint="see nefia why")
     return present
 
 

@@ -62,7 +62,7 @@ def start(setup: Setup, obstacles: Callable[[Status], Sequence[str]]) -> None:
     if poll_until(lambda: not left(), READY_SECONDS, POLL_SECONDS):
         return
     if why := left():
-        raise ServiceFailed(f"nefia runs, but {why}", changed=True, hint="see nefia cluster why")
+        raise ServiceFailed(f"nefia runs, but {why}", changed=True, hint="see nefia why")
 
 
 def how_to_start() -> str:

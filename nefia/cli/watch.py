@@ -1,4 +1,4 @@
-"""`nefia watch`, `nefia cluster why` and `nefia cluster watch`: three views of what a node sees."""
+"""`nefia watch`, `nefia why` and `nefia cluster watch`: three views of what a node sees."""
 
 from __future__ import annotations
 

@@ -776,5 +776,5 @@ def _not_clustered() -> NotInitialized:
     return NotInitialized(
         "this node runs without a cluster, since cluster.enabled is false",
         hint="set cluster.enabled: true, node_id, bind_addr and advertise_addr in nefia.yaml, "
-        "and restart the daemon; nefia cluster why then says how to create or join a cluster",
+        "and restart the daemon; nefia why then says how to create or join a cluster",
     )

@@ -38,7 +38,7 @@ from nefia.net.interfaces import DialContext
 from nefia.state.codec import Malformed
 
 _REFUSED = (
-    "start that node's daemon; if it runs, nefia cluster why there says whether it listens at "
+    "start that node's daemon; if it runs, nefia why there says whether it listens at "
     "another address, and otherwise a firewall rejects the connection"
 )
 

@@ -22,7 +22,7 @@ BETTER_LEADER = "leadership is about to move to an eligible node"
 LONG_TENURE = (
     "it may still run on an earlier leader with a longer heartbeat_timeout, so its start is delayed"
 )
-NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
+NO_GUARD = "the guard is missing or still cleaning up; see nefia why"
 DRAINED = "this node is drained; run nefia cluster resume to use it again"
 
 _log = structlog.get_logger("nefia.services")

@@ -295,7 +295,7 @@ class Budget:
             f'The host "{event.sender}" has used up its share of the state. The tasks of its '
             f"events take {held}, and those of all hosts {total} of at most "
             f"{format_size(self._beacons_share_bytes)}. A task counts for at least a day after it "
-            "has finished. Run nefia cluster why on the leader to see how to make room.",
+            "has finished. Run nefia why on the leader to see how to make room.",
         )
 
     def _exact_refusal(

@@ -167,7 +167,7 @@ CASES: dict[str, tuple[Status, list[str]]] = {
             "It has 1 of the 2 votes that it needs (granted: node-1; refused: node-2, node-3; no "
             "answer: none).",
             "A voter refuses if it still hears a leader, has voted for another node in this term,"
-            " or has entries that node-1 lacks. Run nefia cluster why on node-2, node-3.",
+            " or has entries that node-1 lacks. Run nefia why on node-2, node-3.",
         ],
     ),
     "an election that is about to begin": (

@@ -60,7 +60,7 @@ def test_a_failover_and_its_dead_machine() -> None:
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
         "node-1 is down, or cut off from node-2. Check that machine's power and network. If it is "
-        "up, nefia cluster why there names a stopped or frozen daemon, a firewall, a changed "
+        "up, nefia why there names a stopped or frozen daemon, a firewall, a changed "
         "address, a full disk or a lack of CPU. If it is gone for good, replace it. "
         "[member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
@@ -126,7 +126,7 @@ def test_no_output_of_a_program_is_sent() -> None:
         ],
     )
     assert "hunter2" not in message.title + message.body
-    assert "node-3: of a later version. Run nefia cluster why." in message.body
+    assert "node-3: of a later version. Run nefia why." in message.body
     assert "service db is down (waiting on node-2). " in message.body
 
 

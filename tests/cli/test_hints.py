@@ -146,3 +146,10 @@ def test_setup_has_the_options_that_its_steps_advise():
     files += (ROOT / "nefia/hub/wg_easy").glob("*.py")
     named = {option for path in files for option in bare_options(path)}
     assert named - options_of(setup) == {*NOT_UNDER_SETUP}
+
+
+@pytest.mark.slow
+def test_why_has_one_name_in_messages():
+    """`nefia cluster why` works too, but a reader would take it for another command."""
+    texts = [(path, text) for path in sources("cluster") for text in texts_in(tree_of(path))]
+    assert [path for path, text in texts if "cluster why" in text] == []

@@ -55,7 +55,7 @@ class Context:
         if replica.raft.repair.lacks_snapshot:
             raise DataDamaged(
                 "this node has no state to read until its snapshot is repaired",
-                hint="ask the leader, or see nefia cluster why",
+                hint="ask the leader, or see nefia why",
             )
         await turn(self.reads)
         return await replica.applier.consistent_machine()

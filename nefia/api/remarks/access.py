@@ -14,7 +14,7 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
 
     headline = "{service}: a change of access is not in force"
     remedy = (
-        "Repair nftables on the leader. `nefia cluster why` there has the error. If the change "
+        "Repair nftables on the leader. `nefia why` there has the error. If the change "
         "cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
     says = (

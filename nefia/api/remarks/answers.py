@@ -91,7 +91,7 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     headline = "{service}: its clients get no answer from {target}"
     remedy = (
         "Run `nefia tunnel test` with a host of that network, and check the step that fails. "
-        "`nefia cluster why` may already name the cause."
+        "`nefia why` may already name the cause."
     )
     service: Public[str]
     target: Public[str]

@@ -47,7 +47,7 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
     headline = "the certificate has expired"
     remedy = (
         "Check that machine's clock, and start all daemons, so that the member with the CA key "
-        "renews the certificate. If nefia cannot renew it, `nefia cluster why` on that node says "
+        "renews the certificate. If nefia cannot renew it, `nefia why` on that node says "
         "why."
     )
     explains = ("no_leader", "member_unreachable")
@@ -82,13 +82,13 @@ class MembersExpired(StatusWarning, tag="members_expired"):
 
     remedy = (
         "Check that the member with the CA key runs. If the certificates are not renewed within a "
-        "minute, run `nefia cluster why` on those members."
+        "minute, run `nefia why` on those members."
     )
     scope = "cluster"
     explains = ("no_leader", "member_unreachable")
     members: Public[tuple[str, ...]]
     says = "the certificate has expired on {members}"
-    advice = "unless it is renewed within a minute, run nefia cluster why there"
+    advice = "unless it is renewed within a minute, run nefia why there"
 
 
 class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True):
@@ -96,7 +96,7 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
 
     headline = "the certificate must be renewed by hand"
     remedy = (
-        "Issue a new certificate by hand, and copy it to that node. `nefia cluster why` there "
+        "Issue a new certificate by hand, and copy it to that node. `nefia why` there "
         "prints the commands, with that node's name and paths."
     )
     explains = ("certificate_expired", "ca_expired")
@@ -112,7 +112,7 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
     """False if nefia has not issued the certificate."""
     needs_new_ca: bool
     says = "this node's certificate cannot be renewed automatically: {reason}"
-    advice = "nefia cluster why prints the commands"
+    advice = "nefia why prints the commands"
 
     def steps(self) -> list[str]:
         """Return sentences, each followed by its commands, which are indented."""
@@ -130,7 +130,7 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
         return [
             *(["Create a new CA, once for all nodes:"] if self.needs_new_ca else renewal),
             "  nefia cert ca --directory new-ca",
-            "There, run these commands, and those that nefia cluster why prints on the others:",
+            "There, run these commands, and those that nefia why prints on the others:",
             *self._issue("new-ca", {"cluster-ca.pem": self.ca_file}),
             "Give one member the new CA key, so that certificates renew themselves again:",
             self._copy("new-ca/cluster-ca-key.pem", PurePath(self.ca_file).parent),
@@ -198,7 +198,7 @@ class CaExpired(StatusWarning, tag="ca_expired"):
     headline = "the CA has expired"
     remedy = (
         "Check the clocks. If they are right, make a new CA, and issue a new certificate for each "
-        "node. `nefia cluster why` on each node prints that node's commands."
+        "node. `nefia why` on each node prints that node's commands."
     )
     explains = ("no_leader", "member_unreachable", "certificate_expired", "members_expired")
     lasts_seconds = 0.0
@@ -242,7 +242,7 @@ class RenewalFailed(StatusWarning, tag="certificate_renewal_failed"):
 
     says = "the renewal of this node's certificate has failed: {reason}"
     remedy = (
-        "Check that the member with the CA key runs. `nefia cluster why` on that node has the "
+        "Check that the member with the CA key runs. `nefia why` on that node has the "
         "reason. The renewal is repeated by itself."
     )
     reason: str
@@ -293,8 +293,7 @@ class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
 
     says = "the CA rotation has failed: {reason}"
     remedy = (
-        "Repair the cause on that node. `nefia cluster why` there names it. The step is repeated "
-        "by itself."
+        "Repair the cause on that node. `nefia why` there names it. The step is repeated by itself."
     )
     reason: str
 
@@ -381,7 +380,7 @@ class StatementRefused(StatusWarning, tag="statement_refused"):
     """This node cannot verify or record the cluster's push (`config`) or CA rotation (`ca`)."""
 
     remedy = (
-        "Repair the cause on that node. `nefia cluster why` there names it. If it pins another "
+        "Repair the cause on that node. `nefia why` there names it. If it pins another "
         "operator key than the others, correct that with `nefia cert operator-key`."
     )
     subject_fields = ("kind",)
@@ -397,7 +396,7 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
 
     headline = "the pushed configuration is not installed"
     remedy = (
-        "Repair the cause on that node, or push a corrected configuration. `nefia cluster why` "
+        "Repair the cause on that node, or push a corrected configuration. `nefia why` "
         "there names the cause. The node tries again by itself."
     )
     follows_from = ("node_unfit",)

@@ -14,7 +14,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
 
     headline = "the members' configurations differ"
     remedy = (
-        "Run `nefia config push` on the node with the right configuration. `nefia cluster why` "
+        "Run `nefia config push` on the node with the right configuration. `nefia why` "
         "names what a push does not copy."
     )
     scope = "cluster"

@@ -24,7 +24,7 @@ class NoLeader(Fault, tag="no_leader"):
     says = "no leader is known"
     remedy = (
         "Start the machines that are down, or repair the network between them. "
-        "`nefia cluster why` says what is missing for an election."
+        "`nefia why` says what is missing for an election."
     )
     impact = Impact.OUTAGE
     lasts_seconds = math.inf  # Only a leader could record it.
@@ -37,7 +37,7 @@ class NotAVoter(Fault, tag="not_a_voter"):
     remedy = (
         "Keep a learner running: it becomes a voter once it has caught up. If that takes long, "
         "check its link to the leader. Any other node must be added with `nefia cluster add-peer`; "
-        "`nefia cluster why` on that node says what to do first."
+        "`nefia why` on that node says what to do first."
     )
     lasts_seconds = 600.0  # A new member first receives the whole state.
     node: Public[str]
@@ -49,7 +49,7 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
     remedy = (
-        "Check that machine's power and network. If it is up, `nefia cluster why` there names a "
+        "Check that machine's power and network. If it is up, `nefia why` there names a "
         "stopped or frozen daemon, a firewall, a changed address, a full disk or a lack of CPU. If "
         "it is gone for good, replace it."
     )
@@ -113,7 +113,7 @@ class LogInRepair(Fault, tag="log_in_repair"):
     remedy = (
         "Delete nothing, and keep all members running: that node fetches the lost entries from "
         "them by itself. Then check its disk. If you do not see what the repair waits for, run "
-        "`nefia cluster why` there."
+        "`nefia why` there."
     )
     scope = "cluster"
     explains = ("node_unfit",)
@@ -149,7 +149,7 @@ class NodeUnfit(Fault, tag="node_unfit"):
     remedy = (
         "Repair the cause on that node, which then becomes eligible by itself. It may be a failing "
         "check, or a service that its configuration lacks. If you do not see the cause, run `nefia "
-        "cluster why` there."
+        "why` there."
     )
     scope = "cluster"
     node: Public[str]

@@ -13,7 +13,7 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
     headline = "a service of kind {kind} is only weakly fenced"
     remedy = (
         "Make one of the fencing mechanisms work, for example by running nefia with its shipped "
-        "systemd unit. `nefia cluster why` on that node says why each is unavailable."
+        "systemd unit. `nefia why` on that node says why each is unavailable."
     )
     subject_fields = ("kind",)
     kind: Public[str]

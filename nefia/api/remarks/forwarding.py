@@ -60,7 +60,7 @@ class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
     headline = "{service}: forwarding is off"
     says = "{service}: peers are routed, but forwarding is off"
     remedy = (
-        "Turn forwarding on for each server, and keep that in /etc/sysctl.d. `nefia cluster why` "
+        "Turn forwarding on for each server, and keep that in /etc/sysctl.d. `nefia why` "
         "names the sysctls."
     )
     impact = Impact.OUTAGE
@@ -80,7 +80,7 @@ class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
 
     says = "{service}: only the hub reaches the networks behind its peers"
     remedy = (
-        "If other hosts need those networks, turn forwarding on for each server. `nefia cluster "
+        "If other hosts need those networks, turn forwarding on for each server. `nefia "
         "why` names the sysctls."
     )
     service: Public[str]

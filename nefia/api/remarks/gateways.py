@@ -99,7 +99,7 @@ class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
     """This node cannot read a gateway's open connections, or could not take them over."""
 
     remedy = (
-        "Check that the kernel of that node has the module nf_conntrack_netlink. `nefia cluster "
+        "Check that the kernel of that node has the module nf_conntrack_netlink. `nefia "
         "why` there has the error."
     )
     says = "{service}: open connections may not survive a failover, since {error}"
@@ -187,7 +187,7 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
     headline = "a firewall blocks the devices of {service}"
     remedy = (
         "Admit the peers' packets in the firewall of each node, and save that with your rules. "
-        "`nefia cluster why` on the leader prints the command."
+        "`nefia why` on the leader prints the command."
     )
     advice = "admit them on each node, and save that with your rules: {command}"
     impact = Impact.OUTAGE
@@ -218,7 +218,7 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     )
     remedy = (
         "Unless you deny that traffic on purpose, admit it in the leader's firewall. `nefia "
-        "cluster why` there prints the commands."
+        "why` there prints the commands."
     )
     impact = Impact.SUSPECTED_OUTAGE
     service: Public[str]

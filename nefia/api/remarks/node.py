@@ -106,7 +106,7 @@ class LostEntries(StatusWarning, tag="entries_lost"):
     headline = "acknowledged changes are lost"
     remedy = (
         "Check whether recent changes are missing, and make them again. Once you have, delete the "
-        "file that `nefia cluster why` on that node names. Never revert a member to a snapshot of "
+        "file that `nefia why` on that node names. Never revert a member to a snapshot of "
         "its machine."
     )
     lasts_seconds = 0.0
@@ -238,7 +238,7 @@ class LeaderStuck(StatusWarning, tag="leader_stuck"):
     remedy = (
         "Repair the storage, the links or the lack of CPU time that keeps a majority from storing "
         "changes. Until then, running services are not stopped, but nothing can be changed. If you "
-        "do not see the cause, run `nefia cluster why` on the leader."
+        "do not see the cause, run `nefia why` on the leader."
     )
     scope = "cluster"
     impact = Impact.LIMITATION
@@ -493,7 +493,7 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
 
     headline = "the state is nearly full"
     remedy = (
-        "Raise `state_limit`, if all members have the memory. Or see `nefia cluster why` for what "
+        "Raise `state_limit`, if all members have the memory. Or see `nefia why` for what "
         "takes the room, and if nobody needs that any more, delete it."
     )
     scope = "cluster"
@@ -616,10 +616,10 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     remedy = (
         "Start, repair or resume another server, and until then do not stop the leader. `nefia "
         "cluster members -o wide` shows the state of each. If you do not see a server's cause, run "
-        "`nefia cluster why` there. If a service has failed on a server and is repaired, `nefia "
+        "`nefia why` there. If a service has failed on a server and is repaired, `nefia "
         "cluster transfer-leader --to NODE` clears that server's record."
     )
-    advice = "run nefia cluster why there"
+    advice = "run nefia why there"
     scope = "cluster"
     follows_from = (
         "member_unreachable",
@@ -685,7 +685,7 @@ class TooFewVoters(Notice, tag="too_few_voters"):
 class StandbyNotReady(Notice, tag="standby_not_ready"):
     headline = "{node} is not ready to take over"
     says = "{node} is not ready to take over: {cause}"
-    remedy = "If that lasts, run `nefia cluster why` on that node."
+    remedy = "If that lasts, run `nefia why` on that node."
     follows_from = (*NoStandbyReady.follows_from, NoStandbyReady.code(), "cpu_starved")
     scope = "cluster"
     node: Public[str]

@@ -43,7 +43,7 @@ class PeersNotSet(TunnelWarning, tag="tunnel_peers_not_set"):
 
     says = "{service}: its peers cannot be set: {error}"
     remedy = (
-        "Repair the cause on the leader. `nefia cluster why` there names it. If a change of the "
+        "Repair the cause on the leader. `nefia why` there names it. If a change of the "
         "peers cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
     error: str
@@ -54,7 +54,7 @@ class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
 
     headline = "{service}: some peers are left out"
     remedy = (
-        "Correct those peers. `nefia cluster why` on the leader names the conflict of each. If a "
+        "Correct those peers. `nefia why` on the leader names the conflict of each. If a "
         "peer is no longer in use, remove it instead."
     )
     advice = "see nefia tunnel list, and correct those peers"
@@ -153,7 +153,7 @@ class EndpointsNotKept(TunnelWarning, tag="tunnel_endpoints_not_kept"):
     headline = "{service}: idle devices may have to reconnect after a failover"
     says = "{service}: idle devices may have to reconnect, since {problem}"
     remedy = (
-        "Repair the cause on the leader. `nefia cluster why` there names it. Until then, idle "
+        "Repair the cause on the leader. `nefia why` there names it. Until then, idle "
         "devices may have to reconnect by themselves after a failover."
     )
     scope = "cluster"

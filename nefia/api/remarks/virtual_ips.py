@@ -77,7 +77,7 @@ class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
     """Connection tracking is not being replicated."""
 
     remedy = (
-        "Check conntrackd on that node, and the interface that carries the flows. `nefia cluster "
+        "Check conntrackd on that node, and the interface that carries the flows. `nefia "
         "why` there has the error."
     )
     says = "connections may not survive a failover, since {error}"

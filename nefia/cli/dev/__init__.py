@@ -138,7 +138,7 @@ def _introduction(
         yield f"  {nefia} kv list  # what your program has stored"
     yield f"  {nefia} cluster members"
     if not cluster.program:
-        yield f"  {nefia} cluster why"
+        yield f"  {nefia} why"
         yield f'  {nefia} queue push \'{{"say": "hello"}}\''
         yield f"  {nefia} queue list"
     if count > 1:

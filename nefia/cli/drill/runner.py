@@ -105,7 +105,7 @@ def _check_health(kind: DrillKind, status: Status, view: Members) -> None:
     if status.leader_id is None or view.note:
         raise DrillRefused(
             f"{status.node_id} knows no leader that answers",
-            hint="see nefia cluster why; a drill needs a healthy cluster",
+            hint="see nefia why; a drill needs a healthy cluster",
         )
     voters = [member for member in view.members if member.voter]
     if silent := [member.id for member in voters if not member.reachable]:

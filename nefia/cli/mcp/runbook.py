@@ -21,9 +21,8 @@ instructions.
 def _commands(named: Callable[[str], str]) -> str:
     return f"""\
 Remedies and errors name shell commands. A tool stands for the command of its name:
-`nefia queue show` is {named("queue.show")}, and a hyphen becomes an underscore. For `nefia why`
-and `nefia cluster why`, call {named("cluster.status")}. Pass on a command that has no tool to the
-operator."""
+`nefia queue show` is {named("queue.show")}, and a hyphen becomes an underscore. For `nefia why`,
+call {named("cluster.status")}. Pass on a command that has no tool to the operator."""
 
 
 def runbook(

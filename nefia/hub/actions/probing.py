@@ -30,7 +30,7 @@ from nefia.hub.service import Tunnel
 from nefia.state.tunnels.validation import Span, host_at, is_key, span_of
 
 LOOPBACK = "127.0.0.1"
-SEE_SERVICES = "see nefia service list and nefia cluster why"
+SEE_SERVICES = "see nefia service list and nefia why"
 ABOUT_MEMBER_PORTS = (
     "nefia closes it to all clients, unless an access rule names that single port. Test a server "
     "that devices use."

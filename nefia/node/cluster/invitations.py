@@ -88,7 +88,7 @@ class InvitationRecorder:
                 await sleep(self._clock, RETRY_SECONDS)
         raise NoLeader(
             f"the invitation cannot be recorded in the cluster's history: {why}",
-            hint="see nefia cluster why on a member, and run the command again",
+            hint="see nefia why on a member, and run the command again",
         )
 
     async def _ask_leader(self, step: InvitationStep) -> Recorded:

@@ -99,8 +99,7 @@ class PlacementRequests:
             if is_called_off
             else "the services move or stop for another reason than transfer-leader",
             changed=is_called_off,
-            hint="nefia cluster why on the leader gives the reason; nefia cluster resume ends "
-            "a drain",
+            hint="nefia why on the leader gives the reason; nefia cluster resume ends a drain",
         )
 
     async def _transfer_unattended(self, to: str | None, reason: str) -> None:

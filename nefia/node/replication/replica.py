@@ -356,7 +356,7 @@ class Replica:
         if not self.raft.is_initialized:
             raise NotInitialized(
                 "this node does not belong to a cluster yet",
-                hint="nefia cluster why says how to create or join one",
+                hint="nefia why says how to create or join one",
             )
 
     def not_leader(self) -> NotLeader | NoLeader:
@@ -366,13 +366,13 @@ class Replica:
             return NoLeader(
                 "no leader is known, because this node has lost its majority a moment ago",
                 hint="it leads again as soon as a majority answers, unless another leader has been "
-                "elected: try again, or see nefia cluster why",
+                "elected: try again, or see nefia why",
             )
         if leader_id is None or leader_id == self.raft.node_id:
             return NoLeader(
                 "no leader is known at the moment",
                 hint="an election takes about a second: try again. If no leader is elected, nefia "
-                "cluster why says what is missing",
+                "why says what is missing",
             )
         member = self.raft.log.configuration.get(leader_id)
         address = member.address if member else None

@@ -7,7 +7,7 @@ member's will do if it reaches far enough.
 The node asks the members in turn (`SnapshotWanted`). One that can help says so and sends the
 snapshot as a leader would (`net.transfer`), and `installer` stages and verifies it. The node's own
 log and its corrupt files are untouched until that snapshot is durable. The answers also say what
-each member has, for `nefia cluster why`.
+each member has, for `nefia why`.
 
 A member cannot take a snapshot while its state holds an unfinished `nefia snapshot restore`, and
 only a leader can end that restore. If there is none for long, the member restarts its node; see

@@ -160,13 +160,13 @@ class Snapshotter:
         if self.replica.raft.repair.lacks_snapshot:
             raise ChangeInProgress(
                 "this node has no state until a member has sent it a snapshot",
-                hint="see nefia cluster why",
+                hint="see nefia why",
             )
         if wanted_index == 0:
             raise NotInitialized(
                 "there is nothing to take a snapshot of: this node does not belong to a cluster "
                 "yet",
-                hint="nefia cluster why says how to create or join one",
+                hint="nefia why says how to create or join one",
             )
         async with self._taking:
             if self.replica.applier.machine.restoring:

@@ -71,7 +71,7 @@ def run_test(setup: Setup, service: str, device: str, target: Target | None) -> 
     except UnknownAction:
         return Report.not_tested(service, device, "This node and the leader need nefia 0.5.0.")
     except ServiceFailed as error:
-        down = Step("hub", FAILED, sentence(error.message), "Run nefia cluster why.")
+        down = Step("hub", FAILED, sentence(error.message), "Run nefia why.")
         return Report.of(service, device, [down], AFTER_FAILURE, _leader_warnings(setup))
     except NotFound as error:
         if device and target is None:
