@@ -23,7 +23,7 @@ from nefia.admin.client import Answer, CallOptions
 from nefia.admin.why import STEP, LeaderServices, Sentence
 from nefia.api.action import Request
 from nefia.api.cluster import ServiceList
-from nefia.api.conditions import Condition, GetConditions, concerned_node, subject_of
+from nefia.api.conditions import Condition, GetConditions, concerned_node, remark_of, subject_of
 from nefia.api.folding import folded
 from nefia.api.judgement import can_hit_clients, judge
 from nefia.api.remarks import Coded, Impact, declaration_of
@@ -78,8 +78,10 @@ def verdict_of(
     explanation += (_recorded_sentence(each) for each in conditions if not each.is_seen_here)
     explanation = _with_consequences_marked(explanation, conditions)
     next_step = "\n".join(each.text for each in explanation if each.level == STEP)
-    if not next_step and (next_step := _first_remedy(conditions)):
-        explanation.append(Sentence(next_step, STEP))
+    if not next_step and (first := _most_pressing(conditions)):
+        where = f" on {first.node_id}" if first.node_id else ""
+        next_step = f"What to do about {first.code}{where}: {first.remedy}"
+        explanation = _advised_once(explanation, first, Sentence(next_step, STEP))
     return Verdict(
         is_ok=is_ok,
         affected=affected,
@@ -246,12 +248,33 @@ def _of_services(conditions: Iterable[Coded]) -> str:
 # What to do.
 
 
-def _first_remedy(conditions: Sequence[Condition]) -> str:
-    """Return the remedy of the most urgent condition. A cause comes before its consequences."""
+def _most_pressing(conditions: Sequence[Condition]) -> Condition | None:
+    """Return the condition to repair first. A cause comes before its consequences."""
     for fold in folded(conditions):
         first = fold.causes[0]
         is_pressing = first.is_problem or (first.level == "notice" and declaration_of(first).alerts)
         if is_pressing and first.remedy:
-            where = f" on {first.node_id}" if first.node_id else ""
-            return f"What to do about {first.code}{where}: {first.remedy}"
-    return ""
+            return first
+    return None
+
+
+def _advised_once(
+    explanation: list[Sentence], condition: Condition, remedy: Sentence
+) -> list[Sentence]:
+    """End with the condition's remedy, unless its sentence ends with better advice.
+
+    Advice with names or a command is better. Advice without them is only the remedy in short.
+    """
+    remark = remark_of(condition)
+    advice = remark.advised() if remark else ""
+    if not (remark and advice and advice in condition.message):
+        return [*explanation, remedy]
+    if advice != remark.advice:
+        return explanation
+    shortened = [
+        replace(each, text=each.text.replace(f"; {advice}", ""))
+        if each.code == condition.code
+        else each
+        for each in explanation
+    ]
+    return [*shortened, remedy]

@@ -10,7 +10,7 @@ from nefia.api.remarks import Coded
 from nefia.api.remarks.answers import NetworkSilent
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
 from nefia.api.remarks.fencing import FencingFailed
-from nefia.api.remarks.gateways import GatewayWithoutNat
+from nefia.api.remarks.gateways import GatewayBlocked, GatewayWithoutNat
 from nefia.api.remarks.node import DisksStalled, MemberNotFenced
 from nefia.api.remarks.ports import PortDiverted
 from nefia.api.remarks.roles import RoleContested
@@ -183,3 +183,20 @@ def test_a_fault_that_only_a_later_daemon_knows_fails_the_check():
     shown = status(BOTH, faults=[Coded("of_a_later_version", "fault", "the roof leaks")])
     assert degradations(shown) == ["the roof leaks"]
     assert "The roof leaks." in [each.text for each in verdict_of(shown).explanation]
+
+
+@pytest.mark.parametrize("code", [code for code, kind in DECLARED.items() if kind.alerts])
+def test_why_gives_the_advice_or_the_remedy_but_not_both(code):
+    remark = example(DECLARED[code])
+    verdict = verdict_of(FOLLOWER, [RUNNING], [recorded(remark, "node-2")])
+    said = " ".join(each.text for each in verdict.explanation)
+    has_advice = bool(remark.advised()) and f"; {remark.advised()}" in said
+    assert has_advice != (remark.remedy in said)
+    assert verdict.next_step.endswith(remark.remedy)
+
+
+def test_a_standby_shows_the_command_that_opens_the_leaders_firewall():
+    blocked = GatewayBlocked("vpn", "the chain inet own forward", "nft insert", "")
+    verdict = verdict_of(FOLLOWER, [RUNNING], [recorded(blocked, "node-2")])
+    assert verdict.summary == "Clients of vpn are affected."
+    assert verdict.explanation[-1].text.endswith("save that with your rules: nft insert.")
