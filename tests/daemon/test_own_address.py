@@ -16,19 +16,35 @@ ONE_WAY = replace(SERVED, dials_in=False)
 OTHER = replace(gone("node-3"), dials_in=False, since_ms=60_000)
 
 
-def found(links, bind=OWN, advertise=OWN, **state):
+def ips_of(host):
+    """The peers are on loopback, so this machine reaches them from OWN."""
+    return [host.replace("10.99.", "127.0.")]
+
+
+def found(links, bind=OWN, advertise=OWN, ips_of=ips_of, **state):
     cluster = SimpleNamespace(bind_addr=f"{bind}:9700", advertise_addr=f"{advertise}:9700")
-    return why_nobody_connects(status(links, **state), cluster, lambda host: [host])
+    return why_nobody_connects(status(links, **state), cluster, ips_of)
 
 
 @pytest.mark.parametrize("links", [[ONE_WAY, OTHER], [OTHER]])
 def test_its_address_is_gone(links):
-    assert found(links, FOREIGN, FOREIGN, **NONE) == OwnAddressMissing("node-1", FOREIGN)
+    fault = found(links, FOREIGN, FOREIGN, **NONE)
+    assert fault == OwnAddressMissing("node-1", FOREIGN, present_ip=OWN)
+    assert f"does not have its address {FOREIGN}, but {OWN}, so " in fault.fact()
+
+
+def test_no_other_address_is_named_without_a_way_to_a_peer():
+    def only_own(host):
+        return [host] if host == FOREIGN else []
+
+    fault = found([OTHER], FOREIGN, FOREIGN, only_own, **NONE)
+    assert f"does not have its address {FOREIGN}, so " in fault.fact()
 
 
 def test_an_address_that_it_only_advertises_may_be_gone_or_forwarded():
     fault = found([ONE_WAY, OTHER], "0.0.0.0", FOREIGN, **NONE)
-    assert fault == RaftPortUnreachable("node-1", ("node-2",), 9700, FOREIGN)
+    assert fault == RaftPortUnreachable("node-1", ("node-2",), 9700, FOREIGN, present_ip=OWN)
+    assert fault.fact().endswith(f"its advertised address {FOREIGN}, but {OWN}")
     assert "unless NAT forwards" in fault.first_step()
 
 

@@ -64,7 +64,6 @@ class OwnAddressMissing(Fault, tag="own_address_missing"):
     """This node has no leader, no member connects to it, and its machine lacks the address in its
     `bind_addr`."""
 
-    says = "{node} does not have its address {ip}, so no member can connect to it"
     advice = (
         "give this machine {ip} again, as a static address or a DHCP reservation. If it is to keep "
         "another address, follow docs/operate/addresses.md"
@@ -79,6 +78,15 @@ class OwnAddressMissing(Fault, tag="own_address_missing"):
     node: Public[str]
     ip: Public[str]
     """The missing address."""
+    present_ip: Public[str] = ""
+    """The address from which the machine would now reach the members. Empty if it has none."""
+
+    def fact(self) -> str:
+        instead = f", but {self.present_ip}" if self.present_ip else ""
+        return (
+            f"{self.node} does not have its address {self.ip}{instead}, so no member can connect "
+            "to it"
+        )
 
 
 class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
@@ -103,9 +111,13 @@ class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
     """The port in its `advertise_addr`."""
     foreign_ip: Public[str] = ""
     """The address in its `advertise_addr`, if the machine lacks it: by DHCP, or behind NAT."""
+    present_ip: Public[str] = ""
+    """In that case, the address from which it reaches the members."""
 
     def fact(self) -> str:
         lacks = f", and it does not have its advertised address {self.foreign_ip}"
+        if self.present_ip:
+            lacks += f", but {self.present_ip}"
         return self.filled(self.says) + (lacks if self.foreign_ip else "")
 
     def advised(self) -> str:
