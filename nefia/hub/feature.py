@@ -205,6 +205,8 @@ class HubServices:
         for name, tunnel in tunnels_of(self._site.node).items():
             config, services = tunnel.config, [*tunnel.store.configured()]
             yield from missing_nat_source(config, services)
+            if self._site.node.may_lead and not tunnel.is_up:
+                yield from (each for each in self._exposure.blocked if each.service == name)
             if tunnel.is_up and config.keeps_connections:
                 survey = self._gateways.survey_of(config.interface)
                 exits = self._uplinks[name].exits if name in self._uplinks else set()

@@ -125,6 +125,21 @@ def test_status_gives_the_command_that_opens_a_chain(gateway):
     assert "nefia" not in gateway.rules()
 
 
+def test_a_node_on_which_the_hub_does_not_run_names_its_closed_chain(gateway):
+    def notices():
+        remarks = gateway.daemon.status()["remarks"]
+        return [each["data"] for each in remarks if each["code"] == "gateway_would_be_blocked"]
+
+    gateway.hub.run("nft", CLOSED)
+    gateway.form(gateway=True)
+    until(lambda: gateway.warnings().get("gateway_blocked"), "the running hub has the warning")
+    assert notices() == []
+    gateway.daemon.call("service_stop", name="wg0")
+    [blocked] = until(notices, "the notice takes its place")
+    gateway.hub.run("sh", "-c", blocked["command"])
+    until(lambda: not notices(), "the notice ends", 20)
+
+
 def test_the_hooks_of_a_released_hub_are_watched_and_replaced(gateway):
     plain = gateway.tunnel.file.read_text()
     gateway.tunnel.file.write_text(plain.replace("[Peer]", f"{FORMER_HOOKS}[Peer]", 1))

@@ -208,6 +208,31 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
         return super().first_step().removesuffix(".")
 
 
+class GatewayWouldBeBlocked(Notice, tag="gateway_would_be_blocked"):
+    """A standby's firewall drops what a gateway would forward. It is only a notice, since a hook
+    of the tunnel may open that firewall."""
+
+    headline = "after a failover, a firewall would block the devices of {service}"
+    says = (
+        "{service}: after a failover to this node, its peers would reach no other network, since "
+        "{firewall} drops their packets"
+    )
+    advice = "unless a hook does that, admit them, and save that with your rules: {command}"
+    remedy = (
+        "Unless a hook of the tunnel does that, admit the peers' packets in that node's firewall, "
+        "and save that with your rules. `nefia why` there prints the command."
+    )
+    service: Public[str]
+    firewall: Public[str]
+    """The chain."""
+    command: str
+    """The shell command that admits the packets."""
+
+    def first_step(self) -> str:
+        """A period after the command would be pasted with it."""
+        return super().first_step().removesuffix(".")
+
+
 class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     """Since the ruleset last changed, a firewall has dropped each new connection of the peers."""
 

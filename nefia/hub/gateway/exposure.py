@@ -1,6 +1,7 @@
 """Says when a hub's machine also forwards for its neighbours, because no firewall drops that.
 
-nefia adds no rule against it, since it cannot know what else the machine is meant to route.
+nefia adds no rule against it, since it cannot know what else the machine is meant to route. The
+same look at the firewalls tells a standby that one of them would block the hub's devices.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from contextlib import suppress
 
 from nefia.api.remarks import Notice
 from nefia.api.remarks.forwarding import DockerFirewallOff, ForwardingUnfiltered
+from nefia.api.remarks.gateways import GatewayWouldBeBlocked
 from nefia.base.clock import NodeClock, tick
 from nefia.base.container import is_container
 from nefia.base.execute import Execute, execute
@@ -29,24 +31,30 @@ class Exposure:
     def __init__(self, clock: NodeClock, run: Execute = execute) -> None:
         self._clock = clock
         self._run = run
-        self._has_gateway = False
+        self._gateways: list[WireguardConfig] = []
         self.notices: list[Notice] = []
+        self.blocked: list[GatewayWouldBeBlocked] = []
+        """These hold only where the tunnel does not run. Elsewhere its gateway knows better."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         tunnels = (each for each in services if isinstance(each, WireguardConfig))
-        self._has_gateway = any(each.gateway for each in tunnels)
+        self._gateways = [each for each in tunnels if each.gateway]
 
     async def run(self) -> None:
         while True:
             versions = self._versions()
+            gateways = self._gateways
             due = self._clock.now() + RECHECK_SECONDS
             self.notices = await self._find(versions, due) if versions else []
+            self.blocked = await self._find_blocked(due) if gateways else []
             while self._clock.now() < due and versions == self._versions():
                 await tick(self._clock, POLL_SECONDS)
+                if self.blocked or gateways != self._gateways:
+                    break  # An operator who opens the firewall wants to see the notice end.
 
     def _versions(self) -> list[int]:
         """Return the IP versions that are forwarded, on a machine where that may be our doing."""
-        if not (self._has_gateway or is_container()):
+        if not (self._gateways or is_container()):
             return []
         return [each for each in (4, 6) if forwarding.is_on(each)]
 
@@ -63,4 +71,16 @@ class Exposure:
                     notices.append(DockerFirewallOff(is_container()))
                 elif forwarding.was_turned_on(version) or (version == 4 and is_container()):
                     notices.append(ForwardingUnfiltered(version))
+        return notices
+
+    async def _find_blocked(self, deadline: float) -> list[GatewayWouldBeBlocked]:
+        notices = []
+        with self._clock.deadline_scope(deadline), suppress(OSError):
+            present = await chains.of_others()
+            for tunnel in self._gateways:
+                closed = await firewalls.would_drop(tunnel.interface, present, self._run)
+                notices += [
+                    GatewayWouldBeBlocked(tunnel.name, each.firewall, each.command)
+                    for each in closed
+                ]
         return notices

@@ -75,6 +75,18 @@ async def admit(
     return found
 
 
+async def would_drop(interface: str, present: Collection[Chain], run: Execute) -> list[Obstacle]:
+    """Return the chains that `admit` would find closed to IPv4. Changes nothing. Raises OSError."""
+    families = (INET, iptables.CHAINS[4].family)
+    admitting = (firewalld.CHAIN, *_iptables([4], present).values())
+    others = [each for each in present if each.family in families and each not in admitting]
+    return [
+        Obstacle(chains.described(each), chains.command(each, interface))
+        for each in others
+        if await chains.drops(each, interface, run)
+    ]
+
+
 async def _admit_to_firewalld(interface: str, run: Execute, found: Findings) -> None:
     if is_container():
         # firewalld cannot be asked from there, so only the gateway's counters can tell.

@@ -10,13 +10,19 @@ from tests.lab.hosts import TOOLS, Host, needs
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "iptables-nft")]
 
 TURN_ON = "from nefia.hub.link import forwarding; forwarding.turn_on('lo', [4])"
-NOTICES = """
+EXPOSURE = """
+from types import SimpleNamespace
 import trio
 from nefia.base.clock import TrioNodeClock
 from nefia.hub.gateway.exposure import Exposure
 exposure = Exposure(TrioNodeClock())
-exposure._has_gateway = True
+exposure._gateways = [SimpleNamespace(name="vpn", interface="wg0")]
+"""
+NOTICES = f"""{EXPOSURE}
 print(*(each.code() for each in trio.run(exposure._find, exposure._versions(), float("inf"))))
+"""
+OPENERS = f"""{EXPOSURE}
+print(*(each.command for each in trio.run(exposure._find_blocked, float("inf"))))
 """
 DOCKER = "iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER"
 CHAIN = "nft 'table inet t {{ chain c {{ type filter hook forward priority 0; {}; }}; }}'"
@@ -60,6 +66,16 @@ def test_the_links_forward_although_the_sysctl_is_left_to_docker(host, with_dock
 def test_a_notice_says_that_nothing_drops(host, before, notice):
     host.run("sh", "-ec", before)
     assert host.run(sys.executable, "-c", f"{TURN_ON}{NOTICES}").strip() == notice
+
+
+def test_a_standby_finds_the_chain_that_would_block_the_devices(host):
+    host.run("iptables-nft", "-P", "FORWARD", "DROP")
+    assert host.run(sys.executable, "-c", OPENERS).strip() == "", "nefia opens that one itself"
+    host.run("sh", "-ec", CHAIN.format("policy drop"))
+    command = host.run(sys.executable, "-c", OPENERS)
+    assert "insert rule inet t c" in command
+    host.run("sh", "-ec", command)
+    assert host.run(sys.executable, "-c", OPENERS).strip() == ""
 
 
 def test_the_script_takes_back_the_line_that_0_5_has_written(host, with_docker):
