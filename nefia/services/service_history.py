@@ -79,7 +79,8 @@ class ServiceHistory:
             self._stories.pop(each.name, None)
             self._record(history.ServiceStopped(each.name))
         elif each.state is ServiceState.RUNNING:
-            if seconds := self._stories[each.name].must_run_for:
+            seconds = self._stories[each.name].must_run_for
+            if seconds and each.failures:  # A reload clears them, since it may be the remedy.
                 self._on_trial[each] = self._clock.now() + seconds
                 self._trial_begun.set()
             else:

@@ -78,3 +78,15 @@ async def test_a_long_loop_stays_reported_and_adds_nothing_to_the_history(nodes,
     assert [*node.status().find(ServiceKeepsFailing)]
     await trio.sleep(700)
     assert not [*node.status().find(ServiceKeepsFailing)]
+
+
+async def test_a_reload_that_ends_the_loop_is_recorded_at_once(nursery):
+    """A rollback may bring back a file, and leave the service's settings as they are."""
+    node = await crashing(nursery, runs_for=0.1)
+    await trio.sleep(20)
+    assert [each.state for each in node.services.status()] == ["waiting"]
+    node.service["db"].runs_for = None
+    node.events.clear()
+    await node.services.supervisor.refresh()
+    await trio.sleep(1)
+    assert story(node) == RUNS

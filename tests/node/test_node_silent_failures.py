@@ -61,7 +61,9 @@ async def test_the_notice_says_when_the_service_runs_again(alone: Cluster) -> No
     await alone.up["n1"].node.history.record(history.ServiceRuns("app"))
     said = str(*shown(alone, ServiceKeepsFailing))
     assert said.startswith("service app runs again, and this notice ends once it has run for 30s")
-    assert "keeps failing" not in said
+    [notice] = shown(alone, ServiceKeepsFailing)
+    assert "keeps failing" not in f"{said} {notice.title()}"
+    assert notice.first_step().startswith("Unless the cause is repaired")
     await crash(alone, after=None)
     assert "runs again" not in str(*shown(alone, ServiceKeepsFailing))
 

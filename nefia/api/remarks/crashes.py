@@ -40,5 +40,13 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
             f"{rough_duration(self.must_run_ms)}; it had failed {how}"
         )
 
+    def title(self) -> str:
+        if self.must_run_ms is None:
+            return super().title()
+        return f"service {self.service} has kept failing, and runs again"
+
     def first_step(self) -> str:
-        return f"Read its output with nefia service logs {self.service}, and repair the cause."
+        logs = f"nefia service logs {self.service}"
+        if self.must_run_ms is None:
+            return f"Read its output with {logs}, and repair the cause."
+        return f"Unless the cause is repaired, read its output with {logs}."
