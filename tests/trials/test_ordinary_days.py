@@ -128,6 +128,23 @@ def await_calm(site: Site) -> None:
     at_leisure(is_calm, "only the lasting notices are left", PASSED_OVER_SECONDS, pause=2)
 
 
+def await_outage_of(machine: NspawnMachine, site: Site) -> None:
+    """Wait until what is said of a machine that is off no longer changes.
+
+    The leader records its silence after five heartbeat timeouts, which in this lab is about
+    SETTLED_SECONDS. Only then does the portal say since when.
+    """
+
+    def is_settled() -> bool:
+        conditions = site.serving().json("status")["verdict"]["conditions"]
+        recorded = [(each["code"], each["node_id"]) for each in conditions if each["since"]]
+        is_pending = any(each["code"] == "pending_warning" for each in conditions)
+        return ("member_unreachable", str(machine)) in recorded and not is_pending
+
+    time.sleep(SETTLED_SECONDS)
+    at_leisure(is_settled, f"the leader has recorded that {machine} is off")
+
+
 def compare(day: Day, name: str) -> None:
     file = TRANSCRIPTS / f"{name}.txt"
     text = "\n\n".join(day.parts) + "\n"
@@ -155,7 +172,7 @@ def test_a_reboot(day: Day, number: int):
     with shut_down(machine):
         if site.serving() is not others[0]:  # Either may take over, but the words must not vary.
             site.serving().type(f"nefia cluster transfer-leader --to {others[0]}")
-        time.sleep(SETTLED_SECONDS)
+        await_outage_of(machine, site)
         for other in others:
             day.status(other, "member_unreachable")
         day.portal()
@@ -176,7 +193,7 @@ def test_patch_day(day: Day):
     day.portal()
     day.step("node-2 is switched off")
     with shut_down(second):
-        time.sleep(SETTLED_SECONDS)
+        await_outage_of(second, site)
         day.status(first, "member_unreachable")
         day.portal()
     day.step("node-2 is back, and resumed")
@@ -193,7 +210,7 @@ def test_a_dead_standby(day: Day):
     day.step("node-3 loses its power")
     with faults.power_loss(third):
         day.alerts("node-3 is down")
-        time.sleep(SETTLED_SECONDS)
+        await_outage_of(third, site)
         day.status(first, "member_unreachable")
         day.status(second, "member_unreachable")
         day.portal()
