@@ -11,7 +11,14 @@ from nefia.admin.verdict import Verdict
 from nefia.admin.why import STEP, explanation
 from nefia.api.conditions import Condition, remark_of
 from nefia.api.folding import Fold, folded
-from nefia.api.remarks.faults import LogInRepair, MemberUnreachable, NoLeader, NotAVoter
+from nefia.api.remarks import Notice
+from nefia.api.remarks.faults import (
+    LogInRepair,
+    MemberUnreachable,
+    NoLeader,
+    NotAVoter,
+    ServiceDown,
+)
 from nefia.api.remarks.node import PendingWarning
 from nefia.api.status import Status
 from nefia.base.text import first_sentence, names_node
@@ -28,11 +35,16 @@ def has_news(verdict: Verdict) -> bool:
 
 def brief(verdict: Verdict, status: Status) -> Iterator[str]:
     yield f"verdict: {_opening(verdict, status)}"
+    has_problem = any(each.is_problem for each in verdict.conditions)
     for fold in folded(verdict.conditions):
         first = fold.causes[0]
-        yield f"{first.level}: {_facts(fold.causes)}"
-        if action := _action(fold, status):
-            yield f"  {action}"
+        if has_problem and (titles := _titles_if_it_can_wait(fold)):
+            yield f"{first.level}: {titles}"
+        else:
+            label = "pending" if all(map(_is_under_way, fold.causes)) else first.level
+            yield f"{label}: {_facts(fold.causes)}"
+            if action := _action(fold, status):
+                yield f"  {action}"
         if first.code:
             yield f"  code: {first.code}"
         for code in dict.fromkeys(each.code for each in fold.consequences):
@@ -56,6 +68,23 @@ def _opening(verdict: Verdict, status: Status) -> str:
     if status.leader_id and is_meant_to_fail_over and tolerance <= 0 and has_news(verdict):
         return f"{verdict.summary} {NO_FAILOVER}"
     return HEALTHY if _is_healthy(verdict) else verdict.summary
+
+
+def _titles_if_it_can_wait(fold: Fold) -> str:
+    """A notice about how this machine is set up gets only its title beside a problem."""
+    titles = []
+    for each in fold.causes:
+        remark = remark_of(each)
+        if not isinstance(remark, Notice) or remark.alerts or remark.scope != "node":
+            return ""
+        titles.append(remark.title() or remark.fact())
+    return "; ".join(titles)
+
+
+def _is_under_way(condition: Condition) -> bool:
+    """A service that starts or stops has not failed. It is recorded only if that takes too long."""
+    down = condition.read(ServiceDown)
+    return down is not None and not (down.error or condition.since)
 
 
 def _facts(causes: list[Condition]) -> str:

@@ -63,7 +63,8 @@ def _status(status: Status) -> Status:
 
 def _service(service: ServiceStatus) -> ServiceStatus:
     detail = service.detail and _detail(service.detail)
-    return replace(service, error=service.error and HIDDEN, detail=detail)
+    error = service.error and HIDDEN
+    return replace(service, error=error, waits_for=service.waits_for and HIDDEN, detail=detail)
 
 
 def _detail(detail: ServiceDetail) -> ServiceDetail:

@@ -94,7 +94,7 @@ def _without_idle_workers(services: Sequence[ServiceStatus]) -> Sequence[Service
 def _why_down(service: ServiceStatus, leader: str) -> Fault:
     if service.awaits_jobs:
         return WorkerAwaitsJobs(service.name, leader)
-    return ServiceDown(service.name, service.state, leader, service.error or "")
+    return ServiceDown(service.name, service.state, leader, service.error or "", service.waits_for)
 
 
 def _is_moving(service: ServiceStatus) -> bool:

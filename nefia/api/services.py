@@ -150,6 +150,9 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     0.6.0."""
     awaits_jobs: bool = False
     """True for a worker that does not run only because a planned stop lets jobs finish."""
+    waits_for: str = ""
+    """Why a service that is starting is not ready yet, such as an unhealthy container or a failing
+    check. That is no error before its `start_timeout`."""
 
 
 def stop_seconds(services: Iterable[ServiceStatus]) -> float:

@@ -402,7 +402,10 @@ def _watch_services(setup: Setup) -> None:
                 "it, and on_failure may move all services to another node",
             )
         if unsettled and now > began + WATCH_SECONDS:
-            names = ", ".join(each.name for each in unsettled)
+            names = ", ".join(
+                f"{each.name} ({each.waits_for})" if each.waits_for else each.name
+                for each in unsettled
+            )
             note(f"Not running yet: {names}. See nefia service list.")
             return
         if unsettled:

@@ -43,7 +43,9 @@ def list_(setup: Setup) -> None:
         since = format_duration(each.since_ms // 1000)
         wide = (_fencing(each), _stop_timeout(each)) if is_wide else ()
         error = f"earlier: {each.error}" if each.error and each.state == "running" else each.error
-        if each.awaits_jobs and each.state == "stopping":
+        if each.waits_for and not error:
+            error = f"not ready yet: {each.waits_for}"
+        elif each.awaits_jobs and each.state == "stopping":
             error = "its running jobs may finish first"
         elif each.awaits_jobs:
             error = "it has no job, and starts once a move or the jobs of other workers have ended"

@@ -145,6 +145,14 @@ class Interruptible(Protocol):
 
 
 @runtime_checkable
+class StartsInParts(Protocol):
+    """A service whose start waits for several parts: a Compose project."""
+
+    def unready_part(self) -> str:
+        """Say which part its start waits for now, or return ""."""
+
+
+@runtime_checkable
 class CallsDevices(Protocol):
     """A service that calls its clients' devices when it starts: a tunnel."""
 

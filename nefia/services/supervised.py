@@ -8,7 +8,7 @@ import trio
 from attrs import define, field
 
 from nefia.services import phases
-from nefia.services.interface import Interruptible, Service, ServiceState
+from nefia.services.interface import Interruptible, Service, ServiceState, StartsInParts
 from nefia.services.kinds import kind_of
 from nefia.services.phases import Phase
 from nefia.state.cluster.placement import AUTO_FAILURES
@@ -41,6 +41,8 @@ class Supervised:
     """
     is_stale: bool = False
     """The configuration was reloaded after its current start had begun."""
+    check_error: str = ""
+    """Why its check has not passed yet in its current start."""
 
     # Its record in this tenure.
 
@@ -89,6 +91,15 @@ class Supervised:
         if state is ServiceState.STOPPED and self.lingers_since is not None:
             return ServiceState.STOPPING
         return state
+
+    @property
+    def waits_for(self) -> str:
+        """Why it is still starting, as far as that is known."""
+        if self.phase is not Phase.STARTING:
+            return ""
+        if self.check_error:
+            return f"its check says: {self.check_error}"
+        return self.service.unready_part() if isinstance(self.service, StartsInParts) else ""
 
     @property
     def is_as_wanted(self) -> bool:

@@ -165,28 +165,27 @@ class Supervisor:
         config = each.service.config
         tenure = evolve(tenure, memory=self._memories(each.name))
         error = f"not ready within its start_timeout of {config.start_timeout:g} s"
-        check_error = ""
+        each.check_error = ""
 
-        async def until_check_passes() -> None:
-            nonlocal check_error
-            while check_error:
+        async def check_passes() -> None:
+            while each.check_error:
                 await sleep(self._clock, CHECK_AGAIN_SECONDS)
-                check_error = await self._health.check(config, tenure)
+                each.check_error = await self._health.check(config, tenure)
 
         seconds = config.start_timeout + (GUARD_SECONDS if each.is_external else 0)
         with self._clock.deadline_scope(self._clock.now() + seconds):
             try:
                 await each.service.start(tenure)
-                check_error = await self._health.check(config, tenure)
-                if check_error and (ended := await _first(each.service.failed, until_check_passes)):
+                each.check_error = await self._health.check(config, tenure)
+                if each.check_error and (ended := await _first(each.service.failed, check_passes)):
                     raise ended
                 return Event.READY
             except ServiceFailed as failure:
                 error = failure.message
         await trio.lowlevel.checkpoint_if_cancelled()
         each.service.fence()
-        if check_error:
-            error += f"; its check says: {check_error}"
+        if each.check_error:
+            error += f"; its check says: {each.check_error}"
         return self._fail(each, error, stop_reason="it did not start")
 
     async def _watch(self, each: Supervised, tenure: Tenure) -> Event:
@@ -800,6 +799,7 @@ class Supervisor:
             failures=0 if each in self._removed else each.failures,
             stop_timeout_ms=round(self.stop_seconds(each.name) * 1000),
             awaits_jobs=each.awaits_jobs,
+            waits_for=each.waits_for,
             detail=each.service.status() if each.state is ServiceState.RUNNING else None,
         )
 

@@ -9,8 +9,9 @@ from nefia.api.folding import folded
 from nefia.api.remarks import causes
 from nefia.api.remarks.answers import NameServerSilent, NetworkSilent
 from nefia.api.remarks.daemon import CaKeyMissing, CertificateExpired
-from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.api.remarks.fencing import FencingFailed
+from nefia.api.remarks.forwarding import ForwardingUnfiltered
 from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
 from nefia.api.remarks.node import (
     CpuStarved,
@@ -21,7 +22,7 @@ from nefia.api.remarks.node import (
     StandbyNotReady,
 )
 from nefia.api.remarks.tunnels import TunnelNeedsRestart
-from tests.admin.statuses import BOTH, NONE, WARNING, gone, peer, status
+from tests.admin.statuses import BOTH, NONE, WARNING, failed, gone, peer, status
 from tests.node.conditions import DECLARED, example
 
 TOO_FEW = causes.TooFewVotes("node-1", 1, 2, ())
@@ -163,3 +164,35 @@ def test_a_node_that_hears_nobody_looks_at_itself_first():
     assert "Check the network and the firewall of node-1" in lines(status(silent, **NONE))[2]
     refused = [replace(each, error="10.99.0.2:9700: nothing listens there") for each in silent]
     assert "Start the daemons that are down" in lines(status(refused, **NONE))[2]
+
+
+def test_a_notice_about_this_machine_is_only_its_title_beside_a_problem():
+    notice = ForwardingUnfiltered(4)
+    assert lines(status([peer("node-2"), gone("node-3")], notice))[-3:-1] == [
+        "notice: neighbours can route IPv4 through this machine",
+        "  code: forwarding_unfiltered",
+    ]
+    assert f"  {notice.first_step()}" in lines(status(BOTH, notice))
+
+
+def leading(**service):
+    return status(BOTH, state="Leader", leader_id="node-1", services=[failed(**service)])
+
+
+def said_of(code, shown, *history):
+    said = lines(shown, *history)
+    at = said.index(f"  code: {code}")
+    return said[at - 2 : at]
+
+
+def test_a_start_is_no_fault_until_it_fails_or_takes_too_long():
+    starting = leading(state="starting", error=None, waits_for="shop-web-1 is unhealthy")
+    assert said_of("service_down", starting) == [
+        "pending: service vpn is down (starting on node-1): shop-web-1 is unhealthy",
+        "  If it does not run soon, read its output with nefia service logs vpn.",
+    ]
+    overdue = recorded(ServiceDown("vpn", "starting", "node-1"))
+    assert said_of("service_down", starting, overdue)[0].startswith("fault: ")
+    fact, action = said_of("service_down", leading(state="starting", error="it has crashed"))
+    assert fact.startswith("fault: ")
+    assert action.endswith("and repair the cause.")

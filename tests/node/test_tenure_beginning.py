@@ -227,3 +227,16 @@ async def test_the_work_of_a_start_grows_only_with_the_number_of_services(nurser
         return pstats.Stats(profile).total_calls
 
     assert await calls_to_start(128) < 4.4 * await calls_to_start(32)
+
+
+async def test_a_check_that_delays_the_start_is_named_but_is_no_error_yet(nursery):
+    async def check(config, tenure):
+        return "the port is closed" if trio.current_time() < 2 else ""
+
+    health = HealthSource()
+    health.check = check
+    node = await ServingNode(nursery, COMMAND, health=health).lead()
+    assert await node.shown(at=1) == [("starting", None)]
+    assert node.services.status()[0].waits_for == "its check says: the port is closed"
+    assert await node.shown(at=4) == RUNS
+    assert node.services.status()[0].waits_for == ""

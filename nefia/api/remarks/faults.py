@@ -165,7 +165,8 @@ class ServiceDown(Fault, tag="service_down"):
     headline = "service {service} is down"
     remedy = (
         "Read the service's output with `nefia service logs NAME`, and repair the cause. `nefia "
-        "service list` shows the error. nefia keeps trying to start the service."
+        "service list` shows the error. nefia keeps trying to start the service. Without an "
+        "error, it may only need more time to start."
     )
     scope = "cluster"
     impact = Impact.OUTAGE
@@ -175,17 +176,23 @@ class ServiceDown(Fault, tag="service_down"):
     """Its state on the leader."""
     leader: Public[str]
     error: str = ""
+    waits_for: str = ""
+    """What its start still waits for."""
 
     def fact(self) -> str:
+        why = self.error or self.waits_for
         # The status page derives this fault from a status whose errors are hidden already.
-        error = "" if self.error in ("", HIDDEN) else f": {self.error}"
+        error = "" if why in ("", HIDDEN) else f": {why}"
         return f"service {self.service} is down ({self.state} on {self.leader}){error}"
 
     def has_lasted(self, seconds: float) -> bool:
         return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
     def first_step(self) -> str:
-        return f"Read its output with nefia service logs {self.service}, and repair the cause."
+        logs = f"nefia service logs {self.service}"
+        if self.error:
+            return f"Read its output with {logs}, and repair the cause."
+        return f"If it does not run soon, read its output with {logs}."
 
 
 class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):

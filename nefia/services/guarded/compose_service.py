@@ -48,6 +48,10 @@ class ComposeService(ExternalService[ComposeConfig]):
     runs_scripts = True
     _project: Project
     """The project as it was read for the last start."""
+    _unready_part = ""
+
+    def unready_part(self) -> str:
+        return self._unready_part
 
     @property
     def _keeper(self) -> ProjectKeeper:
@@ -64,7 +68,10 @@ class ComposeService(ExternalService[ComposeConfig]):
         )
         account = await self._read(find_account, None, None)
         error = await super()._start(replace(start, project=facts, account=account))
-        return error or await self._until_ready(deadline)
+        try:
+            return error or await self._until_ready(deadline)
+        finally:
+            self._unready_part = ""
 
     async def _until_ready(self, deadline: float) -> str:
         """Return "" once all containers work, or else the reason why they do not."""
@@ -77,6 +84,8 @@ class ComposeService(ExternalService[ComposeConfig]):
                     if found is None:
                         return ""
                     trouble = found
+                    # At first no container exists, which is not worth saying.
+                    self._unready_part = trouble.text if trouble.container else ""
                 # The guard may have killed this container only because another has failed, in
                 # which case its report is on the way.
                 seconds = DIAGNOSIS_SECONDS if _was_killed(trouble) else READY_POLL_SECONDS

@@ -72,7 +72,8 @@ def event_of(what: Happening, *, is_coded: bool = True) -> HistoryEvent:
 async def test_no_route_shows_output_from_any_place_or_version() -> None:
     standby = node.NoStandbyReady({"node-2": UNFIT})
     detail = ServiceDetail(failure=OUTPUT, error=OUTPUT).with_remarks(PeersNotSet("wg0", OUTPUT))
-    services = [failed(error=OUTPUT), replace(RUNNING, name="wg0", detail=detail)]
+    down = failed(error=OUTPUT, waits_for=OUTPUT)
+    services = [down, replace(RUNNING, name="wg0", detail=detail)]
     last = LastFailover(
         at="2026-01-01T00:00:00Z", old="a", new="b", detail=OUTPUT, causes=[BETTER.coded()]
     )

@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab.procedures import PUSH
 from tests.trials.compose.machines import make_image
-from tests.trials.compose.steps import deployed, settled
+from tests.trials.compose.steps import deployed, push, settled
 from tests.trials.programs.steps import set_services
 from tests.waiting import at_leisure
 
@@ -31,6 +31,15 @@ services:
     secrets: [token]
     stop_grace_period: 90s
 secrets: {token: {file: ./token}}
+"""
+UNHEALTHY = """
+services:
+  web:
+    image: db
+    command: store
+    tmpfs: [/data]
+    stop_grace_period: 1s
+    healthcheck: {test: exit 1, interval: 1s, retries: 1}
 """
 WORK = """trap 'stopping=yes' TERM
 until [ "$stopping" ]; do
@@ -115,3 +124,16 @@ def test_a_switchover_waits_for_a_containers_job(site):
         at_leisure(lambda: f"begins on {new}" in jobs.read_text(), "the next leader works")
         before, _, _ = jobs.read_text().partition(f"begins on {new}")
     assert before.count(f"begins on {old}") == before.count(f"ends on {old}") > 0
+
+
+def test_a_container_that_is_unhealthy_from_its_start_is_named(site):
+    site.machines[0].write("srv/sick/compose.yaml", UNHEALTHY)
+    leader = site.healthy()
+    try:
+        push(site, "services: [{name: sick, kind: compose, file: /srv/sick/compose.yaml}]\n")
+        said = f"pending: service sick is down (starting on {leader}): sick-web-1 is unhealthy"
+        at_leisure(lambda: said in leader.cli("status").stderr, "status names the container")
+        assert "not ready yet: sick-web-1 is unhealthy" in leader.ok("service", "list")
+    finally:
+        set_services(site.machines[0], "services: []\n")
+        site.machines[0].type(PUSH)
