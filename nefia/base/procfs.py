@@ -75,6 +75,41 @@ def is_shell(pid: int) -> bool:
     return os.path.basename(program).removesuffix(" (deleted)") in SHELLS
 
 
+def command_line(process: Process) -> list[str]:
+    """Return a process's arguments, or none if it has ended or hangs.
+
+    Reading them takes its memory lock, which a hung process may hold.
+    """
+    if process.hangs:
+        return []
+    try:
+        words = (_PROC / str(process.pid) / "cmdline").read_bytes().split(b"\0")[:-1]
+    except OSError:
+        return []
+    return [os.fsdecode(word) for word in words]
+
+
+def naps(pid: int) -> int | None:
+    """Return how often a process's threads have gone to sleep, or None unless all are asleep.
+
+    A process with a pending signal does not count as asleep. So if two calls return the same
+    number, it has got no signal in between that it handles.
+    """
+    count = 0
+    try:
+        for thread in (_PROC / str(pid) / "task").iterdir():
+            lines = (thread / "status").read_bytes().splitlines()
+            status = {
+                name: value.strip() for name, _, value in (it.partition(b":") for it in lines)
+            }
+            if not status[b"State"].startswith(b"S") or int(status[b"ShdPnd"], 16):
+                return None
+            count += int(status[b"voluntary_ctxt_switches"])
+    except OSError:
+        return None
+    return count
+
+
 def exiting() -> list[int]:
     """Return all exiting processes of the machine.
 

@@ -8,10 +8,10 @@ from itertools import dropwhile
 from pathlib import Path
 
 from nefia.base.search_path import SearchPath
-from nefia.base.shells import SHELLS
+from nefia.base.shells import SHELLS, has_loop, inline_code
 from nefia.config.environment import search_path
 from nefia.config.queue_worker import worker_commands
-from nefia.config.schema.services import ServiceConfig
+from nefia.config.schema.services import CommandConfig, ServiceConfig
 
 MAX_SCRIPT_BYTES = 64 * 1024
 """Only so much of a script is read."""
@@ -33,10 +33,9 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
     for each in worker_commands(services):
         if is_shell_without_exec(each.run, search_path(each, "run")):
             yield (
-                f"{each.name} runs its worker through a shell without exec. Unless that shell "
-                "forwards the stop signal, the worker gets it only if the shell dies of it, which "
-                "a shell does not of SIGINT. Put exec before the worker's command, outside any "
-                "pipeline."
+                f"{each.name} runs its worker through a shell without exec, which can keep the "
+                "stop signal from the worker. Put exec before the worker's command, outside any "
+                "pipeline. If the shell itself takes the jobs, let a trap end its loop."
             )
 
 
@@ -46,7 +45,17 @@ def is_shell_without_exec(argv: Sequence[str], scripts: SearchPath | None) -> bo
     `scripts` says where a script is found. With None, none is read, so no disk is needed.
     """
     argv = _without_env(argv)
-    code = _inline_code(argv) or (_script_code(argv, scripts) if scripts else "")
+    return _lacks_exec(inline_code(argv) or (_script_code(argv, scripts) if scripts else ""))
+
+
+def runs_wrapper_script(command: CommandConfig) -> bool:
+    """Return whether a command is a shell script with neither an `exec` nor a loop. Blocks."""
+    argv = _without_env(command.run)
+    code = "" if inline_code(argv) else _script_code(argv, search_path(command, "run"))
+    return _lacks_exec(code) and not has_loop(code)
+
+
+def _lacks_exec(code: str) -> bool:
     return bool(code) and not _EXEC.search(_COMMENT.sub("", code))
 
 
@@ -55,18 +64,6 @@ def _without_env(argv: Sequence[str]) -> Sequence[str]:
     if Path(argv[0]).name != "env":
         return argv
     return [*dropwhile(lambda word: "=" in word or word.startswith("-"), argv[1:])] or argv
-
-
-def _inline_code(argv: Sequence[str]) -> str:
-    """Return the code of `sh -c CODE`, or "" for any other command.
-
-    systemd shows a unit's arguments without their quotes, so the code may be several words.
-    """
-    if Path(argv[0]).name in SHELLS:
-        for index, word in enumerate(argv):
-            if re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", word):
-                return " ".join(argv[index + 1 :])
-    return ""
 
 
 def _script_code(argv: Sequence[str], scripts: SearchPath) -> str:

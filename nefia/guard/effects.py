@@ -67,6 +67,7 @@ class Terminate:
     run: int
     spares_children: bool = False
     stop_signal: str = "TERM"
+    is_wrapper_script: bool = False
 
 
 @frozen

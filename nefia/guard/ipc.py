@@ -137,6 +137,8 @@ class Start(_Message, frozen=True, tag="start"):
     triggers: tuple[str, ...] = ()
     """The socket, path and timer units of a `systemd` service that have failed at its start gate.
     They are started with it."""
+    is_wrapper_script: bool = False
+    """A worker's command is a shell script that only starts the worker (`stop_relay`)."""
 
 
 class Finish(_Message, frozen=True, tag="finish"):

@@ -399,7 +399,7 @@ class GuardLoop:
     def _terminate(self, effect: Terminate) -> None:
         number = signal.Signals[f"SIG{effect.stop_signal}"]
         if effect.spares_children:
-            self._children.send_to_worker(number, effect.run)
+            self._children.send_to_worker(number, effect.run, effect.is_wrapper_script)
         else:
             self._children.send(number, effect.run)
 

@@ -28,6 +28,7 @@ from nefia.base.mask import Mask
 from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.search_path import SearchPath
+from nefia.base.shells import has_loop, inline_code
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
@@ -201,7 +202,9 @@ class Children:
         for pid in outside.union(self._groups.members(run) if self._groups else ()):
             _signal(pid, number)
 
-    def send_to_worker(self, number: signal.Signals, run: int) -> None:
+    def send_to_worker(
+        self, number: signal.Signals, run: int, is_wrapper_script: bool = False
+    ) -> None:
         """Send a signal to a worker, but not to its jobs (`stop_relay`).
 
         The first signal of a run is its stop signal. A later one hurries that stop.
@@ -209,7 +212,15 @@ class Children:
         if run in self._relays:
             self._relays[run].hurry(number)
             return
-        relay = StopRelay(self._pid, partial(self._all_of_run, run), procfs.is_shell, _signal)
+        relay = StopRelay(
+            self._pid,
+            scan=partial(self._all_of_run, run),
+            is_shell=procfs.is_shell,
+            is_wrapper=partial(_is_wrapper, is_wrapper_script=is_wrapper_script),
+            naps=procfs.naps,
+            send=_signal,
+            now=boottime,
+        )
         relay.begin(number, [pid for pid, child in self.by_pid.items() if child.spawn.run == run])
         self._relays[run] = relay
 
@@ -297,6 +308,16 @@ class Children:
         # Reading the environment takes the process's memory lock, which a hung process may hold.
         guard, _, run = ("" if process.hangs else mark_of(process.pid)).rpartition("/")
         return int(run) if guard == self._mark and run.isdecimal() else None
+
+
+def _is_wrapper(shell: Process, *, is_wrapper_script: bool) -> bool:
+    """Return whether a worker's shell is known to have no loop, in which it could take jobs itself.
+
+    An `exec` may have replaced the command, so its arguments are read now. The guard reads no
+    files, so the daemon has looked at a script.
+    """
+    code = inline_code(procfs.command_line(shell))
+    return not has_loop(code) if code else is_wrapper_script
 
 
 def guard_mark(state_dir: Path) -> str:

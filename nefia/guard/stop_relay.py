@@ -9,20 +9,26 @@ guard's children, once each. For `sh -c "cd shop && celery worker"`:
 2. Celery's main process gets it. Its pool does not, and finishes the jobs.
 3. Whatever Celery leaves behind gets it.
 
-A wrapper may forward the signal and end, as with `trap 'kill $p' TERM; wait`. Many workers abort
-their job at a second signal. So the children of a shell with a trap count as signalled, and so do
-those of any process that exits with 128 plus the signal's number.
+Two kinds of process can end while a job runs. Their children then count as signalled:
+
+* A loop that dies of the signal. It has had no chance to finish its job, which may be its child.
+  Any command without a handler may be such a loop, except a shell whose code has none.
+* A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
+  job at a second signal.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from enum import IntEnum, auto
 from signal import Signals
 
 from nefia.base.procfs import Process
 from nefia.base.shells import SIGNAL_EXIT_BASE
+
+LAUNCHER_SECONDS = 2.0
+"""A program that forwards the signal without waiting for the worker ends within this time."""
 
 
 class _Turn(IntEnum):
@@ -39,36 +45,50 @@ class _Turn(IntEnum):
 class StopRelay:
     """The stop of one worker.
 
-    `scan` lists its living processes. `is_shell` and `send` take the PID of one of them.
+    `scan` lists its living processes. `is_wrapper` tells whether a shell is known to have no loop,
+    and `naps` is as in `procfs`.
     """
 
     def __init__(
         self,
         guard: int,
+        *,
         scan: Callable[[], list[Process]],
         is_shell: Callable[[int], bool],
+        is_wrapper: Callable[[Process], bool],
+        naps: Callable[[int], int | None],
         send: Callable[[int, Signals], None],
+        now: Callable[[], float],
     ) -> None:
         self._guard = guard
         self._scan = scan
         self._is_shell = is_shell
+        self._is_wrapper = is_wrapper
+        self._naps = naps
         self._send = send
+        self._now = now
         self._signals: list[Signals] = []
         """The stop signal, and then any signal that has hurried the stop."""
         self._tree: list[Process] = []
         """The worker's processes just before the stop signal was last sent."""
+        self._looked_at = 0.0
         self._shells_with_trap: set[int] = set()
         """The shells in `_tree` that catch the stop signal."""
+        self._naps_of_handlers: dict[int, int | None] = {}
+        """The `naps` of the processes in `_tree` that handle the stop signal, by PID."""
+        self._loops: set[int] = set()
+        """The commands that may die of the stop signal in the middle of a job."""
         self._signalled: set[int] = set()
-        """The guard's children that have got the stop signal, or presumably have from a wrapper. No
+        """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
         self._awaited: set[int] = set()
         """The signalled processes that must end before the signal goes further."""
 
-    def begin(self, number: Signals, commands: Iterable[int]) -> None:
+    def begin(self, number: Signals, commands: Collection[int]) -> None:
         """Send the stop signal to the processes that the guard itself has started."""
         self._signals = [number]
         self._look()
+        self._loops = {it.pid for it in self._tree if it.pid in commands and self._may_be_loop(it)}
         for pid in commands:
             self._signal(pid)
             self._awaited.add(pid)
@@ -85,10 +105,9 @@ class StopRelay:
             return
         self._signalled.remove(pid)
         self._awaited.discard(pid)
-        if pid in self._shells_with_trap or code == SIGNAL_EXIT_BASE + self._stop_signal:
-            forwarded_to = self._handlers_left_by(pid)
-            self._signalled |= forwarded_to
-            self._awaited |= forwarded_to
+        spared = self._spared_after(pid, code)
+        self._signalled |= spared
+        self._awaited |= spared
 
     def pass_on(self) -> None:
         """Signal the next processes, if it is their turn. Call this after reaping."""
@@ -112,8 +131,33 @@ class StopRelay:
 
     def _look(self) -> None:
         self._tree = self._scan()
+        self._looked_at = self._now()
         catching = (each.pid for each in self._tree if each.catches(self._stop_signal))
         self._shells_with_trap = set(filter(self._is_shell, catching))
+        handlers = (each.pid for each in self._tree if each.handles(self._stop_signal))
+        self._naps_of_handlers = {pid: self._naps(pid) for pid in handlers}
+
+    def _may_be_loop(self, command: Process) -> bool:
+        if self._is_shell(command.pid):  # It can have a handler just for its `trap ... EXIT`.
+            return not self._is_wrapper(command)
+        return not command.handles(self._stop_signal)
+
+    def _spared_after(self, pid: int, code: int) -> set[int]:
+        """Return the children of a signalled process that must get no signal after its end."""
+        if pid in self._loops and code == -self._stop_signal:
+            detached = {each.pid for each in self._children_in(self._tree)}
+            return {each.pid for each in self._children_in(self._scan())} - detached
+        if pid in self._shells_with_trap or code == SIGNAL_EXIT_BASE + self._stop_signal:
+            return self._handlers_left_by(pid)
+        if pid in self._naps_of_handlers and self._now() < self._looked_at + LAUNCHER_SECONDS:
+            # This is a launcher, or an idle worker. The signal wakes a process that handles it.
+            return {each for each in self._handlers_left_by(pid) if not self._has_slept(each)}
+        return set()
+
+    def _has_slept(self, handler: int) -> bool:
+        """Return whether a process has been asleep ever since the stop signal was last sent."""
+        before = self._naps_of_handlers[handler]
+        return before is not None and before == self._naps(handler)
 
     def _signal(self, pid: int) -> None:
         self._signalled.add(pid)

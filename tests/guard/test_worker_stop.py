@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from nefia.base import procfs
 from nefia.guard.ipc import Answered, Interrupt, Stop
 from tests.guard.guard_driver import guard, shell
 from tests.guard.hidden_processes import NO_CGROUPS, without
@@ -39,12 +40,35 @@ while not signals:
 """
 """It runs one job, records its signals, and leaves an idle child and a detached process behind."""
 POOL = """
-import concurrent.futures, multiprocessing, os, pathlib, sys, time
+import concurrent.futures, multiprocessing, os, pathlib, signal, sys, time
 
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 pool = concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("forkserver"))
 pathlib.Path(sys.argv[1]).write_text(f"{pool.submit(os.getpid).result()}\\n")
 time.sleep(1000)
 """
+LAUNCHER = """
+import signal, subprocess, sys
+
+worker = subprocess.Popen(sys.argv[1:])
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(worker.terminate()))
+worker.wait()
+"""
+IDLE_WORKER = """
+import signal, subprocess, sys
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+subprocess.Popen(["sh", "-c", sys.argv[1]])
+signal.pause()
+"""
+JOB = "echo $$ > pid; until [ -e go ]; do sleep 0.01; done; touch finished"
+PYTHON_LOOP = "import subprocess, sys\nwhile True: subprocess.run(sys.argv[1:])"
+LOOPS = {
+    "shell": "while true; do JOB; done",
+    "shell with a clean-up": "exec bash -c 'trap true EXIT; while true; do \"$@\"; done' - JOB",
+    "script": "echo 'while true; do \"$@\"; done' > loop; exec sh loop JOB",
+    "Python": f"exec {shlex.join([sys.executable, '-c', PYTHON_LOOP])} JOB",
+}
 WRAPPERS = {
     "exec": "exec WORKER",
     "shell": "cd / && WORKER; true",
@@ -56,6 +80,7 @@ WRAPPERS = {
     "pipeline": "WORKER | cat",
     "forwards and waits": "trap 'kill $p' TERM; WORKER & p=$!; wait; wait; exit 143",
     "forwards to one of two": "trap 'kill $p' TERM; sleep 1000 & WORKER & p=$!; wait",
+    "launcher": f"exec {shlex.join([sys.executable, '-c', LAUNCHER])} WORKER",
 }
 NEVER = 600
 """A `stop_timeout` that is longer than any wait of a test."""
@@ -72,7 +97,8 @@ def running(request, monkeypatch, tmp_path):
 
 def start_worker(running, directory, wrapper):
     """Return the PIDs of the processes that the worker will leave behind."""
-    script = wrapper.replace("WORKER", shlex.join([sys.executable, "-c", WORKER, str(directory)]))
+    (directory / "worker.py").write_text(WORKER)
+    script = wrapper.replace("WORKER", f"{sys.executable} {directory}/worker.py {directory}")
     assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
     pid_in(directory / "pid")
     return pid_in(directory / "idle"), pid_in(directory / "detached")
@@ -94,6 +120,34 @@ def test_the_worker_gets_one_signal_and_its_helpers_get_theirs_after_the_job(
     assert (tmp_path / "job").read_text() == "0"
     assert (tmp_path / "signals").read_text() == "SIGTERM\n"
     assert not any(map(lives, helpers))
+
+
+@pytest.mark.parametrize("handler", ["", "trap exit TERM; "], ids=["plain", "with a handler"])
+@pytest.mark.parametrize("loop", LOOPS.values(), ids=LOOPS.keys())
+def test_the_job_of_a_loop_that_dies_of_the_signal_is_finished(running, tmp_path, loop, handler):
+    (tmp_path / "job").write_text(handler + JOB)
+    script = f"cd {tmp_path}; echo $$ > loop-pid; {loop.replace('JOB', 'sh job')}"
+    assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
+    pid_in(tmp_path / "pid")
+
+    running.send(Stop(running.next_seq(), "app", "planned"))
+    until(lambda: not lives(pid_in(tmp_path / "loop-pid")), "the loop has died")
+    assert not running.has_sent(Answered, within=0.1)
+    (tmp_path / "go").touch()
+
+    assert running.receive(Answered).error == ""
+    assert (tmp_path / "finished").exists()
+
+
+def test_the_sleeping_child_of_a_worker_without_a_job_gets_the_signal(running, tmp_path):
+    idle = f"trap exit TERM; sleep 1000 & echo $$ > {tmp_path}/idle; wait"
+    script = shlex.join(["exec", sys.executable, "-c", IDLE_WORKER, idle])
+    assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
+    child = pid_in(tmp_path / "idle")
+    until(lambda: procfs.naps(child), "the child is asleep")
+
+    assert running.stop("app") == ""
+    assert not lives(child)
 
 
 def test_a_worker_behind_a_shell_is_told_of_an_interruption(running, tmp_path):

@@ -123,6 +123,20 @@ WORKER_MUTANTS = (
         TREE_TESTS,
     ),
     _mutant(
+        "a launcher's signal is sent again",
+        RELAY,
+        "if not self._has_slept(each)}",
+        "if False}",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "the job of a loop gets the signal",
+        RELAY,
+        "if pid in self._loops and code == -self._stop_signal:",
+        "if False:",
+        TREE_TESTS,
+    ),
+    _mutant(
         "a process that ignores the signal is waited for",
         RELAY,
         "if not each.ignores(self._stop_signal):",

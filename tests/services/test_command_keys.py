@@ -97,3 +97,27 @@ async def test_checks_get_the_file_and_only_the_leaders_get_the_directory(nurser
 
     (shop / ".env").write_text("half an edit")
     assert await health.check(config, TENURE) == error
+
+
+WORKER = "trap 'touch finished; exit' TERM; touch started; while :; do sleep 0.01; done"
+JOB = "touch started; while [ -e /proc/$PPID ]; do sleep 0.01; done; sleep 0.2; touch finished"
+
+
+@pytest.mark.parametrize(
+    ("code", "work"),
+    [("work\ntrue", WORKER), ("while :; do work; done", JOB)],
+    ids=["wrapper", "loop"],
+)
+async def test_after_a_script_its_worker_gets_the_signal_but_not_its_job(
+    tmp_path, shop, code, work
+):
+    script(shop / "bin/serve", code)
+    script(shop / "bin/work", work)
+    config = in_shop(shop, finishes_jobs=True)
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        service = guard.service(config)
+        await service.start(TENURE)
+        await eventually((shop / "started").exists)
+        await service.stop("a test")
+    assert (shop / "finished").exists()

@@ -23,19 +23,28 @@ class Role(Enum):
     FORWARDER = "forwards the signal to its child, and exits with 143"
     TRAP = "is a shell that forwards the signal, and exits with 0"
     EXIT_TRAP = "is a shell that forwards the signal, and then dies of it"
+    LAUNCHER = "is no shell, forwards the signal, and exits with 0"
+    LOOP = "is a shell that runs one job after the other, and dies of the signal"
+    PROGRAM_LOOP = "is such a loop, but no shell"
     TEE = "reads the worker's output, and dies of the signal"
     PATIENT_FORWARDER = "forwards the signal, and exits with 143 after its child"
     WORKER = "exits after its job, and aborts it at a second signal"
     JOB = "does the job, and dies of the signal"
+    ABORTING_JOB = "does the job, and has a handler that aborts it"
     HELPER = "is idle, and dies of the signal"
     MASTER = "is idle, and exits with 0 at the signal"
     TRACKER = "ignores the signal, and exits once it is the last"
 
 
-FORWARDERS = {Role.FORWARDER: 128 + SIGTERM, Role.TRAP: 0, Role.EXIT_TRAP: -SIGTERM}
+FORWARDERS = {
+    Role.FORWARDER: 128 + SIGTERM,
+    Role.TRAP: 0,
+    Role.EXIT_TRAP: -SIGTERM,
+    Role.LAUNCHER: 0,
+}
 """The wrappers that do not wait for their child, with their exit codes."""
-SHELLS = (Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
-HANDLERS = (*FORWARDERS, Role.PATIENT_FORWARDER, Role.WORKER, Role.MASTER)
+SHELLS = (Role.LOOP, Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
+HANDLERS = (*FORWARDERS, Role.PATIENT_FORWARDER, Role.WORKER, Role.MASTER, Role.ABORTING_JOB)
 WRAPPERS = (
     (),
     (),
@@ -48,7 +57,11 @@ WRAPPERS = (
     (Role.PATIENT_FORWARDER,),
     (Role.SHELL, Role.FORWARDER),
     (Role.FORWARDER, Role.SHELL),
+    (Role.LAUNCHER,),
+    (Role.SHELL, Role.LAUNCHER),
+    (Role.TRAP, Role.LAUNCHER),
 )
+JOB_SECONDS = 10
 
 
 @define(eq=False)
@@ -56,6 +69,7 @@ class _Member:
     role: Role
     parent: int
     signals: int = 0
+    uses: int = 0
 
 
 class ProcessTree:
@@ -67,19 +81,30 @@ class ProcessTree:
         self._pids = count(GUARD + 1)
         self._unreaped: list[tuple[int, int]] = []
         self._relay: StopRelay | None = None
-        parent = GUARD
-        for role in random.choice(WRAPPERS):
-            parent = self._fork(role, parent)
-        self._worker = self._fork(Role.WORKER, parent)
-        self._job = self._fork(Role.JOB, self._worker)
-        if parent != GUARD and random.random() < 0.3:
-            self._fork(Role.TEE, parent)
-        parents = [GUARD, self._worker, self._worker]
+        self._seconds = 0
+        parents = self._fork_loop(random) if random.random() < 0.15 else self._fork_worker(random)
         for _ in range(random.choice([0, 1, 1, 3])):
             role = random.choice([Role.HELPER, Role.MASTER, Role.TRACKER])
             pid = self._fork(role, random.choice(parents))
             if role is not Role.TRACKER:
                 parents.append(pid)
+
+    def _fork_loop(self, random: Random) -> list[int]:
+        """Return the possible parents of idle processes."""
+        loop = self._fork(random.choice([Role.LOOP, Role.PROGRAM_LOOP]), GUARD)
+        self._job = self._fork(random.choice([Role.JOB, Role.ABORTING_JOB]), loop)
+        return [GUARD, self._job]
+
+    def _fork_worker(self, random: Random) -> list[int]:
+        """Return the possible parents of idle processes."""
+        parent = GUARD
+        for role in random.choice(WRAPPERS):
+            parent = self._fork(role, parent)
+        worker = self._fork(Role.WORKER, parent)
+        self._job = self._fork(Role.JOB, worker)
+        if parent != GUARD and random.random() < 0.3:
+            self._fork(Role.TEE, parent)
+        return [GUARD, worker, worker]
 
     def __str__(self) -> str:
         return ", ".join(f"{pid} {it.role.name}<{it.parent}" for pid, it in self.members.items())
@@ -92,12 +117,25 @@ class ProcessTree:
     def terminate(self) -> None:
         """Do what the guard does at the start of a planned stop."""
         if self._relay is None:
-            self._relay = StopRelay(GUARD, self._scan, self._is_shell, self._signal)
+            self._relay = StopRelay(
+                GUARD,
+                scan=self._scan,
+                is_shell=lambda pid: self.members[pid].role in SHELLS,
+                is_wrapper=lambda shell: self.members[shell.pid].role is not Role.LOOP,
+                naps=lambda pid: self.members[pid].signals + self.members[pid].uses,
+                send=self._signal,
+                now=lambda: self._seconds,
+            )
             self._relay.begin(SIGTERM, [min(self.members)])
             self._reap()
 
-    def end_job(self) -> None:
+    def end_job(self, *, is_long: bool = True) -> None:
+        """A long job uses the idle processes. The other kind stands for a worker without a job."""
         if self._job in self.members:
+            if is_long:
+                self._seconds += JOB_SECONDS
+                for each in self.members.values():
+                    each.uses += 1
             self._exit(self._job, 0)
             self._reap()
 
@@ -119,9 +157,6 @@ class ProcessTree:
             )
             for pid, each in self.members.items()
         ]
-
-    def _is_shell(self, pid: int) -> bool:
-        return self.members[pid].role in SHELLS
 
     def _signal(self, pid: int, _number: int) -> None:
         self.members[pid].signals += 1
@@ -156,8 +191,8 @@ class ProcessTree:
             case Role.WORKER:
                 self.is_job_harmed |= has_job and member.signals > 1
                 return not has_job and self._exit(pid, 0)
-            case Role.MASTER:
-                self.is_job_harmed |= has_job  # The job may use it.
+            case Role.MASTER | Role.ABORTING_JOB:
+                self.is_job_harmed |= has_job  # The job may use the master.
                 return self._exit(pid, 0)
             case _:
                 self.is_job_harmed |= has_job and member.role in (Role.JOB, Role.TEE)
@@ -187,7 +222,7 @@ class TreeWorker(StubWorker):
         await super()._wind_down()
         self.was_cut_short |= tree.is_job_harmed and bool(self.job_seconds)
         if not self._ended.is_set():
-            tree.end_job()
+            tree.end_job(is_long=bool(self.job_seconds))
         if tree.members:
             await self._ended.wait()
 

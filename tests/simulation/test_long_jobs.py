@@ -12,11 +12,11 @@ from tests.simulation.process_trees import ProcessTree
 
 
 def test_a_stop_ends_any_tree_and_spares_its_job():
-    for seed in range(500):
+    for seed in range(1000):
         tree = ProcessTree(Random(seed))
         drawn = str(tree)
         tree.terminate()
-        tree.end_job()
+        tree.end_job(is_long=seed % 2 == 0)
         assert not tree.is_job_harmed, drawn
         assert not tree.members, drawn
 
