@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from pathlib import Path
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from attrs import define, field
 
@@ -33,12 +33,14 @@ from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
-from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.stop_relay import StopRelay
 from nefia.linux import cgroups
 from nefia.linux.cgroups import ServiceGroups
 from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
+
+if TYPE_CHECKING:  # The daemon imports this module too, and needs no effects.
+    from nefia.guard.effects import Spawn
 
 OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR, OWN_SOCKET, OWN_WORKER_SOCKET})
 """The variables that nefia gives to services. They hold no secrets."""
