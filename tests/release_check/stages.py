@@ -33,9 +33,10 @@ SIMULATE = "tests.simulation.run --first $SEED --kind"
 VERSION_SENSITIVE = (
     "tests/base tests/cli/test_cli_event.py::test_over_tls tests/net/test_net_acceptor.py "
     "tests/end_to_end/test_systemd.py::test_ready_and_stopping tests/state/test_codec.py "
-    "tests/tls/test_certificates.py"
+    "tests/tls/test_certificates.py tests/admin/test_worker.py::TestSigterm"
 )
-"""Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes."""
+"""Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes, and
+the interpreter's exit."""
 EVERY_DEPENDENCY = (
     "tests/base tests/cli tests/config tests/daemon tests/hub/commands tests/portal tests/releases "
     "tests/services/reactor tests/state/test_codec.py tests/tls"
