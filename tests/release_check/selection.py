@@ -26,6 +26,7 @@ GATE = (
     "guest:short",
     "units:short",
     "programs:short",
+    "compose-fence:short",
     "upgrades-busy",
     # Trials on real daemons, and samples of the long checks.
     "failovers:short",
@@ -38,6 +39,7 @@ GATE = (
     "disks:short",
     "python-3.14:short",
     "seeds-daemon:short",
+    "seeds-kv:short",
     "seeds-hostile:short",
     "seeds-provisioning:short",
     "seeds-core:short",
