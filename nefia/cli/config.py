@@ -21,6 +21,7 @@ from msgspec import to_builtins
 from nefia.admin.client import Answer
 from nefia.api.cluster import GetStatus, ServiceList
 from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed
+from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.caller import MAX_USER_CHARACTERS
 from nefia.base.errors import (
@@ -402,15 +403,18 @@ def _watch_services(setup: Setup) -> None:
                 "it, and on_failure may move all services to another node",
             )
         if unsettled and now > began + WATCH_SECONDS:
-            names = ", ".join(
-                f"{each.name} ({each.waits_for})" if each.waits_for else each.name
-                for each in unsettled
-            )
+            names = ", ".join(map(_with_its_wait, unsettled))
             note(f"Not running yet: {names}. See nefia service list.")
             return
         if unsettled:
             calm_since = now
         time.sleep(POLL_SECONDS)
+
+
+def _with_its_wait(service: ServiceStatus) -> str:
+    if service.awaits_jobs:
+        return f"{service.name} (it starts again when the running jobs have ended)"
+    return f"{service.name} ({service.waits_for})" if service.waits_for else service.name
 
 
 def _require_root() -> None:
