@@ -184,5 +184,5 @@ def test_a_hubs_daemon_imports_neither_compose_nor_the_guards_own_parts() -> Non
         "nefia.services.compose",
         "nefia.services.guarded.compose_service",
     }
-    guard = {"nefia.guard.lifecycle", "nefia.guard.output", "nefia.guard.state_machine"}
+    guard = {f"nefia.guard.{each}" for each in ("effects", "lifecycle", "output", "state_machine")}
     assert loaded & (compose | guard) == set()
