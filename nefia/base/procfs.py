@@ -9,9 +9,9 @@ from pathlib import Path
 
 from attrs import frozen
 
-from nefia.base.shells import SHELLS
-
 _MAX_STAT_BYTES = 4096
+_MAX_THREADS = 32
+"""`naps` gives up on a process with more, since each costs a read."""
 _PROC = Path("/proc")
 _LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
 _PF_EXITING = 0x4  # linux/sched.h
@@ -66,13 +66,13 @@ def living(pids: Iterable[int]) -> list[Process]:
     return [process for process in _read_processes(map(str, pids)) if not process.has_ended]
 
 
-def is_shell(pid: int) -> bool:
-    """Return whether a process runs a shell. `Process.name` would be the name of its script."""
+def program(pid: int) -> str:
+    """Return the file name of a process's program, or "". `Process.name` can be its script's."""
     try:
-        program = os.readlink(f"{_PROC}/{pid}/exe")
+        path = os.readlink(f"{_PROC}/{pid}/exe")
     except OSError:
-        return False
-    return os.path.basename(program).removesuffix(" (deleted)") in SHELLS
+        return ""
+    return os.path.basename(path).removesuffix(" (deleted)")
 
 
 def command_line(process: Process) -> list[str]:
@@ -97,15 +97,16 @@ def naps(pid: int) -> int | None:
     """
     count = 0
     try:
-        for thread in (_PROC / str(pid) / "task").iterdir():
+        threads = [*(_PROC / str(pid) / "task").iterdir()]
+        if len(threads) > _MAX_THREADS:
+            return None
+        for thread in threads:
             lines = (thread / "status").read_bytes().splitlines()
-            status = {
-                name: value.strip() for name, _, value in (it.partition(b":") for it in lines)
-            }
-            if not status[b"State"].startswith(b"S") or int(status[b"ShdPnd"], 16):
+            status = dict(line.split(b":", 1) for line in lines)
+            if not status[b"State"].strip().startswith(b"S") or int(status[b"ShdPnd"], 16):
                 return None
             count += int(status[b"voluntary_ctxt_switches"])
-    except OSError:
+    except (OSError, KeyError, ValueError):  # An emulated /proc may lack these fields.
         return None
     return count
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import PurePath
 
 SHELLS = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"})
@@ -11,7 +12,13 @@ SHELLS = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"})
 SIGNAL_EXIT_BASE = 128
 """A shell reports a process that a signal has ended as this plus the signal's number."""
 
-_END_OF_LOOP = re.compile(r"(^|[;&)}])\s*done\b", re.MULTILINE)
+_LOOP = re.compile(
+    r"""
+    (^ | [;&)}]) \s* done\b
+    | (^ | [;&]) \s* (\. | source | eval) \s [^;&\n]* \s*\Z  # The last command runs unseen code.
+    """,
+    re.MULTILINE | re.VERBOSE,
+)
 
 
 def inline_code(argv: Sequence[str]) -> str:
@@ -19,12 +26,22 @@ def inline_code(argv: Sequence[str]) -> str:
 
     systemd shows a unit's arguments without their quotes, so the code may be several words.
     """
-    if argv and PurePath(argv[0]).name in SHELLS:
-        for index, word in enumerate(argv):
-            if re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", word):
-                return " ".join(argv[index + 1 :])
-    return ""
+    options, operands = split_arguments(argv)
+    has_code = any(re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", each) for each in options)
+    return " ".join(operands) if has_code else ""
 
 
-def has_loop(code: str) -> bool:
-    return bool(_END_OF_LOOP.search(code))
+def split_arguments(argv: Sequence[str]) -> tuple[Sequence[str], Sequence[str]]:
+    """Return a shell's options and its operands. Both are empty if the command is no shell."""
+    if not argv or PurePath(argv[0]).name not in SHELLS:
+        return (), ()
+    for index, (previous, word) in enumerate(pairwise(argv), start=1):
+        is_value = re.fullmatch(r"[-+][a-zA-Z]*[oO]", previous)  # As in `-euo pipefail`.
+        if not (word.startswith(("-", "+")) or is_value or word in SHELLS):  # As in `busybox sh`.
+            return argv[1:index], argv[index:]
+    return argv[1:], ()
+
+
+def may_loop(code: str) -> bool:
+    """Return whether shell code has a loop, or ends by running further code that may have one."""
+    return bool(_LOOP.search(code))

@@ -8,7 +8,7 @@ from itertools import dropwhile
 from pathlib import Path
 
 from nefia.base.search_path import SearchPath
-from nefia.base.shells import SHELLS, has_loop, inline_code
+from nefia.base.shells import SHELLS, inline_code, may_loop, split_arguments
 from nefia.config.environment import search_path
 from nefia.config.queue_worker import worker_commands
 from nefia.config.schema.services import CommandConfig, ServiceConfig
@@ -35,7 +35,7 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
             yield (
                 f"{each.name} runs its worker through a shell without exec, which can keep the "
                 "stop signal from the worker. Put exec before the worker's command, outside any "
-                "pipeline. If the shell itself takes the jobs, let a trap end its loop."
+                "pipeline. A shell that itself takes the jobs, in a loop, needs no exec."
             )
 
 
@@ -52,7 +52,7 @@ def runs_wrapper_script(command: CommandConfig) -> bool:
     """Return whether a command is a shell script with neither an `exec` nor a loop. Blocks."""
     argv = _without_env(command.run)
     code = "" if inline_code(argv) else _script_code(argv, search_path(command, "run"))
-    return _lacks_exec(code) and not has_loop(code)
+    return _lacks_exec(code) and not may_loop(code)
 
 
 def _lacks_exec(code: str) -> bool:
@@ -73,7 +73,7 @@ def _script_code(argv: Sequence[str], scripts: SearchPath) -> str:
         interpreter = script.partition("\n")[0].removeprefix("#!").split()
         is_shell = script.startswith("#!") and any(Path(it).name in SHELLS for it in interpreter)
         return script if is_shell else ""
-    operands = [word for word in argv[1:] if not word.startswith("-")]
+    _, operands = split_arguments(argv)
     return _text_of(scripts.located(operands[0])) if operands else ""
 
 

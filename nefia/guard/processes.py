@@ -28,7 +28,7 @@ from nefia.base.mask import Mask
 from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.search_path import SearchPath
-from nefia.base.shells import has_loop, inline_code
+from nefia.base.shells import inline_code, may_loop
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
@@ -217,7 +217,7 @@ class Children:
         relay = StopRelay(
             self._pid,
             scan=partial(self._all_of_run, run),
-            is_shell=procfs.is_shell,
+            program=procfs.program,
             is_wrapper=partial(_is_wrapper, is_wrapper_script=is_wrapper_script),
             naps=procfs.naps,
             send=_signal,
@@ -319,7 +319,7 @@ def _is_wrapper(shell: Process, *, is_wrapper_script: bool) -> bool:
     files, so the daemon has looked at a script.
     """
     code = inline_code(procfs.command_line(shell))
-    return not has_loop(code) if code else is_wrapper_script
+    return not may_loop(code) if code else is_wrapper_script
 
 
 def guard_mark(state_dir: Path) -> str:

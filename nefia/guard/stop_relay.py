@@ -11,8 +11,8 @@ guard's children, once each. For `sh -c "cd shop && celery worker"`:
 
 Two kinds of process can end while a job runs. Their children then count as signalled:
 
-* A loop that dies of the signal. It has had no chance to finish its job, which may be its child.
-  Any command without a handler may be such a loop, except a shell whose code has none.
+* A command that dies of the signal. It may be a loop whose job is its child, unless it is a shell
+  whose code has no loop, or a Python program with a handler.
 * A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
   job at a second signal.
 """
@@ -25,7 +25,7 @@ from enum import IntEnum, auto
 from signal import Signals
 
 from nefia.base.procfs import Process
-from nefia.base.shells import SIGNAL_EXIT_BASE
+from nefia.base.shells import SHELLS, SIGNAL_EXIT_BASE
 
 LAUNCHER_SECONDS = 2.0
 """A program that forwards the signal without waiting for the worker ends within this time."""
@@ -46,7 +46,7 @@ class StopRelay:
     """The stop of one worker.
 
     `scan` lists its living processes. `is_wrapper` tells whether a shell is known to have no loop,
-    and `naps` is as in `procfs`.
+    and `program` and `naps` are as in `procfs`.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class StopRelay:
         guard: int,
         *,
         scan: Callable[[], list[Process]],
-        is_shell: Callable[[int], bool],
+        program: Callable[[int], str],
         is_wrapper: Callable[[Process], bool],
         naps: Callable[[int], int | None],
         send: Callable[[int, Signals], None],
@@ -62,7 +62,7 @@ class StopRelay:
     ) -> None:
         self._guard = guard
         self._scan = scan
-        self._is_shell = is_shell
+        self._program = program
         self._is_wrapper = is_wrapper
         self._naps = naps
         self._send = send
@@ -133,21 +133,25 @@ class StopRelay:
         self._tree = self._scan()
         self._looked_at = self._now()
         catching = (each.pid for each in self._tree if each.catches(self._stop_signal))
-        self._shells_with_trap = set(filter(self._is_shell, catching))
+        self._shells_with_trap = {pid for pid in catching if self._program(pid) in SHELLS}
         handlers = (each.pid for each in self._tree if each.handles(self._stop_signal))
         self._naps_of_handlers = {pid: self._naps(pid) for pid in handlers}
 
     def _may_be_loop(self, command: Process) -> bool:
-        if self._is_shell(command.pid):  # It can have a handler just for its `trap ... EXIT`.
+        program = self._program(command.pid)
+        if program in SHELLS:
             return not self._is_wrapper(command)
-        return not command.handles(self._stop_signal)
+        # Node.js, Go, Ruby and Java catch the signal in every program, only to die of it. A handler
+        # in Python is the program's own, like that of `Worker.run`, which dies after its task.
+        return not (program.startswith("python") and command.catches(self._stop_signal))
 
     def _spared_after(self, pid: int, code: int) -> set[int]:
         """Return the children of a signalled process that must get no signal after its end."""
-        if pid in self._loops and code == -self._stop_signal:
+        reported_signal = SIGNAL_EXIT_BASE + self._stop_signal
+        if pid in self._loops and code in (-self._stop_signal, reported_signal):
             detached = {each.pid for each in self._children_in(self._tree)}
             return {each.pid for each in self._children_in(self._scan())} - detached
-        if pid in self._shells_with_trap or code == SIGNAL_EXIT_BASE + self._stop_signal:
+        if pid in self._shells_with_trap or code == reported_signal:
             return self._handlers_left_by(pid)
         if pid in self._naps_of_handlers and self._now() < self._looked_at + LAUNCHER_SECONDS:
             # This is a launcher, or an idle worker. The signal wakes a process that handles it.

@@ -36,6 +36,8 @@ def test_the_code_is_found_in_an_argument_and_in_a_script(tmp_path, code, lacks_
     assert is_named("/bin/bash", "-elc", code) == lacks_exec
     assert is_named("env", "A=1", "sh", "-c", code) == lacks_exec
     assert is_named("sh", "-e", script) == lacks_exec
+    assert is_named("bash", "-euo", "pipefail", script, "-c", "4") == lacks_exec
+    assert is_named("busybox", "sh", "-c", code) == lacks_exec
     assert is_named(script) == lacks_exec
 
 

@@ -42,7 +42,11 @@ while not signals:
 POOL = """
 import concurrent.futures, multiprocessing, os, pathlib, signal, sys, time
 
-signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+def die(number, frame):
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+
+signal.signal(signal.SIGTERM, die)
 pool = concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("forkserver"))
 pathlib.Path(sys.argv[1]).write_text(f"{pool.submit(os.getpid).result()}\\n")
 time.sleep(1000)
@@ -63,10 +67,18 @@ signal.pause()
 """
 JOB = "echo $$ > pid; until [ -e go ]; do sleep 0.01; done; touch finished"
 PYTHON_LOOP = "import subprocess, sys\nwhile True: subprocess.run(sys.argv[1:])"
+PERL_LOOP = """
+$SIG{TERM} = sub { $SIG{TERM} = 'DEFAULT'; kill TERM, $$ };
+(fork) ? wait : exec @ARGV while 1
+"""
+"""It catches the signal only to die of it, as the runtimes of Node.js, Go and Ruby do."""
 LOOPS = {
     "shell": "while true; do JOB; done",
     "shell with a clean-up": "exec bash -c 'trap true EXIT; while true; do \"$@\"; done' - JOB",
-    "script": "echo 'while true; do \"$@\"; done' > loop; exec sh loop JOB",
+    "script": "echo 'while true; do \"$@\"; done' > loop; exec sh loop JOB -c 4",
+    "sourced": "echo 'while true; do JOB; done' > loop; . ./loop",
+    "interrupted wait": "trap stop=1 TERM; while [ -z $stop ]; do JOB & wait; done",
+    "runtime with a handler": f"exec {shlex.join(['perl', '-e', PERL_LOOP])} JOB",
     "Python": f"exec {shlex.join([sys.executable, '-c', PYTHON_LOOP])} JOB",
 }
 WRAPPERS = {

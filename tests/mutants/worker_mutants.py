@@ -118,7 +118,7 @@ WORKER_MUTANTS = (
     _mutant(
         "a forwarded signal is sent again",
         RELAY,
-        "if pid in self._shells_with_trap or code == SIGNAL_EXIT_BASE + self._stop_signal:",
+        "if pid in self._shells_with_trap or code == reported_signal:",
         "if False:",
         TREE_TESTS,
     ),
@@ -132,7 +132,7 @@ WORKER_MUTANTS = (
     _mutant(
         "the job of a loop gets the signal",
         RELAY,
-        "if pid in self._loops and code == -self._stop_signal:",
+        "if pid in self._loops and code in (-self._stop_signal, reported_signal):",
         "if False:",
         TREE_TESTS,
     ),

@@ -26,6 +26,7 @@ class Role(Enum):
     LAUNCHER = "is no shell, forwards the signal, and exits with 0"
     LOOP = "is a shell that runs one job after the other, and dies of the signal"
     PROGRAM_LOOP = "is such a loop, but no shell"
+    NODE_LOOP = "is such a loop, in a runtime that catches the signal and then dies of it"
     TEE = "reads the worker's output, and dies of the signal"
     PATIENT_FORWARDER = "forwards the signal, and exits with 143 after its child"
     WORKER = "exits after its job, and aborts it at a second signal"
@@ -44,7 +45,15 @@ FORWARDERS = {
 }
 """The wrappers that do not wait for their child, with their exit codes."""
 SHELLS = (Role.LOOP, Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
-HANDLERS = (*FORWARDERS, Role.PATIENT_FORWARDER, Role.WORKER, Role.MASTER, Role.ABORTING_JOB)
+PROGRAMS = {Role.NODE_LOOP: "node"} | dict.fromkeys(SHELLS, "dash")
+HANDLERS = (
+    *FORWARDERS,
+    Role.PATIENT_FORWARDER,
+    Role.WORKER,
+    Role.MASTER,
+    Role.ABORTING_JOB,
+    Role.NODE_LOOP,
+)
 WRAPPERS = (
     (),
     (),
@@ -91,7 +100,7 @@ class ProcessTree:
 
     def _fork_loop(self, random: Random) -> list[int]:
         """Return the possible parents of idle processes."""
-        loop = self._fork(random.choice([Role.LOOP, Role.PROGRAM_LOOP]), GUARD)
+        loop = self._fork(random.choice([Role.LOOP, Role.PROGRAM_LOOP, Role.NODE_LOOP]), GUARD)
         self._job = self._fork(random.choice([Role.JOB, Role.ABORTING_JOB]), loop)
         return [GUARD, self._job]
 
@@ -120,7 +129,7 @@ class ProcessTree:
             self._relay = StopRelay(
                 GUARD,
                 scan=self._scan,
-                is_shell=lambda pid: self.members[pid].role in SHELLS,
+                program=lambda pid: PROGRAMS.get(self.members[pid].role, "python3"),
                 is_wrapper=lambda shell: self.members[shell.pid].role is not Role.LOOP,
                 naps=lambda pid: self.members[pid].signals + self.members[pid].uses,
                 send=self._signal,
