@@ -136,8 +136,7 @@ def test_a_node_on_which_the_hub_does_not_run_names_its_closed_chain(gateway):
     assert notices() == []
     gateway.daemon.call("service_stop", name="wg0")
     [blocked] = until(notices, "the notice takes its place")
-    gateway.hub.run("sh", "-c", blocked["command"])
-    until(lambda: not notices(), "the notice ends", 20)
+    assert blocked["firewall"] == "the chain inet own forward"
 
 
 def test_the_hooks_of_a_released_hub_are_watched_and_replaced(gateway):

@@ -220,7 +220,8 @@ class GatewayWouldBeBlocked(Notice, tag="gateway_would_be_blocked"):
     advice = "unless a hook does that, admit them, and save that with your rules: {command}"
     remedy = (
         "Unless a hook of the tunnel does that, admit the peers' packets in that node's firewall, "
-        "and save that with your rules. `nefia why` there prints the command."
+        "and save that with your rules. `nefia why` there prints the command. The notice then ends "
+        "within a minute."
     )
     service: Public[str]
     firewall: Public[str]

@@ -49,8 +49,8 @@ class Exposure:
             self.blocked = await self._find_blocked(due) if gateways else []
             while self._clock.now() < due and versions == self._versions():
                 await tick(self._clock, POLL_SECONDS)
-                if self.blocked or gateways != self._gateways:
-                    break  # An operator who opens the firewall wants to see the notice end.
+                if gateways != self._gateways:
+                    break
 
     def _versions(self) -> list[int]:
         """Return the IP versions that are forwarded, on a machine where that may be our doing."""
