@@ -60,9 +60,9 @@ def test_a_failover_and_its_dead_machine() -> None:
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
         "node-1 is down, or cut off from node-2. Check that machine's power and network. If it is "
-        "up, nefia why there names a stopped or frozen daemon, a firewall, a changed "
-        "address, a full disk or a lack of CPU. If it is gone for good, replace it. "
-        "[member_unreachable]\n\n"
+        "up, run nefia why there, which looks for a stopped or frozen daemon, a firewall, a "
+        "changed address, a full disk or a lack of CPU. If it is gone for good, replace it "
+        "(docs/operate/members.md). [member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )

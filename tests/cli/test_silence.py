@@ -21,6 +21,7 @@ def test_the_reader_is_told_while_the_command_waits(command, tmp_path, monkeypat
     assert "The daemon has not answered" in told
     assert "run nefia status on another node" in told
     assert "no answer within 0.3 s" in error
+    assert "on another node. If it calls this node unreachable, r" in error
 
 
 def test_a_daemon_that_answers_is_not_called_frozen(tmp_path):

@@ -30,7 +30,7 @@ def found(links, bind=OWN, advertise=OWN, ips_of=ips_of, **state):
 def test_its_address_is_gone(links):
     fault = found(links, FOREIGN, FOREIGN, **NONE)
     assert fault == OwnAddressMissing("node-1", FOREIGN, present_ip=OWN)
-    assert f"does not have its address {FOREIGN}, but {OWN}, so " in fault.fact()
+    assert f"now has the address {OWN} instead of {FOREIGN}, so " in fault.fact()
 
 
 def test_no_other_address_is_named_without_a_way_to_a_peer():
@@ -44,7 +44,7 @@ def test_no_other_address_is_named_without_a_way_to_a_peer():
 def test_an_address_that_it_only_advertises_may_be_gone_or_forwarded():
     fault = found([ONE_WAY, OTHER], "0.0.0.0", FOREIGN, **NONE)
     assert fault == RaftPortUnreachable("node-1", ("node-2",), 9700, FOREIGN, present_ip=OWN)
-    assert fault.fact().endswith(f"its advertised address {FOREIGN}, but {OWN}")
+    assert fault.fact().endswith(f"it has the address {OWN}, but advertises {FOREIGN}")
     assert "unless NAT forwards" in fault.first_step()
 
 

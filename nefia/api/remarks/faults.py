@@ -49,9 +49,9 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
     remedy = (
-        "Check that machine's power and network. If it is up, `nefia why` there names a "
-        "stopped or frozen daemon, a firewall, a changed address, a full disk or a lack of CPU. If "
-        "it is gone for good, replace it."
+        "Check that machine's power and network. If it is up, run `nefia why` there, which looks "
+        "for a stopped or frozen daemon, a firewall, a changed address, a full disk or a lack of "
+        "CPU. If it is gone for good, replace it (docs/operate/members.md)."
     )
     scope = "cluster"
     explains = ("no_leader",)

@@ -82,11 +82,10 @@ class OwnAddressMissing(Fault, tag="own_address_missing"):
     """The address from which the machine would now reach the members. Empty if it has none."""
 
     def fact(self) -> str:
-        instead = f", but {self.present_ip}" if self.present_ip else ""
-        return (
-            f"{self.node} does not have its address {self.ip}{instead}, so no member can connect "
-            "to it"
-        )
+        has = f"does not have its address {self.ip}"
+        if self.present_ip:
+            has = f"now has the address {self.present_ip} instead of {self.ip}"
+        return f"{self.node} {has}, so no member can connect to it"
 
 
 class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
@@ -117,7 +116,7 @@ class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
     def fact(self) -> str:
         lacks = f", and it does not have its advertised address {self.foreign_ip}"
         if self.present_ip:
-            lacks += f", but {self.present_ip}"
+            lacks = f", and it has the address {self.present_ip}, but advertises {self.foreign_ip}"
         return self.filled(self.says) + (lacks if self.foreign_ip else "")
 
     def advised(self) -> str:
