@@ -151,10 +151,10 @@ class StopRelay:
         if pid in self._loops and code in (-self._stop_signal, reported_signal):
             detached = {each.pid for each in self._children_in(self._tree)}
             return {each.pid for each in self._children_in(self._scan())} - detached
-        if pid in self._shells_with_trap or code == reported_signal:
-            return self._handlers_left_by(pid)
-        if pid in self._naps_of_handlers and self._now() < self._looked_at + LAUNCHER_SECONDS:
-            # This is a launcher, or an idle worker. The signal wakes a process that handles it.
+        is_at_once = self._now() < self._looked_at + LAUNCHER_SECONDS
+        may_be_launcher = is_at_once and pid in self._naps_of_handlers
+        if may_be_launcher or pid in self._shells_with_trap or code == reported_signal:
+            # It may have forwarded the signal, which would have woken the child.
             return {each for each in self._handlers_left_by(pid) if not self._has_slept(each)}
         return set()
 

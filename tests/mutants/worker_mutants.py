@@ -118,15 +118,15 @@ WORKER_MUTANTS = (
     _mutant(
         "a forwarded signal is sent again",
         RELAY,
-        "if pid in self._shells_with_trap or code == reported_signal:",
-        "if False:",
+        "if not self._has_slept(each)}",
+        "if False}",
         TREE_TESTS,
     ),
     _mutant(
         "a launcher's signal is sent again",
         RELAY,
-        "if not self._has_slept(each)}",
-        "if False}",
+        "if may_be_launcher or pid in",
+        "if pid in",
         TREE_TESTS,
     ),
     _mutant(

@@ -23,6 +23,7 @@ class Role(Enum):
     FORWARDER = "forwards the signal to its child, and exits with 143"
     TRAP = "is a shell that forwards the signal, and exits with 0"
     EXIT_TRAP = "is a shell that forwards the signal, and then dies of it"
+    CLEAN_UP = "is a shell that catches the signal to clean up, and then dies of it"
     LAUNCHER = "is no shell, forwards the signal, and exits with 0"
     LOOP = "is a shell that runs one job after the other, and dies of the signal"
     PROGRAM_LOOP = "is such a loop, but no shell"
@@ -44,7 +45,7 @@ FORWARDERS = {
     Role.LAUNCHER: 0,
 }
 """The wrappers that do not wait for their child, with their exit codes."""
-SHELLS = (Role.LOOP, Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
+SHELLS = (Role.LOOP, Role.CLEAN_UP, Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
 PROGRAMS = {Role.NODE_LOOP: "node"} | dict.fromkeys(SHELLS, "dash")
 HANDLERS = (
     *FORWARDERS,
@@ -53,6 +54,7 @@ HANDLERS = (
     Role.MASTER,
     Role.ABORTING_JOB,
     Role.NODE_LOOP,
+    Role.CLEAN_UP,
 )
 WRAPPERS = (
     (),
@@ -66,6 +68,7 @@ WRAPPERS = (
     (Role.PATIENT_FORWARDER,),
     (Role.SHELL, Role.FORWARDER),
     (Role.FORWARDER, Role.SHELL),
+    (Role.CLEAN_UP,),
     (Role.LAUNCHER,),
     (Role.SHELL, Role.LAUNCHER),
     (Role.TRAP, Role.LAUNCHER),
