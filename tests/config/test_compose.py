@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import json
 import os
+import socketserver
+import threading
+from http.server import BaseHTTPRequestHandler
 
 import pytest
 from attrs import evolve
 
 from nefia.config.compose import checks, engine
+from nefia.config.compose import project as projects
 from nefia.config.compose.advice import notes_on
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.project import (
@@ -19,6 +23,7 @@ from nefia.config.compose.project import (
     ProjectInvalid,
     Volume,
     read_project,
+    recent_project,
 )
 from nefia.config.files import writing
 from nefia.config.loader import load
@@ -212,8 +217,172 @@ def test_two_projects_may_not_have_one_name(monkeypatch):
 
 def test_a_docker_that_does_not_answer(tmp_path, monkeypatch):
     monkeypatch.setattr(engine, "SOCKET", str(tmp_path / "docker.sock"))
-    with pytest.raises(DockerFailed, match="Docker does not answer"):
+    with pytest.raises(DockerFailed, match=r"does not answer at \S+: No such file or directory$"):
         engine.ping()
+
+
+class EngineHandler(BaseHTTPRequestHandler):
+    """Notes each request, and gives its server's answer."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.asked.append((self.command, self.path, self.headers["Content-Type"], body))
+        status, answer = self.server.answer
+        self.send_response_only(status)
+        self.send_header("Content-Length", len(answer))
+        self.end_headers()
+        self.wfile.write(answer)
+
+    do_POST = do_GET
+
+
+@pytest.fixture
+def dockerd(tmp_path_factory, monkeypatch):
+    path = str(tmp_path_factory.mktemp("d") / "s")
+    monkeypatch.setattr(engine, "SOCKET", path)
+    with socketserver.UnixStreamServer(path, EngineHandler) as server:
+        server.asked = []
+        server.timeout = 30
+        thread = threading.Thread(target=server.handle_request)
+        thread.start()
+        yield server
+        thread.join()
+
+
+def test_a_change_is_posted_as_json(dockerd):
+    dockerd.answer = 204, b""
+    engine.post("/containers/a b/update", {"Memory": 1})
+    path = "/containers/a%20b/update"
+    assert dockerd.asked == [("POST", path, "application/json", b'{"Memory": 1}')]
+
+
+@pytest.mark.parametrize(
+    ("status", "answer", "found"),
+    [
+        (200, b'{"Architecture": "arm64"}', engine.Image(architecture="arm64")),
+        (404, b'{"message": "No such image"}', None),
+    ],
+)
+def test_an_image_is_looked_up_at_the_socket(dockerd, status, answer, found):
+    dockerd.answer = status, answer
+    assert engine.image("app") == found
+    assert dockerd.asked == [("GET", "/images/app/json", "application/json", b"")]
+
+
+@pytest.mark.parametrize(
+    ("status", "answer", "said"),
+    [
+        (400, b'{"message": "bad name"}', "refuses a request: bad name$"),
+        (500, b"", "refuses a request: Internal Server Error$"),
+        (200, b"<html>", "does not answer at .*: Expecting value"),
+    ],
+)
+def test_a_docker_that_refuses_or_talks_nonsense(dockerd, status, answer, said):
+    dockerd.answer = status, answer
+    with pytest.raises(DockerFailed, match=said):
+        engine.image("app")
+
+
+class Compose:
+    """A script in place of `docker compose`, which prints two files beside the project's own."""
+
+    SCRIPT = 'echo "$* $TAG $NEFIA_TERM $STRAY" >>calls; cat warnings >&2; cat model 2>&-'
+    """It fails while there is no model."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.file = directory / "compose.yaml"
+        self.file.touch()
+        self.service = ComposeConfig(name="shop", file=str(self.file), env=(("TAG", "Zq7Xw9"),))
+
+    def resolves(self, warnings="", **model):
+        (self.directory / "warnings").write_text(warnings)
+        (self.directory / "model").write_text(json.dumps({"name": "shop", **model}))
+
+    def calls(self):
+        return (self.directory / "calls").read_text().splitlines()
+
+
+@pytest.fixture
+def compose(tmp_path, monkeypatch):
+    monkeypatch.setattr(projects, "COMPOSE", ("sh", "-c", Compose.SCRIPT, "compose"))
+    monkeypatch.setattr(projects, "_kept", {})
+    return Compose(tmp_path)
+
+
+def test_compose_resolves_the_project_with_the_variables_of_a_start(compose, tmp_path, monkeypatch):
+    monkeypatch.setenv("STRAY", "of the daemon")
+    override = tmp_path / "compose.override.yaml"
+    override.touch()
+    (tmp_path / ".env").write_text("# A comment\nA='a #1'\nexport B=\"b\"\nC=c # a comment\n")
+    mounts = [
+        {"type": "bind", "source": "/etc/shop", "target": "/a", "read_only": True},
+        {"type": "bind", "source": "/srv/data", "target": "/b"},
+        {"type": "volume", "source": "cache", "target": "/c", "read_only": True},
+    ]
+    compose.resolves(
+        warnings='msg="The \\"PORT\\" variable is not set."\n' * 2,
+        services={"web": {"image": "app", "volumes": mounts}},
+        volumes={"cache": {"name": "shop_cache"}},
+        secrets={"key": {"file": "/etc/key"}, "from_env": {}},
+        configs={"site": {"file": "/etc/site"}},
+    )
+
+    project = read_project(compose.service)
+
+    files = f"--file={compose.file} --file={override}"
+    assert compose.calls() == [f"{files} config --format=json Zq7Xw9 0 "]
+    assert project.name == "shop"
+    assert project.files == (str(compose.file), str(override))
+    assert project.images == ["app"]
+    assert project.volumes == {"cache": Volume("shop_cache")}
+    assert project.dot_env == (("A", "a #1"), ("B", "b"), ("C", "c"))
+    assert project.paths_read == ("/etc/shop", "/etc/key", "/etc/site")
+    assert project.unset == ("PORT",)
+
+
+@pytest.mark.parametrize(
+    ("printed", "said"),
+    [
+        ("docker: 'compose' is not a docker command.", "docker has no command compose; it needs"),
+        ("invalid tag Zq7Xw9", r"refuses \S+compose.yaml: invalid tag \$\{TAG\}$"),
+        ("failed to read .env: line 3: bad character in hunter2", "failed to read .env: line 3$"),
+        ("env file /a/b not found", "not found; for a push to copy it, list it"),
+    ],
+)
+def test_an_error_of_compose_is_quoted_without_secrets(compose, printed, said):
+    (compose.directory / "warnings").write_text(printed)
+    with pytest.raises(ProjectInvalid, match=said):
+        read_project(compose.service)
+
+
+@pytest.mark.parametrize(
+    ("services", "said"),
+    [({}, "has no service to start"), ([], "cannot read the answer of docker compose")],
+)
+def test_an_answer_of_compose_that_has_nothing_to_start(compose, services, said):
+    compose.resolves(services=services)
+    with pytest.raises(ProjectInvalid, match=said):
+        read_project(compose.service)
+
+
+def test_a_machine_without_docker(compose, tmp_path, monkeypatch):
+    monkeypatch.setattr(projects, "COMPOSE", (tmp_path / "docker",))
+    with pytest.raises(ProjectInvalid, match=r"docker cannot be run \(No such file"):
+        read_project(compose.service)
+
+
+def test_repeated_checks_ask_compose_again_only_after_a_change(compose):
+    compose.resolves(services={"web": {"image": "app"}})
+    assert recent_project(compose.service).images == ["app"]
+    assert recent_project(compose.service).images == ["app"]
+    assert len(compose.calls()) == 1
+
+    compose.file.unlink()
+    with pytest.raises(ProjectInvalid, match="does not exist"):
+        recent_project(compose.service)
 
 
 def test_a_dot_env_that_chooses_other_files_is_refused(tmp_path):

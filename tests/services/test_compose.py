@@ -145,3 +145,21 @@ async def test_a_gate_stays_until_its_containers_cannot_start_again(docker, tmp_
     assert not await node.keep_once()
     assert docker.asked == ["web/update"]
     assert not gate.exists()
+
+
+def test_a_purge_removes_the_gates_of_all_daemons_and_no_other_slice(docker, tmp_path):
+    gates.write_gates(tmp_path / "one", ["nefia_shop.slice"])
+    gates.write_gates(tmp_path / "two", ["nefia_blog.slice"])
+    (tmp_path / "nefia_theirs.slice").write_text("[Slice]\n")
+    docker.add("web", "exited")
+
+    docker.refuses = "update"
+    said = sorted(gates.remove_all_gates())
+    assert [each.partition(" stays")[0] for each in said] == [
+        f"{tmp_path}/nefia_blog.slice",
+        f"{tmp_path}/nefia_shop.slice",
+    ]
+
+    docker.refuses = ""
+    assert list(gates.remove_all_gates()) == []
+    assert [path.name for path in tmp_path.glob("*.slice")] == ["nefia_theirs.slice"]

@@ -109,11 +109,12 @@ def test_the_timeout_stays_while_systemd_does_not_answer(drop_ins, tmp_path):
     ("exit_kind", "result", "sub_state", "is_killed"),
     [
         (2, "signal", "stop-sigterm", True),
+        (2, "signal", "final-sigterm", True),
         (2, "signal", "stop-post", False),
         (0, "exit-code", "stop-sigterm", False),
         (0, "success", "stop-sigterm", False),
     ],
-    ids=["crash", "ExecStopPost", "failed ExecStop", "systemctl restart"],
+    ids=["crash", "after ExecStopPost", "ExecStopPost", "failed ExecStop", "systemctl restart"],
 )
 async def test_what_a_crash_has_left_does_not_get_the_raised_timeout(
     systemd, tmp_path, nursery, exit_kind, result, sub_state, is_killed
@@ -137,6 +138,8 @@ async def test_what_a_crash_has_left_does_not_get_the_raised_timeout(
         ("simple", "/bin/sh -c cd /srv/shop && celery worker", True),
         ("simple", "/bin/sh -c cd /srv/shop ; exec celery worker", False),
         ("forking", "/bin/sh -c celery multi start w1 w2", False),
+        ("forking", "/bin/sh -c cd /srv/shop && celery multi start w1", False),
+        ("oneshot", "/bin/sh -c cd /srv/shop && celery multi start w1", False),
         ("simple", "/usr/bin/celery worker -c 2", False),
     ],
 )

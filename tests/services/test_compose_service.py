@@ -1,0 +1,288 @@
+"""What the daemon says of a project that starts or fails. tests/trials/compose has real Docker."""
+
+from __future__ import annotations
+
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.base.clock import TrioNodeClock
+from nefia.base.errors import ServiceFailed
+from nefia.config.compose import checks, engine
+from nefia.config.compose.engine import DockerFailed
+from nefia.config.compose.project import Part, Project, ProjectInvalid
+from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.services import CommandConfig
+from nefia.guard.ipc import ProjectFacts
+from nefia.guard.kinds.compose import START_LABEL
+from nefia.guard.kinds.systemd import GatedSlice
+from nefia.services import systemd_units
+from nefia.services.compose import gates
+from nefia.services.compose.keeper import ProjectKeeper
+from nefia.services.guarded import compose_service
+from nefia.services.guarded.compose_service import ComposeService, why_projects_cannot_run
+from nefia.services.interface import Tenure
+
+SHOP = ComposeConfig(
+    name="shop",
+    file="/srv/shop/compose.yaml",
+    env=(("TOKEN", "Zq7Xw9Kp2Vb5"),),
+    start_timeout=5,
+    check_interval=2,
+    check_failures=3,
+)
+PARTS = {"db": Part(image="app"), "web": Part(image="app", environment={"KEY": "Nj8Rt4Ym6Hg3"})}
+PROJECT = Project("shop", (SHOP.file,), PARTS, {})
+RUNNING = "running", "Up 1 second"
+STARTING = "running", "Up 1 second (health: starting)"
+UNHEALTHY = "running", "Up 1 second (unhealthy)"
+CRASHED = "exited", "Exited (3) 1 second ago"
+KILLED = "exited", "Exited (137) 1 second ago"
+
+
+class KeeperWithoutThreads(ProjectKeeper):
+    """MockClock would take a task that waits for a thread as idle."""
+
+    async def in_thread(self, function, *arguments):
+        await trio.lowlevel.checkpoint()
+        return function(*arguments)
+
+
+class Machine:
+    """Docker, systemd and the guard of one node."""
+
+    def __init__(self, state_dir):
+        self.project = PROJECT
+        self.containers = {"db": RUNNING, "web": RUNNING}
+        self.printed = {}
+        self.has_image = True
+        self.docker_answers = True
+        self.slice_file = "/etc/systemd/system/nefia_shop.slice"
+        self.daemon_reloads = 0
+        self.starts = []
+        self.has_asked = trio.Event()
+        self.refusal = ""
+        keeper = KeeperWithoutThreads(state_dir, TrioNodeClock(), list, dict)
+        guard = SimpleNamespace(
+            started={}, services={}, remains={}, ask=self.ask, send=id, projects=lambda: keeper
+        )
+        self.service = ComposeService(SHOP, guard)
+
+    async def start(self):
+        await self.service.start(Tenure("node-1", "cluster", 1, "a test"))
+
+    async def why_start_fails(self):
+        with pytest.raises(ServiceFailed) as failure:
+            await self.start()
+        return failure.value.message.removeprefix("shop did not start: ")
+
+    async def ask(self, make):
+        self.starts.append(make(1))
+        self.has_asked.set()
+        return self.refusal
+
+    def read_project(self, service):
+        if self.project is None:
+            raise ProjectInvalid(f"{service.file} does not exist")
+        return self.project
+
+    def request(self, method, url):
+        if not self.docker_answers:
+            raise DockerFailed("it hangs")
+        if url == "/info":
+            return {"CgroupVersion": "2", "CgroupDriver": "systemd"}
+        if url == "/images/app/json" and self.has_image:
+            return {}
+        if self.starts and f"{START_LABEL}%3D{self.starts[-1].project.start}" in url:
+            return [self._listed(part, *shown) for part, shown in self.containers.items()]
+        return None
+
+    def _listed(self, part, state, status):
+        labels = {"com.docker.compose.service": part}
+        return {"Id": part, "State": state, "Status": status, "Labels": labels}
+
+    async def docker_logs(self, command, **options):
+        assert command[-3:-1] == ("logs", "--tail=20")
+        assert options == {"capture_stdout": True, "stderr": subprocess.STDOUT, "check": False}
+        return subprocess.CompletedProcess(command, 0, self.printed.get(command[-1], b""))
+
+    async def systemctl(self, verb, *arguments):
+        self.daemon_reloads += verb == "daemon-reload"
+        return f"FragmentPath={self.slice_file}"
+
+
+@pytest.fixture
+def machine(monkeypatch, tmp_path):
+    made = Machine(tmp_path)
+    monkeypatch.setattr(engine, "_request", made.request)
+    monkeypatch.setattr(trio, "run_process", made.docker_logs)
+    monkeypatch.setattr(systemd_units, "systemctl", made.systemctl)
+    monkeypatch.setattr(compose_service, "read_project", made.read_project)
+    monkeypatch.setattr(checks, "recent_project", made.read_project)
+    for module in (systemd_units, gates):
+        monkeypatch.setattr(module, "DROP_INS", tmp_path)
+    checks._info.cache_clear()
+    yield made
+    checks._info.cache_clear()
+
+
+async def test_the_guard_gets_the_project_once_its_gate_is_written(machine, tmp_path):
+    await machine.start()
+    [start] = machine.starts
+    secrets = (("KEY", "Nj8Rt4Ym6Hg3"),)
+    label = start.project.start
+    assert start.project == ProjectFacts("shop", (SHOP.file,), ("db", "web"), label, secrets)
+    assert start.account is not None
+    assert (tmp_path / SHOP.slice).exists()
+    assert machine.daemon_reloads == 0
+
+
+async def test_a_slice_that_systemd_had_loaded_without_its_gate_is_read_again(machine):
+    machine.slice_file = ""
+    await machine.start()
+    assert machine.daemon_reloads == 1
+
+
+async def test_the_gate_of_another_daemon_prevents_the_start(machine, tmp_path):
+    other = tmp_path / "other"
+    other.mkdir()
+    gates.write_gates(other, [SHOP.slice])
+    assert await machine.why_start_fails() == (
+        f"{SHOP.slice} belongs to the nefia of {other}; if that is no longer used, "
+        f"delete {tmp_path / SHOP.slice}"
+    )
+    assert machine.starts == []
+
+
+async def test_a_project_whose_image_is_missing_does_not_reach_the_guard(machine):
+    machine.has_image = False
+    assert (await machine.why_start_fails()).endswith("run docker pull app")
+    assert machine.starts == []
+
+
+async def test_a_project_that_compose_cannot_read_does_not_reach_the_guard(machine):
+    machine.project = None
+    assert await machine.why_start_fails() == f"{SHOP.file} does not exist"
+    assert machine.starts == []
+
+
+async def test_a_refusal_of_the_guard_fails_the_start(machine):
+    machine.refusal = "there is no lease"
+    assert await machine.why_start_fails() == "there is no lease"
+
+
+async def test_a_start_ends_when_all_containers_are_healthy(machine, autojump_clock):
+    machine.containers["web"] = STARTING
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(machine.start)
+        await machine.has_asked.wait()
+        await trio.sleep(2.95)
+        machine.containers["web"] = RUNNING
+    assert trio.current_time() == pytest.approx(3)
+
+
+async def test_a_start_that_takes_too_long_names_the_container(machine, autojump_clock):
+    machine.containers["web"] = STARTING
+    machine.printed["web"] = b"waiting for db\n"
+    assert await machine.why_start_fails() == "after 5 s, web is not healthy yet: waiting for db"
+    assert trio.current_time() == pytest.approx(SHOP.start_timeout)
+
+
+async def test_a_crash_fails_the_start_at_once_and_shows_no_secret(machine, autojump_clock):
+    machine.containers["web"] = CRASHED
+    machine.printed["web"] = b"refused Zq7Xw9Kp2Vb5 and Nj8Rt4Ym6Hg3\n"
+    said = await machine.why_start_fails()
+    assert said == "web has exited with code 3: refused ${TOKEN} and ${KEY}"
+    assert trio.current_time() == pytest.approx(compose_service.READY_POLL_SECONDS)
+
+
+async def test_a_container_that_alone_was_killed_is_named_after_a_wait_for_the_guard(
+    machine, autojump_clock
+):
+    machine.containers["db"] = KILLED
+    assert await machine.why_start_fails() == "db has exited with code 137"
+    assert trio.current_time() == pytest.approx(compose_service.DIAGNOSIS_SECONDS)
+
+
+@pytest.mark.parametrize(
+    ("web", "said"),
+    [
+        (CRASHED, "web has exited with code 3"),
+        (KILLED, "docker compose up has ended: exit code 1"),
+        (STARTING, "docker compose up has ended: exit code 1"),
+    ],
+)
+async def test_when_compose_ends_the_containers_that_the_guard_has_killed_are_not_blamed(
+    machine, web, said
+):
+    await machine.start()
+    machine.containers = {"db": KILLED, "web": web}
+    machine.service.has_failed("exit code 1")
+    assert (await machine.service.failed()).message == said
+
+
+@pytest.mark.parametrize(
+    ("web", "seconds", "said"),
+    [
+        (CRASHED, 2, "web has exited with code 3"),
+        (UNHEALTHY, 7, "web is unhealthy"),
+        (STARTING, 7, "web is not healthy yet"),
+    ],
+)
+async def test_a_trouble_that_lasts_fails_the_service(machine, autojump_clock, web, seconds, said):
+    await machine.start()
+    machine.containers["web"] = web
+    assert (await machine.service.failed()).message == said
+    assert trio.current_time() == pytest.approx(seconds)
+
+
+async def test_a_silent_docker_does_not_fail_the_service(machine, autojump_clock):
+    await machine.start()
+    machine.docker_answers = False
+    with trio.move_on_after(60) as waiting:
+        await machine.service.failed()
+    assert waiting.cancelled_caught
+
+
+async def test_a_reload_does_not_stop_a_project_that_could_not_start_again(machine, tmp_path):
+    file = tmp_path / "compose.yaml"
+    file.write_text("one")
+    machine.service.config = evolve(SHOP, file=str(file))
+    await machine.start()
+    assert await machine.service.refresh()
+
+    file.write_text("two")
+    assert not await machine.service.refresh()
+
+    machine.has_image = False
+    with pytest.raises(ServiceFailed, match="docker pull app"):
+        await machine.service.refresh()
+
+
+async def test_a_missing_image_makes_a_node_ineligible_unless_the_project_runs_there(
+    machine, monkeypatch
+):
+    services = [CommandConfig(name="app", run=("true",)), SHOP]
+    monkeypatch.setattr(GatedSlice, "has_processes", lambda _: False)
+    assert await why_projects_cannot_run(services) == ""
+
+    machine.has_image = False
+    assert (await why_projects_cannot_run(services)).endswith("run docker pull app")
+
+    monkeypatch.setattr(GatedSlice, "has_processes", lambda _: True)
+    assert await why_projects_cannot_run(services) == ""
+
+
+async def test_a_node_is_ineligible_without_docker_or_a_project_of_its_own(machine, monkeypatch):
+    monkeypatch.setattr(GatedSlice, "has_processes", lambda _: False)
+    namesakes = [SHOP, evolve(SHOP, name="blog")]
+    assert "shop and blog are both named shop" in await why_projects_cannot_run(namesakes)
+
+    machine.project = None
+    assert await why_projects_cannot_run([SHOP]) == f"shop cannot run: {SHOP.file} does not exist"
+
+    machine.docker_answers = False
+    assert await why_projects_cannot_run([SHOP]) == "shop cannot run: it hangs"
