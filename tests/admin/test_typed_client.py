@@ -7,7 +7,7 @@ import pytest
 
 import nefia
 from nefia.admin import typed_client, worker
-from tests.cli.fake_daemon import FakeDaemon
+from tests.cli.fake_daemon import FakeDaemon, sent
 from tests.waiting import until
 
 TASK = dict.fromkeys(nefia.Task.__annotations__, "") | {"id": "12", "from_the_future": 1}
@@ -58,6 +58,40 @@ def test_a_refusal_is_raised_at_once(client, tmp_path, error):
     with FakeDaemon(tmp_path, queue_push=error) as daemon, pytest.raises(type(error)):
         client.push(1)
     assert len(daemon.requests) == 1
+
+
+SESSION = dict.fromkeys(nefia.Session.__annotations__, "") | {"id": "s1", "labels": {}}
+
+
+@pytest.mark.parametrize(
+    ("action", "options", "params"),
+    [
+        ("touch", {}, {"id": "s1"}),
+        ("update", {"cwd": "/srv"}, {"id": "s1", "cwd": "/srv"}),
+        ("update", {"labels": {}}, {"id": "s1", "labels": {}}),
+        ("close", {}, {"id": "s1"}),
+    ],
+)
+def test_a_session_is_changed(client, tmp_path, action, options, params):
+    change = getattr(client, f"{action}_session")
+    with FakeDaemon(tmp_path, **{f"session_{action}": {"session": SESSION}}) as daemon:
+        assert change("s1", request_id="mine", **options).id == "s1"
+    assert [(sent(each), each.request_id) for each in daemon.requests] == [(params, "mine")]
+
+
+def test_sessions_are_read_singly_or_page_by_page(client, tmp_path):
+    pages = in_turn(
+        {"sessions": [SESSION], "cursor": "s1"},
+        {"sessions": [SESSION | {"id": "s2"}], "cursor": None},
+    )
+    with FakeDaemon(tmp_path, session_get={"session": SESSION}, session_list=pages) as daemon:
+        assert client.session("s1").id == "s1"
+        assert [each.id for each in client.sessions("web-1")] == ["s1", "s2"]
+    assert [sent(each) for each in daemon.requests] == [
+        {"id": "s1"},
+        {"host": "web-1"},
+        {"host": "web-1", "cursor": "s1"},
+    ]
 
 
 def test_the_socket_is_found_as_the_command_line_finds_it(tmp_path, monkeypatch):

@@ -10,7 +10,8 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.admin.protocol import AdminRequest
-from nefia.base.errors import NoLeader
+from nefia.base.errors import NoLeader, OutcomeUnknown
+from nefia.cli.tasks.manage import MAX_QUOTED_CHARACTERS
 from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run, sent
 
 SESSION = {
@@ -127,6 +128,23 @@ class TestQueue:
         assert sent(request) == {"id": "7", "token": 5, "result": None}
         assert result.stdout == "Task 12 is done.\n"
 
+    @pytest.mark.parametrize(
+        ("output", "stored"),
+        [
+            ('{"sent": 2}\n', {"sent": 2}),
+            ("", None),
+            ("sent 2\n", "sent 2\n"),
+            ("x" * MAX_QUOTED_CHARACTERS, "x" * MAX_QUOTED_CHARACTERS),
+            ("x" * (MAX_QUOTED_CHARACTERS + 1), "x" * MAX_QUOTED_CHARACTERS + " [cut]"),
+        ],
+        ids=["JSON", "nothing", "text", "longest text", "too long"],
+    )
+    def test_ack_with_a_programs_output(self, tmp_path: Path, output: str, stored: Any) -> None:
+        command = "queue", "ack", "7", "5", "--result-from", "-"
+        result, request = ask(tmp_path, "queue_ack", {"task": TASK}, *command, stdin=output)
+        assert sent(request) == {"id": "7", "token": 5, "result": stored}
+        assert result.stdout == "Task 12 is leased.\n"
+
     def test_fail_says_when_it_is_retried(self, tmp_path: Path) -> None:
         pending = {"task": TASK | {"state": "pending"}}
         result, request = ask(
@@ -148,6 +166,76 @@ class TestQueue:
         result, request = ask(tmp_path, f"queue_{command}", {"task": TASK}, "queue", command, "7")
         assert request.params.id == "7"
         assert result.stdout == "Task 12 is leased.\n"
+
+    @pytest.mark.parametrize(
+        ("command", "state", "said"),
+        [
+            ("cancel", "pending", "Pending tasks: 5 cancelled.\n"),
+            ("retry", "dead", "Dead tasks: 5 retried.\n"),
+            ("remove", "done", "Done tasks: 5 removed.\n"),
+        ],
+    )
+    def test_all_tasks_in_a_state_are_changed_batch_by_batch(
+        self, tmp_path: Path, command: str, state: str, said: str
+    ) -> None:
+        batches = [
+            {"matched": 3, "affected": 3, "cursor": "3"},
+            {"matched": 2, "affected": 2, "cursor": None},
+        ]
+        answers = {f"queue_{command}_all": lambda request: batches.pop(0)}
+        options = f"--state={state}", "--queue=q", "--host=web-1", "--request-id=mine"
+        with FakeDaemon(tmp_path, **answers) as daemon:
+            assert run("queue", command, *options).stdout == said
+        selection = {"state": state, "queue": "q", "host": "web-1"}
+        assert [sent(each) for each in daemon.requests] == [selection, selection | {"cursor": "3"}]
+        assert [each.request_id for each in daemon.requests] == ["mine/", "mine/3"]
+
+    @pytest.mark.parametrize(
+        ("option", "said"),
+        [
+            ("--dry-run", "Dead tasks: 3 would be retried.\n"),
+            (
+                "--queue=q",
+                "Dead tasks: 1 retried, and 2 skipped, since other tasks have their keys now.\n",
+            ),
+        ],
+    )
+    def test_tasks_that_are_only_matched(self, tmp_path: Path, option: str, said: str) -> None:
+        answer = {"matched": 3, "affected": 1, "cursor": None}
+        result, _ = ask(
+            tmp_path, "queue_retry_all", answer, "queue", "retry", "--state=dead", option
+        )
+        assert result.stdout == said
+
+    def test_an_error_after_the_first_batch_says_what_was_done(self, tmp_path: Path) -> None:
+        unknown = OutcomeUnknown("the leader is gone", request_id="mine/3")
+        batches = [{"matched": 3, "affected": 3, "cursor": "3"}, unknown]
+        with FakeDaemon(tmp_path, queue_remove_all=lambda request: batches.pop(0)):
+            result = run("queue", "remove", "--state=done", "--request-id=mine")
+        assert result.stderr.startswith("3 tasks were removed. The request for the rest ended")
+        assert "mine" in result.stderr
+        assert "mine/" not in result.stderr
+
+    def test_remove_by_ids(self, tmp_path: Path) -> None:
+        result, request = ask(tmp_path, "queue_remove", {}, "queue", "remove", "7", "8")
+        assert sent(request) == {"ids": ["7", "8"]}
+        assert result.stdout.startswith("The tasks are deleted.")
+
+    @pytest.mark.parametrize(
+        ("args", "said"),
+        [
+            (("cancel",), "either the ID of one task, or --state"),
+            (("cancel", "7", "--state=pending"), "either the ID of one task, or --state"),
+            (("remove", "--queue=q"), "either the IDs of tasks, or --state"),
+            (("remove", "7", "--state=done"), "either the IDs of tasks, or --state"),
+            (("remove", "--state=done", "--queue="), "must not be empty"),
+            (("ack", "7", "5", "--result=1", "--result-from=-"), "--result or --result-from"),
+        ],
+    )
+    def test_an_unclear_selection_is_refused(self, args: tuple[str, ...], said: str) -> None:
+        result = run("queue", *args)
+        assert result.exit_code == 2
+        assert said in result.stderr
 
     def test_show_and_list(self, tmp_path: Path) -> None:
         shown, _ = ask(tmp_path, "queue_get", {"task": TASK}, "queue", "show", "12")
@@ -178,6 +266,11 @@ class TestQueue:
         header, row = (text.split() for text in wide.stdout.splitlines())
         shown = dict(zip(header, row, strict=True))
         assert (shown["PUSHED/MIN"], shown["OLDEST-PENDING-AT"]) == ("7.5", "then")
+
+    def test_stats_of_one_queue(self, tmp_path: Path) -> None:
+        answer = {"queues": {}, "cursor": None}
+        _, request = ask(tmp_path, "queue_stats", answer, "queue", "stats", "--queue", "mail")
+        assert request.params.queue == "mail"
 
     def test_a_batch_is_pushed_at_once(self, tmp_path: Path) -> None:
         tasks = [{"payload": 1}, {"payload": 2, "queue": "q"}]

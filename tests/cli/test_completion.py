@@ -10,6 +10,7 @@ from shutil import which
 from typing import Any
 
 import pytest
+from click.shell_completion import BashComplete
 from click.testing import CliRunner
 
 from nefia.cli.root import root
@@ -18,6 +19,11 @@ from tests.cli.fake_daemon import TASK, FakeDaemon
 MEMBERS = {"members": [{"id": "node-1", "state": "Leader"}, {"id": "node-2", "state": "Follower"}]}
 SERVICES = {"node_id": "node-1", "services": [{"name": "hub", "kind": "wireguard"}]}
 QUEUES = {"queues": {"default": {"pending": 0}, "mail": {"pending": 2}}, "cursor": None}
+TASKS = {"tasks": [TASK], "cursor": None}
+PEERS = {
+    "peers": [{"name": "anna", "allowed_ips": ["10.77.0.2/32", "fd00::2/128"]}],
+    "cursor": None,
+}
 
 
 def completed(place: Path, *words: str) -> list[str]:
@@ -52,6 +58,29 @@ def test_names_of_the_cluster(
 ) -> None:
     with FakeDaemon(tmp_path, **answers):
         assert completed(tmp_path, *words) == expected
+
+
+@pytest.mark.parametrize(
+    ("answers", "line", "offered"),
+    [
+        ({"members": MEMBERS}, "cluster remove-peer node-2", {"node-2": "Follower"}),
+        ({"service_list": SERVICES}, "service logs h", {"hub": "wireguard"}),
+        ({"queue_stats": QUEUES}, "queue stats --queue m", {"mail": "2 pending"}),
+        ({"queue_list": TASKS}, "queue ack 1", {"12": "leased in default"}),
+        ({"tunnel_list": PEERS}, "tunnel remove a", {"anna": "10.77.0.2/32 fd00::2/128"}),
+        ({}, "service restart h", {}),
+    ],
+)
+def test_each_name_has_a_description_and_is_read_without_the_leader(
+    tmp_path: Path, answers: dict[str, Any], line: str, offered: dict[str, str]
+) -> None:
+    *words, incomplete = line.split()
+    with FakeDaemon(tmp_path, **answers) as daemon:
+        items = BashComplete(root, {}, "nefia", "").get_completions(words, incomplete)
+    assert {each.value: each.help for each in items} == offered
+    if "queue_list" in answers:
+        [request] = daemon.requests
+        assert (request.params.state, request.raw["consistency"]) == ("leased", "local")
 
 
 def test_a_tilde_is_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,12 +6,14 @@ import json
 import os
 import socketserver
 import threading
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler
 
 import pytest
 from attrs import evolve
 
-from nefia.config.compose import checks, engine
+from nefia.base.errors import InvalidConfiguration
+from nefia.config.compose import checks, engine, pushed
 from nefia.config.compose import project as projects
 from nefia.config.compose.advice import notes_on
 from nefia.config.compose.engine import DockerFailed
@@ -26,6 +28,7 @@ from nefia.config.compose.project import (
     recent_project,
 )
 from nefia.config.files import writing
+from nefia.config.files.changes import Change
 from nefia.config.loader import load
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
@@ -225,6 +228,7 @@ class EngineHandler(BaseHTTPRequestHandler):
     """Notes each request, and gives its server's answer."""
 
     protocol_version = "HTTP/1.1"
+    wbufsize = 4096  # One write, since the client leaves as soon as it has a header of 204.
 
     def do_GET(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -397,3 +401,55 @@ def test_the_secrets_are_the_values_as_the_containers_get_them():
     project = Project("shop", (), {"postgres": part}, {}, dot_env=(("TOKEN", "Zq7X"),))
     assert project.secrets == [("TOKEN", "Zq7X"), ("PASSWORD", "a$bcd")]
     assert "Zq7X" not in repr(project)
+
+
+SECTION = {"name": "shop", "kind": "compose", "file": SHOP.file, "files": ["/etc/shop/site.conf"]}
+
+
+@pytest.mark.parametrize(
+    ("present", "changed", "is_checked"),
+    [
+        ([], "/etc/other", True),
+        ([SECTION | {"env": {"TAG": "1"}}], "/etc/other", True),
+        ([SECTION], "/etc/other", False),
+        ([SECTION], "/srv/shop/.env", True),
+        ([SECTION], "/etc/shop", True),
+    ],
+)
+def test_a_push_is_refused_only_for_a_project_that_it_changes(
+    monkeypatch, present, changed, is_checked
+):
+    monkeypatch.setattr(pushed, "run_in_view", lambda *_, seconds: (pushed.REFUSED, b"no image\n"))
+    refusal = pytest.raises(InvalidConfiguration, match="^no image$")
+    with refusal if is_checked else nullcontext():
+        pushed.check_projects([SECTION], present, [Change(changed, None, None)])
+
+
+def test_a_pushed_project_is_checked_among_the_new_files(monkeypatch):
+    runs = []
+
+    def run_in_view(command, env, changes, *, seconds):
+        runs.append((command[-4:], env, changes))
+        return 0, b""
+
+    monkeypatch.setattr(pushed, "run_in_view", run_in_view)
+    changes = [Change(SHOP.file, None, None)]
+    pushed.check_projects([SECTION | {"env": {"TAG": 2}, "accept_local_data": ["db"]}], [], changes)
+    assert runs == [((pushed.__name__, "shop", SHOP.file, "db"), {"TAG": "2"}, changes)]
+
+
+@pytest.mark.parametrize(
+    ("output", "why"), [(b"Traceback\nMemoryError\n", "MemoryError"), (b"", "it took too long")]
+)
+def test_a_check_of_a_push_that_does_not_finish(monkeypatch, output, why):
+    monkeypatch.setattr(pushed, "run_in_view", lambda *_, seconds: (1, output))
+    with pytest.raises(InvalidConfiguration, match=f"of shop could not be checked: {why}$"):
+        pushed.check_projects([SECTION], [], [])
+
+
+def test_the_check_of_a_push_prints_the_obstacles(compose, docker, capsys):
+    compose.resolves(services={"db": {"image": "postgres"}})
+    assert pushed.main("shop", str(compose.file)) == pushed.REFUSED
+    assert "/var/lib/postgresql/data" in capsys.readouterr().out
+
+    assert pushed.main("shop", str(compose.file), "db:/var/lib/postgresql/data") == 0

@@ -7,7 +7,8 @@ import pytest
 
 import nefia
 from nefia.admin.kv_client import KvClient
-from nefia.daemon.embedded_kv import EmbeddedKv
+from nefia.daemon.embedded_kv import EmbeddedKv, serve_fenced
+from nefia.services.interface import Tenure
 
 
 class Node:
@@ -60,3 +61,60 @@ async def test_a_refusal_by_the_state_settles_an_earlier_attempt(autojump_clock)
     node = Node(nefia.OutcomeUnknown("?"), nefia.LeaseLost("over"))
     with pytest.raises(nefia.LeaseLost):
         await node.kv.put("k", "v")
+
+
+def entry(key, value="v", version=8):
+    return {"key": key, "value": value, "version": version}
+
+
+@pytest.mark.parametrize(("local", "consistency"), [(False, "linearizable"), (True, "local")])
+async def test_a_read(local, consistency):
+    node = Node(entry("k"))
+    assert await node.kv.get("k", local=local) == nefia.KeyValue("k", "v", 8)
+    assert node.requests == [{"forward": True, "key": "k", "consistency": consistency}]
+
+
+async def test_a_missing_key_is_an_error_unless_the_caller_expects_it():
+    node = Node(nefia.NotFound("no key"))
+    assert await node.kv.get("k", default="") == nefia.KeyValue("k", "", 0)
+    await node.kv.delete("k", missing_ok=True)
+    with pytest.raises(nefia.NotFound):
+        await node.kv.get("k")
+    with pytest.raises(nefia.NotFound):
+        await node.kv.delete("k")
+
+
+async def test_a_list_goes_through_all_pages():
+    first = {"entries": [entry("a/1"), entry("a/2")], "cursor": "a/2"}
+    node = Node(first, {"entries": [entry("a/3")], "cursor": None})
+    assert [each.key async for each in node.kv.list("a/", local=True)] == ["a/1", "a/2", "a/3"]
+    asked = [
+        (each["prefix"], each.get("cursor", ""), each["consistency"]) for each in node.requests
+    ]
+    assert asked == [("a/", "", "local"), ("a/", "a/2", "local")]
+
+
+@pytest.mark.parametrize(
+    ("options", "term"), [({}, 4), ({"term": 3}, 3), ({"fenced": False}, None)]
+)
+async def test_only_the_writes_of_serve_carry_its_term(monkeypatch, options, term):
+    monkeypatch.setenv("NEFIA_TERM", "99")
+    node = Node({"key": "k", "version": 8})
+
+    async def serve(tenure):
+        await node.kv.put("k", "v", if_version=7, request_id="put", **options)
+        await node.kv.delete("k", if_version=8, request_id="delete", **options)
+
+    await serve_fenced(serve, Tenure("node-1", "cluster", 4, "a test"))
+    await node.kv.put("k", "v")
+
+    put, delete, afterwards = node.requests
+    assert (put["key"], put["value"], put["if_version"], put["request_id"]) == ("k", "v", 7, "put")
+    assert (delete["key"], delete["if_version"], delete["request_id"]) == ("k", 8, "delete")
+    assert [each.get("term") for each in (put, delete, afterwards)] == [term, term, None]
+
+
+async def test_a_read_that_keeps_failing_ends_with_its_last_error(autojump_clock):
+    node = Node(nefia.OutcomeUnknown("?"), nefia.NoLeader("none"))
+    with pytest.raises(nefia.NoLeader):
+        await node.kv.get("k")
