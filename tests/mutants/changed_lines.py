@@ -8,7 +8,9 @@ import subprocess
 from pathlib import Path
 
 _HUNK = re.compile(r"@@ \S+ \+(?P<first>\d+)(?:,(?P<count>\d+))? @@")
-_HARMFUL_NAME = re.compile(r"(\w*_)?(kill|killpg|terminate|send_signal|rmtree|remove_tree)(_\w*)?")
+_HARMFUL_NAME = re.compile(
+    r"(\w*_)?(kill|killpg|terminate|send_signal|raise_signal|rmtree|remove_tree)(_\w*)?"
+)
 OF_THE_KERNEL = ("nefia/guard/", "nefia/linux/")
 """These packages choose the processes and cgroups that another of their files kills."""
 HARMLESS = ("nefia/guard/state_machine.py", "nefia/cli/tasks/task_command.py")

@@ -68,6 +68,7 @@ def test_the_lines_that_have_changed_since_a_commit(tmp_path):
     [
         (FILE, "os.killpg(group, 9)", True),
         (FILE, "process.send_signal(15)", True),
+        (FILE, "signal.raise_signal(15)", True),
         (FILE, "kill_group(pid)", True),
         (FILE, "undo.callback(shutil.rmtree, path)", True),
         ("nefia/guard/plan.py", "", True),
