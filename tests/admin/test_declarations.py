@@ -76,3 +76,17 @@ def test_an_empty_list_of_topics_is_answered_with_the_choices():
 def test_a_parameter_that_may_be_left_out_may_not_be_null():
     refused = parse_request(b'{"action": "transfer_leader", "to": null}')
     assert refused.error.message == '"to" must be a string, not null'
+
+
+PORTAL_READS = {
+    *("access", "access_who", "challenge", "devices", "group", "group_list", "groups", "history"),
+    *("invitation", "invitations", "link", "list", "load_acme", "log", "machines", "me"),
+    *("name_servers", "newcomers", "overview", "passkeys", "people", "person", "rechecks", "show"),
+    *("sign_ins", "unassigned"),
+}
+
+
+def test_the_portals_reads_are_declared_as_such():
+    """Any other request waits for earlier changes, and a timeout calls its outcome unknown."""
+    reads = {name for name, it in ACTIONS.items() if name.startswith("portal_") and it.reads_only}
+    assert reads == {f"portal_{name}" for name in PORTAL_READS}

@@ -59,6 +59,14 @@ def test_stdin_that_is_no_small_text_is_refused(content, code):
     assert run("kv", "put", "k", "-", stdin=content).stderr.startswith(f"error: {code}:")
 
 
+@pytest.mark.parametrize("option", ["--if-version", "--term"])
+@pytest.mark.parametrize("number", ["-1", "seven"])
+def test_a_version_or_term_must_be_a_natural_number(option, number):
+    result = run("kv", "put", "k", "v", option, number)
+    assert result.exit_code == 2
+    assert f"Invalid value for '{option}'" in result.stderr
+
+
 def test_put_gives_the_new_version(tmp_path):
     words = "kv", "put", "k", "v", "--if-version", "0", "-o", "json"
     result, request = ask(tmp_path, "kv_put", WRITTEN, *words)

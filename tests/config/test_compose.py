@@ -239,7 +239,7 @@ class EngineHandler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(answer)
 
-    do_POST = do_GET
+    do_POST = do_GET  # noqa: N815
 
 
 @pytest.fixture
@@ -420,7 +420,7 @@ def test_a_push_is_refused_only_for_a_project_that_it_changes(
     monkeypatch, present, changed, is_checked
 ):
     monkeypatch.setattr(pushed, "run_in_view", lambda *_, seconds: (pushed.REFUSED, b"no image\n"))
-    refusal = pytest.raises(InvalidConfiguration, match="^no image$")
+    refusal = pytest.raises(InvalidConfiguration, match=r"^no image$")
     with refusal if is_checked else nullcontext():
         pushed.check_projects([SECTION], present, [Change(changed, None, None)])
 

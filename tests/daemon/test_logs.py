@@ -10,10 +10,11 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import structlog
 
 from nefia.base.log_exceptions import name_exception
 from nefia.daemon.log_writer import MAX_WAITING_BYTES, LogWriter
-from nefia.daemon.logs import printable_values, renderer_for
+from nefia.daemon.logs import configure_for_program, printable_values, renderer_for
 from tests.waiting import LIMIT_SECONDS
 
 
@@ -98,3 +99,32 @@ def test_a_log_that_nobody_reads_holds_up_neither_the_process_nor_its_exit() -> 
     program += "[log.info('x' * 1000) for _ in range(200)]"
     with subprocess.Popen([sys.executable, "-c", program], stderr=subprocess.PIPE) as process:
         assert process.wait(LIMIT_SECONDS) == 0
+
+
+@pytest.fixture
+def unconfigured_structlog():
+    before = structlog.get_config() if structlog.is_configured() else None
+    structlog.reset_defaults()
+    yield
+    structlog.reset_defaults()
+    if before:
+        structlog.configure(**before)
+
+
+def test_an_embedded_node_logs_through_its_programs_handlers(unconfigured_structlog, caplog):
+    configure_for_program({})
+    error = RuntimeError("no database")
+    structlog.get_logger("nefia.node").error("failed", why="a\x1bb", is_due=True, exc_info=error)
+    structlog.get_logger().warning("late")
+
+    failed, late = caplog.records
+    assert (failed.name, failed.levelname, failed.exc_info[1]) == ("nefia.node", "ERROR", error)
+    assert failed.message == "failed why=a\ufffdb is_due=true"
+    assert (late.name, late.levelname, late.message) == ("nefia", "WARNING", "late")
+
+
+def test_an_embedded_node_keeps_its_programs_configuration_of_structlog(unconfigured_structlog):
+    own = [structlog.processors.JSONRenderer()]
+    structlog.configure(processors=own)
+    configure_for_program({})
+    assert structlog.get_config()["processors"] == own

@@ -26,7 +26,16 @@ from nefia.state.cluster.events import decode_detail, encode_detail
 from nefia.state.limits import MAX_EVENTS
 from nefia.storage.interface import DiskSpace
 from tests.node.cluster import SETTINGS, Cluster
-from tests.node.conditions import ALERTING, NOT_REPORTED, changes, example, reporting, rounds, told
+from tests.node.conditions import (
+    ALERTING,
+    DECLARED,
+    NOT_REPORTED,
+    changes,
+    example,
+    reporting,
+    rounds,
+    told,
+)
 
 OF_NODE = ReloadFailed(["a mistake"])
 OF_CLUSTER = RecheckOverdue("2h")
@@ -64,6 +73,7 @@ def test_no_remedy_begins_by_sending_the_reader_of_why_to_why() -> None:
 def test_a_declaration_names_only_what_exists() -> None:
     for code, kind in ALERTING.items():
         assert {*kind.follows_from} <= ALERTING.keys() - {code}, code
+    for code, kind in DECLARED.items():
         if kind.subject_fields != Remark.subject_fields:
             assert {*kind.subject_fields} <= {*kind.__struct_fields__}, code
 

@@ -191,6 +191,26 @@ async def test_nobody_moves_if_one_of_them_cannot(web, admin):
     assert await group_of(web, "pc") == "staff"
 
 
+async def test_people_are_not_moved_to_a_group_without_a_name(web, admin):
+    staff = await admin.open("/group?name=staff")
+    everybody = {each.attrs["name"]: "yes" for each in staff.all("input", type="checkbox")}
+
+    refusal = await admin.press(staff, "Move", group="", **everybody)
+
+    assert "Enter the group to move them to." in refusal.text
+    assert await group_of(web, "pc") == "staff"
+
+
+async def test_emptying_a_devices_group_asks_first_if_the_default_opens_more(web, admin):
+    await web.office.tunnel("access_apply", policy=POLICY | {"default": "group:finance"})
+    await add(web, "kiosk", group="staff")
+
+    question = await admin.press(await admin.open("/device?name=kiosk"), "Save", group="")
+
+    assert OPENS in question.text
+    assert await group_of(web, "kiosk") == "staff"
+
+
 async def test_a_group_in_another_case_is_named_as_such_and_its_device_is_not_green(web, admin):
     saved = await admin.press(await person_page(admin, "Ann"), "Save", group="Staff")
     web.office.connect((await web.office.peer("pc"))["public_key"])

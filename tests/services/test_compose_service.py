@@ -180,8 +180,10 @@ async def test_a_start_ends_when_all_containers_are_healthy(machine, autojump_cl
         nursery.start_soon(machine.start)
         await machine.has_asked.wait()
         await trio.sleep(2.95)
+        assert machine.service.unready_part() == "web is not healthy yet"
         machine.containers["web"] = RUNNING
     assert trio.current_time() == pytest.approx(3)
+    assert machine.service.unready_part() == ""
 
 
 async def test_a_start_that_takes_too_long_names_the_container(machine, autojump_clock):

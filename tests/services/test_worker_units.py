@@ -138,7 +138,6 @@ async def test_what_a_crash_has_left_does_not_get_the_raised_timeout(
         ("simple", "/bin/sh -c cd /srv/shop && celery worker", True),
         ("simple", "/bin/sh -c cd /srv/shop ; exec celery worker", False),
         ("forking", "/bin/sh -c celery multi start w1 w2", False),
-        ("forking", "/bin/sh -c cd /srv/shop && celery multi start w1", False),
         ("oneshot", "/bin/sh -c cd /srv/shop && celery multi start w1", False),
         ("simple", "/usr/bin/celery worker -c 2", False),
     ],

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from nefia.admin.actions.context import Context
+from nefia.api.hub import access_answers
 from nefia.api.hub.access import Rule, described
 from nefia.base.errors import Conflict, NewerFormat, Overloaded
 from nefia.hub.access.events import MAX_OPENINGS_CHARACTERS
 from nefia.hub.actions import regrouping
+from nefia.hub.actions.regrouping import Move, effects_of
+from nefia.hub.hubs import Hubs
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from nefia.hub.peers.lost_keys import is_ended_key
@@ -62,6 +66,7 @@ async def test_a_device_keeps_its_group_and_key_and_says_so(office, who, whom):
         "keeps_key": True,
         "own_group": "finance",
     }
+    assert "10.99.0.20/32" in [rule["to"] for rule in given["may_reach"]]
     assert opened(given) == [(whom, PAYROLL)]
     assert (await openings(office))[-1] == f"a change in wg0 opens {PAYROLL} to {whom}, in finance"
 
@@ -304,3 +309,23 @@ async def test_status_does_not_warn_of_a_spare_without_group_and_key(office):
     admitted = admit("wg0", office.files["wg0"], registry, {}, HookOverrides())
 
     assert admitted.review.lost == ()
+
+
+@pytest.mark.parametrize(("limit", "has_more_guarded"), [(1, True), (2, False)])
+async def test_an_answer_says_that_it_leaves_out_some_pairs_of_groups(
+    office, monkeypatch, limit, has_more_guarded
+):
+    monkeypatch.setattr(access_answers, "MAX_REGROUPINGS", limit)
+    await office.tunnel("access_apply", policy=POLICY)
+    moves = [
+        Move("wg0", "pc", "", "staff"),
+        Move("wg0", "mac", "staff", "finance"),
+        Move("wg0", "laptop", "", "finance"),
+    ]
+
+    *others, last = await effects_of(Hubs(Context(leader_of(office))), moves)
+
+    assert [each.whom for each in (*others, last)] == ["mac", "laptop"][:limit]
+    assert not any(each.has_more_differences for each in others)
+    assert last.has_more_differences
+    assert last.has_more_guarded == has_more_guarded

@@ -173,6 +173,13 @@ async def test_what_an_administrator_types_is_checked(office, reason, params):
         await ada("invite", **asked)
 
 
+async def test_people_cannot_be_moved_to_a_group_without_a_name(office):
+    ada = await office.admin()
+    await office.ask("person_add", name="Ann")
+    with refused("bad_group"):
+        await ada("move_people", people=["Ann"], group="")
+
+
 async def test_the_portal_leaves_routed_networks_and_other_tunnels_alone(office):
     ada, site, host, both, theirs = await office.admin(), *(new_key() for _ in range(4))
     await office.tunnel("add", name="site", public_key=site, allowed_ips=["10.77.0.8/30"])

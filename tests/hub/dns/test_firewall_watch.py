@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import trio
 
-from nefia.api.remarks.dns import DnsDropped, DnsPortClosed
+from nefia.api.remarks.dns import DnsDropped, DnsHidesSubdomains, DnsPortClosed
 from nefia.base.clock import TrioNodeClock
 from nefia.hub.dns import firewall, resolvers
 from nefia.hub.dns.firewall.path import Passage
@@ -53,3 +53,10 @@ async def test_the_watch_sleeps_while_dns_is_off(autojump_clock, nursery, monkey
     assert list(watch.remarks()) == [DnsDropped("wg0", "a", "wg0")]
     tunnel.is_up = False
     assert list(watch.remarks()) == []
+
+    firewall.passages.return_value = [Passage.OPEN] * 2
+    resolvers.hidden_subdomains.side_effect = lambda node, dns: DnsHidesSubdomains(
+        dns.service, node.node_id, "wiki.example.com"
+    )
+    await trio.sleep(A_WHILE)
+    assert list(watch.remarks()) == [DnsHidesSubdomains("wg0", "a", "wiki.example.com")]

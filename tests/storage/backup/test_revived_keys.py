@@ -84,6 +84,22 @@ def test_of_a_services_files_the_private_ones_and_the_keys_are_secrets(tmp_path)
 
 
 @pytest.mark.parametrize(
+    ("service", "secret"),
+    [
+        ("kind: command, run: [/bin/true], env_file: {}/variables", "variables"),
+        ("kind: compose, file: {}/compose.yaml", ".env"),
+    ],
+)
+def test_a_services_environment_file_is_a_secret_whatever_its_mode(tmp_path, service, secret):
+    public = Entry("file", b"A=1", 0o644, "root", "root")
+    entries = {str(tmp_path / name): public for name in ("variables", "compose.yaml", ".env")}
+    config = f"services: [{{name: web, {service.format(tmp_path)}}}]\n"
+    backup = backup_of(tmp_path, {"nefia.yaml": ArchivedFile(config.encode(), 0o644)})
+    backup = evolve(backup, file_sets=(FileSet("web", (str(tmp_path),), entries),))
+    assert warnings(backup) == {secret: None}
+
+
+@pytest.mark.parametrize(
     ("local", "warning"),
     [
         (b"s3cret\n", None),
