@@ -94,6 +94,8 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
     if _is_maintenance(fold.causes, cluster):
         titles = [f"{each.node_id} is off for maintenance" for each in fold.causes]
         step = "Switch it on again when you are done."
+    elif isinstance(remark, MemberUnreachable) and remark.is_stopped and len(fold.causes) == 1:
+        remedy = f"{remark.first_step()} The alert waits a few minutes, in case it comes back."
     elif _is_due_to_maintenance(remark) and cluster.allows_maintenance:
         link = _MAINTENANCE
     elif _is_due_to_maintenance(remark):
