@@ -71,9 +71,20 @@ def _is_text(node: ast.stmt) -> bool:
 
 def statements_at(file: str, source: str, line: int) -> set[int]:
     """Return the statement on this line, or all of the file if the line runs at its import."""
-    numbers = numbered(file, source, ast.parse(source))
+    module = ast.parse(source)
+    numbers = numbered(file, source, module)
     around = [node for node in numbers if node.lineno <= line <= node.end_lineno]
-    return {numbers[around[-1]]} if around else set(numbers.values())
+    if not around or _is_in_decorator(module, line):
+        return set(numbers.values())
+    return {numbers[around[-1]]}
+
+
+def _is_in_decorator(module: ast.Module, line: int) -> bool:
+    """A decorator runs only once, so its probes credit whichever test imports the file first."""
+    functions = [each for each in module.body if isinstance(each, ast.FunctionDef)]
+    used = (each for function in functions for each in function.decorator_list)
+    names = {ast.unparse(each).partition("(")[0] for each in used}
+    return any(it.name in names and it.lineno <= line <= it.end_lineno for it in functions)
 
 
 def with_probes(file: str, source: str) -> str:

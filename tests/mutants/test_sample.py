@@ -98,6 +98,13 @@ def test_probes_record_the_statements_that_run():
     assert lines == [2, 4]
 
 
+def test_a_mutant_in_a_decorator_meets_all_tests_of_its_file():
+    source = "def option(name):\n    return id\n@option('a')\ndef command():\n    return 1\n"
+    of_command = reach.statements_at(FILE, source, 5)
+    assert len(of_command) == 1
+    assert of_command < reach.statements_at(FILE, source, 2)
+
+
 def test_a_slow_file_does_not_use_up_the_time_of_the_others():
     slow = [Reach(f"tests/raft/slow.py::{n}", True, 1.0, frozenset()) for n in range(100)]
     far = Reach("tests/node/far.py::test", True, 0.1, frozenset())
