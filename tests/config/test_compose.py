@@ -8,6 +8,7 @@ import socketserver
 import threading
 from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -35,6 +36,7 @@ from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import KINDS
+from nefia.config.validation import compose as validation
 from tests.config.pushed_files import as_root
 from tests.config.pushed_files import open_directory as open_directory
 from tests.config.workspace import workspace as workspace
@@ -453,3 +455,18 @@ def test_the_check_of_a_push_prints_the_obstacles(compose, docker, capsys):
     assert "/var/lib/postgresql/data" in capsys.readouterr().out
 
     assert pushed.main("shop", str(compose.file), "db:/var/lib/postgresql/data") == 0
+
+
+def test_config_check_tells_mistakes_from_what_only_this_machine_lacks(compose, docker):
+    compose.resolves(services={"db": {"image": "postgres"}, "web": {"image": "unknown"}})
+    config = SimpleNamespace(services=[compose.service])
+    [mistake], [lack] = validation.obstacles(compose.service, config)
+    assert DATA in mistake
+    assert lack.endswith("run docker pull unknown")
+
+
+def test_images_are_compared_by_architecture_date_and_layers(compose, docker):
+    compose.resolves(services={"web": {"image": "app"}, "cache": {"image": "unknown"}})
+    layers = {"Layers": ["sha256:1"]}
+    docker["/images/app/json"] = {"Architecture": "arm64", "Created": "then", "RootFS": layers}
+    assert [*validation.images(compose.service)] == [("app for arm64", ("then", ["sha256:1"]))]

@@ -1,7 +1,7 @@
 """A standby keeps up with the peers, at a bounded cost."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -67,3 +67,32 @@ def test_the_longest_list_of_working_devices_fits_into_its_call():
     encoded = standby.WORKING_KEYS.request.encode(message)
     assert len(encoded) <= standby.WORKING_KEYS.max_bytes
     assert standby.WORKING_KEYS.request.decode(encoded) == message
+
+
+def test_only_the_standbys_that_could_use_the_working_devices_get_them():
+    server = SimpleNamespace(may_lead=True)
+    reports = {"leader": server, "standby": server, "older": server, "gone": None}
+    reports["witness"] = SimpleNamespace(may_lead=False)
+    node = Mock(node_id="leader", configuration=Mock(ids={*reports}))
+    node.member_health.report_of = reports.get
+    node.calls.knows = lambda member, call: member != "older"
+
+    standby.send_working_keys(node, "wg0", [key("pc")])
+
+    [sent] = node.calls.start.call_args_list
+    message = standby.WorkingKeys("wg0", (key("pc"),))
+    assert sent.args[:4] == ("standby", standby.WORKING_KEYS, message, standby.SEND_SECONDS)
+
+
+@pytest.mark.parametrize(
+    ("service", "is_up", "is_taken"),
+    [("wg0", False, True), ("wg0", True, False), ("wg1", False, False)],
+)
+def test_only_a_tunnel_that_waits_takes_the_working_devices(monkeypatch, service, is_up, is_taken):
+    taken = []
+    tunnel = SimpleNamespace(is_up=is_up, working=Mock(take=lambda *given: taken.append(given)))
+    monkeypatch.setattr(standby, "tunnels_of", lambda _: {"wg0": tunnel})
+    message = standby.WorkingKeys(service, (key("pc"),))
+
+    assert standby.take_working_keys(Mock(), Mock(now=lambda: 7.0), "leader", message) == is_taken
+    assert taken == ([((key("pc"),), 7.0)] if is_taken else [])
