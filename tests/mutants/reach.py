@@ -71,12 +71,18 @@ def _is_text(node: ast.stmt) -> bool:
 
 def statements_at(file: str, source: str, line: int) -> set[int]:
     """Return the statement on this line, or all of the file if the line runs at its import."""
-    module = ast.parse(source)
-    numbers = numbered(file, source, module)
-    around = [node for node in numbers if node.lineno <= line <= node.end_lineno]
-    if not around or _is_in_decorator(module, line):
+    numbers = numbered(file, source, ast.parse(source))
+    if runs_at_import(source, line):
         return set(numbers.values())
+    around = [node for node in numbers if node.lineno <= line <= node.end_lineno]
     return {numbers[around[-1]]}
+
+
+def runs_at_import(source: str, line: int) -> bool:
+    module = ast.parse(source)
+    in_functions = numbered("", source, module)
+    is_in_function = any(node.lineno <= line <= node.end_lineno for node in in_functions)
+    return not is_in_function or _is_in_decorator(module, line)
 
 
 def _is_in_decorator(module: ast.Module, line: int) -> bool:
@@ -109,7 +115,7 @@ def with_probes(file: str, source: str) -> str:
 def _take_reached() -> list[int]:
     reached = []
     for name, module in list(sys.modules.items()):
-        if name.startswith("nefia.") and (probe := vars(module).get(PROBE)):
+        if name.partition(".")[0] == "nefia" and (probe := vars(module).get(PROBE)):
             reached += probe
             probe.clear()
     return reached

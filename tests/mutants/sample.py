@@ -74,6 +74,14 @@ TARGETS = {
 }
 """The files that are mutated without `--since`, each with the directory of its nearest tests."""
 FURTHER_TESTS = ("alerts", "daemon", "portal", "releases", "services", "simulation")
+READ_DECLARATIONS = (
+    "tests/admin/test_declarations.py",
+    "tests/manual/test_commands.py",
+    "tests/node/test_node_conditions.py",
+    "tests/state/test_declarations.py",
+    "tests/test_surface.py",
+)
+"""These tests check what runs at an import, and may reach no function of its file."""
 MARKERS = {"landing": "not release and not realtime", "release": "release and not realtime"}
 """The tests of each check. Those on real time are left out, since they can fail by chance."""
 CHECKS = (*MARKERS, "mypy")
@@ -209,10 +217,14 @@ def judge(tree: Tree, number: int, edit: Edit, known: Sequence[Reach], seconds: 
     line = equal_lines(source.splitlines(), mutated.splitlines()) + 1
     statements = reach.statements_at(edit.file, source, line)
     nearest = nearest_tests(edit.file)
-    if statements:
-        tests = [each for each in known if not statements.isdisjoint(each.statements)]
-    else:  # The file has only declarations.
-        tests = [each for each in known if each.file.startswith(nearest)]
+    files = READ_DECLARATIONS if reach.runs_at_import(source, line) else ()
+    if not statements:  # The file has only declarations.
+        files += (nearest,)
+    tests = [
+        each
+        for each in known
+        if each.file.startswith(files) or not statements.isdisjoint(each.statements)
+    ]
     began = reach.children_cpu_seconds()
     verdict = Verdict()
     passed = 0
@@ -331,7 +343,9 @@ def main(arguments: list[str] | None = None) -> int:
     files = targets(options.since)
     if options.tests is None:
         further = (f"tests/{name}/" for name in FURTHER_TESTS)
-        options.tests = sorted({*map(nearest_tests, files), *further})
+        directories = tuple(sorted({*map(nearest_tests, files), *further}))
+        outside = [each for each in READ_DECLARATIONS if not each.startswith(directories)]
+        options.tests = [*directories, *outside]
     directory = options.directory.resolve()
     if options.since:  # Other files have probes, so nothing that was recorded can be shared.
         directory /= f"since-{options.since}"

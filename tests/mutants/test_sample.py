@@ -103,6 +103,7 @@ def test_a_mutant_in_a_decorator_meets_all_tests_of_its_file():
     of_command = reach.statements_at(FILE, source, 5)
     assert len(of_command) == 1
     assert of_command < reach.statements_at(FILE, source, 2)
+    assert [line for line in range(1, 6) if not reach.runs_at_import(source, line)] == [5]
 
 
 def test_a_slow_file_does_not_use_up_the_time_of_the_others():
