@@ -329,6 +329,17 @@ def test_new_nodes_have_the_services_of_the_existing_ones(tmp_path: Path) -> Non
     assert "services" not in (tmp_path / "node-3" / "nefia.yaml").read_text()
 
 
+@pytest.mark.parametrize(
+    ("has_program", "said"), [(True, "to run your program"), (False, "without a program of yours")]
+)
+def test_a_kept_cluster_stays_with_or_without_a_program(tmp_path, monkeypatch, has_program, said):
+    monkeypatch.setattr(nodes, "why_not_root_only", lambda path: "")
+    nodes.lay_out(tmp_path, 1, has_program=has_program)
+    with pytest.raises(InvalidArgument, match=f"was made {said}"):
+        nodes.lay_out(tmp_path, 1, has_program=not has_program)
+    assert len(nodes.lay_out(tmp_path, 2, has_program=has_program)) == 2
+
+
 def test_root_runs_no_python_that_others_can_change(tmp_path, monkeypatch, capsys) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(nodes, "why_not_root_only", lambda path: "it belongs to another user")

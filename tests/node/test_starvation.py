@@ -1,6 +1,8 @@
 """A member that gets too little CPU time is named, instead of its disk or the MTU."""
 
 from itertools import chain, repeat
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -10,7 +12,12 @@ from nefia.api.remarks.causes import DiskStalled, LacksCpu, NoWorkingMajority, W
 from nefia.api.remarks.node import LargeMessagesLost
 from nefia.base.clock import TrioNodeClock
 from nefia.base.feature_levels import STARVATION_LEVEL
-from nefia.node.monitors.starvation import HOLD_SECONDS, Scheduled, StarvationMonitor
+from nefia.node.monitors.starvation import (
+    HOLD_SECONDS,
+    Scheduled,
+    StarvationMonitor,
+    read_scheduled,
+)
 from nefia.node.placement.findings import STARVED_SECONDS
 from nefia.node.placement.survey_messages import NOTES, Starved
 from nefia.raft.configuration import Configuration
@@ -153,3 +160,14 @@ async def test_a_member_that_stops_saying_so_is_no_longer_starved():
     assert node.findings.starved == {"b"}
     await trio.sleep(STARVED_SECONDS + 1)
     assert node.findings.late_ms == {}
+
+
+@pytest.mark.parametrize(
+    ("read", "times"),
+    [([b"1500000000 250000000 7\n"], (1.5, 0.25)), ([b""], (0, 0)), (FileNotFoundError, (0, 0))],
+)
+def test_a_threads_times_are_zero_if_the_kernel_does_not_count_them(monkeypatch, read, times):
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "read_bytes", Mock(side_effect=read))
+        found = read_scheduled()
+    assert (found.ran, found.queued) == times

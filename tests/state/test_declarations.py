@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from nefia.base.errors import DataDamaged, InvalidArgument
 from nefia.state import levels
 from nefia.state.codec import Codec
-from nefia.state.commands import Command, RestoreRecords
+from nefia.state.commands import COMMAND_KINDS, Command, RestoreRecords
 from nefia.state.commands.command import CommandPart
 from nefia.state.deduplication import fingerprint
 from nefia.state.levels import Since
@@ -107,6 +107,12 @@ def test_a_restore_carries_no_record_twice_or_against_its_rule(declare):
     driver.do(begin)
     driver.do(replace(part, number=0))
     assert driver.refused(replace(part, number=1)) == "invalid_argument"
+
+
+def test_what_may_differ_in_a_retry_is_a_field_of_the_command():
+    """A misspelled name would make the retry a conflict."""
+    unknown = {kind: kind.may_differ - {*kind.__struct_fields__} for kind in COMMAND_KINDS}
+    assert {kind: names for kind, names in unknown.items() if names} == {}
 
 
 def release(*later):

@@ -3,12 +3,14 @@
 import errno
 from datetime import timedelta
 from itertools import permutations
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from nefia.admin.why import explain
 from nefia.api.certificates import Progress, Report, SurveyedMember
+from nefia.api.remarks.daemon import RotationUnconfirmed
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
@@ -18,6 +20,7 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.cli import rotate_ca
+from nefia.provisioning.rotation import Rotation
 from nefia.tls import operator_key, own_ca
 from nefia.tls.ca_rotation import RETIRED_CA_KEY, RotationPlan, Step, progress_of
 from nefia.tls.certificates import private_key
@@ -289,3 +292,27 @@ async def test_the_status_mentions_a_rotation_before_a_silent_member_has_timed_o
         await first.rotate_ca([member.key for member in cluster.members])
         await soon(lambda: second.daemon._provisioner.statements.accepted("ca"))
         assert "the CA rotation is in progress" in " ".join(explain(second.node.status()))
+
+
+async def test_a_member_that_was_seen_to_finish_is_not_doubted_when_it_goes_down():
+    connected = {"done", "slow"}
+    node = Mock(configuration=Mock(ids={"own", *connected}), certificate_of=connected.__contains__)
+    answers = {name: Mock(Report, progress=Mock()) for name in connected}
+
+    async def of_all(names):
+        return {name: answers[name] for name in names}
+
+    plan = Mock(certificates=dict.fromkeys(node.configuration.ids))
+    plan.is_finished = lambda name, progress: name == "done"
+    plan.blockers.return_value = []
+    plan.next_step.return_value = None
+    reports = Mock(node=lambda: node, of_all=of_all)
+    rotation = Rotation(AsyncMock(), Mock(node_id="own", reload=AsyncMock()), Mock(), reports)
+    rotation.plan = lambda: plan
+    await rotation.take(plan, Step.SWITCH)
+    await rotation.follow_others(plan)
+
+    connected.clear()
+    await rotation.follow_others(plan)
+
+    assert rotation.warning(Mock()) == RotationUnconfirmed(["slow"])

@@ -2,6 +2,8 @@
 
 import pytest
 
+from nefia.hub.access.expressions import IPV4, IPV6
+from nefia.hub.access.group_chains import addresses_of
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.source_chains import SourceChains
 from nefia.linux.netlink import packed
@@ -38,3 +40,18 @@ def test_a_blocked_network_is_caught_at_its_own_prefix_length_and_leads_to_no_gr
 
     assert packed("10.50.7.0") in sets["from/v4/24"]
     assert sets["from/v4/24/staff"] == {packed("10.9.9.0")}
+
+
+def test_a_target_of_peers_has_their_own_addresses_and_no_routed_or_blocked_one():
+    groups = {
+        "10.77.0.2/32": "staff",
+        "10.77.0.3/32": "printers",
+        "fd00::3/128": "printers",
+        "10.77.0.4/32": None,
+        "192.168.9.0/24": "printers",
+    }
+    sets = layout_of("wg0", restriction(groups, "staff group:printers", "it peers")).sets
+
+    assert sets[addresses_of("group:printers", IPV4)] == {packed("10.77.0.3")}
+    assert sets[addresses_of("group:printers", IPV6)] == {packed("fd00::3")}
+    assert sets[addresses_of("peers", IPV4)] == {packed("10.77.0.2"), packed("10.77.0.3")}

@@ -329,3 +329,16 @@ async def test_an_answer_says_that_it_leaves_out_some_pairs_of_groups(
     assert not any(each.has_more_differences for each in others)
     assert last.has_more_differences
     assert last.has_more_guarded == has_more_guarded
+
+
+async def test_an_answer_has_only_the_first_30_guarded_gains(office):
+    guarded = [f"10.99.0.{2 * number}" for number in range(31)]
+    rules = [{"group": "it", "to": "10.99.0.0/24"}]
+    expectations = [{"group": "staff", "to": each, "reaches": False} for each in guarded]
+    policy = {"default": "none", "rules": rules, "expectations": expectations}
+    await office.tunnel("access_apply", policy=policy)
+
+    [found] = await effects_of(Hubs(Context(leader_of(office))), [Move("wg0", "pc", "staff", "it")])
+
+    assert len(found.guarded) == 30
+    assert found.has_more_guarded
