@@ -11,6 +11,7 @@ from nefia.hub.dns import messages, upstreams
 from nefia.hub.dns.messages import NO_ERROR, NO_SUCH_NAME
 from nefia.hub.dns.upstreams import OUTSIDE_NAMES, Finding, Grade, Upstream
 from nefia.state.records import TunnelDns
+from tests.waiting import LIMIT_SECONDS
 
 DNS = TunnelDns("wg0", "10.77.0.1", "vpn.internal", ("10.1.0.53", "10.1.0.54"))
 
@@ -115,6 +116,7 @@ class NameServer:
 
 @pytest.fixture
 async def server(monkeypatch):
+    monkeypatch.setattr(upstreams, "ANSWER_SECONDS", LIMIT_SECONDS)
     made = NameServer()
     with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as sock:
         await sock.bind((LOOPBACK, 0))
