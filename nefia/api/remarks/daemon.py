@@ -111,7 +111,7 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
     is_own_ca: bool
     """False if nefia has not issued the certificate."""
     needs_new_ca: bool
-    says = "this node's certificate cannot be renewed automatically: {reason}"
+    says = "this node's certificate has expired, and cannot be renewed automatically: {reason}"
     advice = "nefia why prints the commands"
 
     def steps(self) -> list[str]:
