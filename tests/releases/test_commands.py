@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from nefia.state.codec import FEATURES
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
 from tests.waiting import at_leisure
@@ -100,5 +101,6 @@ def test_a_member_of_0_8_0_makes_a_push_with_a_later_key_fail(workdir):
         old.release = None
         old.start()
         cluster.wait_healthy()
+        at_leisure(lambda: new.status()["feature_level"] == FEATURES, "the level has risen")
         set_services(new, [IDLE | keys[0] | keys[1] | keys[2]])
         assert "in force on node-1, node-2" in new.ok("config", "push", "--yes")
