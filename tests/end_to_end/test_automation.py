@@ -32,6 +32,8 @@ SERVICES = """services:
 TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve", "write-files"}
 """These take long, do not end, or are only for systemd."""
 TESTED_ELSEWHERE.add("portal revoke-passkey")  # Only a browser makes one.
+TESTED_ELSEWHERE.add("remove-gates")  # It is only for the scripts that remove nefia.
+TESTED_ELSEWHERE.add("service logs")  # It prints one object a line.
 TESTED_ELSEWHERE.add("setup")  # It needs systemd, as in tests/trials/test_first_hub.py.
 TESTED_ELSEWHERE |= {"queue work", "session exec"}  # They print what their commands print.
 TESTED_ELSEWHERE |= {"person move", "portal confirm-losses"}  # They need a provider.
