@@ -64,6 +64,7 @@ def test_an_idle_leader_with_long_timeouts_names_the_processor(workdir):
             follower = next(each for each in cluster.daemons if each is not leader)
 
             def is_recorded():
+                conditions(leader)  # Unless it is asked, a fast processor's 3 % are enough for it.
                 recorded = follower.call("conditions", consistency="local")["conditions"]
                 return leader.node_id in [it["node_id"] for it in recorded if it["code"] in codes]
 
