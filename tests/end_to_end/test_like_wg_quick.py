@@ -159,7 +159,7 @@ def test_a_file_does_the_same_as_under_wg_quick(twins, file):
         hub.call("service_start", name="wg0")
         until(lambda: twins.service()["state"] not in ("stopped", "starting"), "it has started")
         assert hub.runs_services(), hub.log_text[-3000:]
-        assert twins.service()["failures"] == failures, hub.log_text[-3000:]
+        assert twins.service()["failures"] == failures, re.findall(".*_failed.*", hub.log_text)
         up, down = expected.result()
         assert any(line.startswith("wg: wg0") for line in up)
         assert_state(hub.host, up)
