@@ -27,7 +27,7 @@ def export(commit: str, directory: Path) -> Path:
 def install(commit: str) -> Path:
     """Return the `bin` directory of the release's environment, which is built on first use.
 
-    The environment of `CHECKOUT` is built anew by each process that uses it.
+    The environment of `CHECKOUT` is built again by each process that uses it.
     """
     environment = ENVIRONMENTS / commit
     if commit == CHECKOUT:

@@ -118,7 +118,7 @@ def assert_rules_and_names_hold(hub: OfficeHub) -> None:
 
 
 def without_times(answer: Any) -> Any:
-    """Drop the times of tasks. A node converts them from cluster time anew for each answer."""
+    """Drop the times of tasks. A node converts them from cluster time for each answer."""
     return json.loads(
         json.dumps(answer),
         object_hook=lambda fields: {
