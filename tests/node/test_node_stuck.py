@@ -335,8 +335,9 @@ async def test_a_planned_move_waits_for_the_followers_disks(services, nodes, mon
 )
 async def test_a_refused_switchover_names_the_stalled_disks(services, nodes, stalled, to, error):
     stall(nodes, *stalled)
+    said = f"the disk has stalled on {', '.join(stalled)}, or CPU time is too short there, so this"
     for _ in range(2):  # The first request finds the disks idle.
-        with pytest.raises(error, match=f"the disk has stalled on {', '.join(stalled)}, so this"):
+        with pytest.raises(error, match=said):
             await nodes.ask("n1", "transfer_leader", **({"to": to} if to else {}))
 
 
