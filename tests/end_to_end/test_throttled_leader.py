@@ -27,6 +27,15 @@ def is_named(victim, *, by, codes=("cpu_starved",)):
     return victim.node_id in [each["data"]["node"] for each in found]
 
 
+def assert_blames_the_processor(victim, found):
+    """A node that cannot hear the victim has to guess, but must then name the processor too."""
+    guesses = [each["message"] for each in found if each["code"] in GUESSES]
+    starved = [each["data"]["node"] for each in found if each["code"] == "cpu_starved"]
+    if victim.node_id in starved:
+        assert not guesses, json.dumps(found)
+    assert all("CPU" in each for each in guesses), json.dumps(found)
+
+
 is_explained = partial(is_named, codes=("cpu_starved", "member_unreachable"))
 
 
@@ -47,8 +56,7 @@ def test_a_throttled_leader_names_the_processor(workdir, percent):
             for _ in range(LOOKS):
                 leader.ask("queue_push", payload="work")
                 for daemon in cluster.daemons:
-                    found = conditions(daemon)
-                    assert GUESSES.isdisjoint(each["code"] for each in found), json.dumps(found)
+                    assert_blames_the_processor(leader, conditions(daemon))
         for daemon in cluster.daemons:
             until(lambda by=daemon: not is_named(leader, by=by), "the warning ends", 120)
         cluster.wait_healthy()

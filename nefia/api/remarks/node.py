@@ -258,12 +258,12 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
     headline = "large messages between members are lost"
     remedy = (
         "Test the path between those members with `ping -M do -s SIZE`, and lower the MTU of their "
-        "interfaces to what passes. A full conntrack table, or a firewall that drops new "
-        "connections, looks the same."
+        "interfaces to what passes. A full conntrack table, a firewall that drops new "
+        "connections, or a member with hardly any CPU time looks the same."
     )
     advice = (
-        "suspect the MTU, and test it with ping -M do -s SIZE. A full conntrack table looks the "
-        "same"
+        "suspect the MTU, and test it with ping -M do -s SIZE. A full conntrack table, or a "
+        "member with hardly any CPU time, looks the same"
     )
     scope = "cluster"
     explains = ("leader_stuck", "no_standby_ready")
