@@ -4,7 +4,6 @@ The sites have no client: the tests time each device themselves, and need some t
 """
 
 import shutil
-import statistics
 import time
 
 import pytest
@@ -22,7 +21,7 @@ from tests.lab.site import Site
 from tests.lab.ssh import SSH_PROGRAMS
 from tests.lab.tunnels import needs_wireguard
 from tests.lab.typing_users import start_server, typing_users
-from tests.lab.wire import PACKETS
+from tests.lab.wire import PACKETS, calls_through
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
@@ -92,13 +91,12 @@ def test_the_working_device_is_called_first_although_its_handshake_is_the_oldest
         leader = site.settle()
         for group in (working, idle):
             group.wire.forget()
-        with fault(leader):
+        with calls_through(hub.router) as called, fault(leader):
             working.await_back()
             idle.await_back()
 
-    # By its handshake it would be last. Each link has its own thread, so neighbours may swap.
-    idle_calls = [idle.handshake(each).called_at for each in idle.all]
-    assert working.handshake(working.all[0]).called_at < statistics.median(idle_calls)
+    # By its handshake it would be last. The kernel's WireGuard may swap neighbouring calls.
+    assert called.index(working.all[0].port) < len(idle.all) / 2
 
 
 def test_the_record_and_the_drill_tell_how_many_devices_answered_and_when(site):

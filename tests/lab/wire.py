@@ -5,9 +5,13 @@ from __future__ import annotations
 import socket
 import time
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from attrs import define
 
+from tests.lab.hosts import Host, socket_on
+from tests.lab.sniffer import ETH_IPV4, FORCE_BUFFER
 from tests.lab.tunnels import PORT
 
 PACKETS = ("call", "answer", "confirmation")
@@ -25,12 +29,29 @@ class Handshake:
     """The one of `PACKETS` that is dropped when it next comes."""
     session: bytes = b""
     """The index that the device has chosen in its newest answer."""
-    called_at: float | None = None
-    """When the hub's first call came."""
     back_at: float | None = None
     """When the packet arrived with which the device takes up a new session."""
     has_called: bool = False
     """The device has given up its old session, and has begun a handshake by itself."""
+
+
+@contextmanager
+def calls_through(router: Host) -> Iterator[list[int]]:
+    """Yield a list that afterwards has the ports that the hub has called, in the kernel's order.
+
+    The links' threads could not tell that order, since each runs when it can.
+    """
+    ports: list[int] = []
+    with socket_on(router, socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_IPV4)) as packets:
+        packets.setsockopt(socket.SOL_SOCKET, FORCE_BUFFER, 64 << 20)
+        packets.setblocking(False)
+        yield ports
+        with suppress(BlockingIOError):
+            while ip := packets.recv(IPV4_BYTES + UDP_BYTES + 1):
+                udp = ip[IPV4_BYTES:]
+                is_from_hub = ip[9] == socket.IPPROTO_UDP and int.from_bytes(udp[0:2]) == PORT
+                if is_from_hub and udp[UDP_BYTES] == INITIATION:
+                    ports.append(int.from_bytes(udp[2:4]))
 
 
 class Wire:
@@ -55,8 +76,6 @@ class Wire:
     def _from_hub(self, device: Handshake, message: bytes) -> bool:
         kind = message[0]
         is_confirmation = kind == TRANSPORT and message[4:8] == device.session
-        if kind == INITIATION and device.called_at is None:
-            device.called_at = time.monotonic()
         if kind == INITIATION and _drops(device, "call"):
             return False
         if is_confirmation and _drops(device, "confirmation"):
