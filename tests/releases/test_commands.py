@@ -102,5 +102,6 @@ def test_a_member_of_0_8_0_makes_a_push_with_a_later_key_fail(workdir):
         old.start()
         cluster.wait_healthy()
         at_leisure(lambda: new.status()["feature_level"] == FEATURES, "the level has risen")
+        new.ok("kv", "put", "barrier", "")  # Status shows a level before it is committed.
         set_services(new, [IDLE | keys[0] | keys[1] | keys[2]])
         assert "in force on node-1, node-2" in new.ok("config", "push", "--yes")
