@@ -25,6 +25,10 @@ class Chat:
         def matching():
             return [post for post in self._web.posts[self._heard :] if words in post]
 
-        found = at_leisure(matching, words, seconds)
+        try:
+            found = at_leisure(matching, words, seconds)
+        except AssertionError as error:
+            error.add_note(f"The chat has got: {self._web.posts[self._heard :]}")
+            raise
         print(found[0])
         return found[0]
