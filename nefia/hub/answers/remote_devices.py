@@ -109,7 +109,12 @@ class RemoteDevices:
             return  # While wg fails, there is no new reading, and that is no silence.
         if not own:
             return  # The hub's addresses come with the first look at the table.
-        self._own = own
+        if own != self._own:  # They are read less often than the peers, and can change.
+            self._own = own
+            self._places = {
+                key: _Place(it.endpoint, is_remote(it.endpoint, own))
+                for key, it in self._places.items()
+            }
         for key in self._places.keys() - peers.keys():
             del self._places[key]
             self._connections.pop(key, None)

@@ -1,10 +1,11 @@
 """A device in the office does not hide that the people at home are cut off."""
 
 from ipaddress import ip_interface
+from types import SimpleNamespace
 
 import pytest
 
-from nefia.hub.answers.remote_devices import is_remote
+from nefia.hub.answers.remote_devices import RemoteDevices, RemoteOutage, is_remote
 from tests.hub.answers.simulated_office import Office
 
 REMOTE = "tunnel_remote_devices_silent"
@@ -44,6 +45,24 @@ def test_a_lost_port_forwarding_alerts_within_five_minutes_each_time(has_moved, 
     message = office.run(office.now)[0].message
     assert "6 of 6 devices outside the site fell silent together" in message
     assert "either the way from the internet to the hub is broken, or they were" in message
+
+
+def test_a_device_is_local_once_the_hub_has_an_address_in_its_network():
+    def reading(now):
+        """The devices at home are heard only at first."""
+        endpoints = {f"home {number}": (f"203.0.113.{number}:1", 0) for number in range(4)}
+        endpoints["office"] = "198.51.100.7:1", now
+        return {
+            key: SimpleNamespace(endpoint=at, received_bytes=heard, latest_handshake=1 + heard)
+            for key, (at, heard) in endpoints.items()
+        }
+
+    devices = RemoteDevices({}, started_at=0)
+    own = [ip_interface("192.0.2.1/24")]
+    for now in range(0, 300, 3):
+        devices.note(reading(now), own, now, unix_time=1 + now, are_all_silent=False)
+        own = [own[0], ip_interface("198.51.100.1/24")]
+    assert devices.outage == RemoteOutage(4, still_heard=0, is_after_move=False)
 
 
 def test_a_move_that_only_the_office_follows_alerts_until_somebody_else_does():
