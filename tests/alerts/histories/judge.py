@@ -245,7 +245,8 @@ def _crash_loops(record: Record) -> Iterator[Violation]:
         due = _due(record, at, lasting=0)
         has_quorum = all(each.has_quorum for each in _between(record, at, due))
         texts = _texts(record, 0, due)
-        if has_quorum and not any("vpn keeps failing" in each for each in texts):
+        is_told = any(re.search("service vpn (keeps|has kept) failing", each) for each in texts)
+        if has_quorum and not is_told:
             yield Violation("a crash loop is not told", at)
 
 
