@@ -165,6 +165,7 @@ def test_a_restore_tells_of_no_address_that_a_group_has_had_throughout() -> None
     [
         ("10.1.0.2/32", "7000/tcp", True),
         ("169.254.77.7/32", "80/tcp", True),
+        ("169.254.77.7/32", "53/udp", False),
         ("10.1.0.2/32", "80/tcp", False),
     ],
 )

@@ -16,10 +16,17 @@ from nefia.hub.access.blocks import (
     by_addresses,
     port_texts,
     ports_of,
+    tcp_and_udp,
     without,
 )
 from nefia.hub.access.spans import Spans
-from nefia.hub.access.targets import ALL_ADDRESSES, PUBLIC_ADDRESSES, named_port, names_link_local
+from nefia.hub.access.targets import (
+    ALL_ADDRESSES,
+    DNS_PORT,
+    PUBLIC_ADDRESSES,
+    named_port,
+    names_link_local,
+)
 from nefia.state.records import FlatRule
 
 
@@ -31,9 +38,9 @@ def beyond(
         if rule in others:
             continue
         covering = [
-            _block(each)
+            _cover(each, rule)
             for each in others
-            if _can_cover(each.to, rule.to) and _names_as_much(each, rule, member_ports)
+            if _can_cover(each.to, rule.to) and not _omits_member_port(each, rule, member_ports)
         ]
         for part in by_addresses(without([_block(rule)], covering)):
             yield from _as_rules(rule.to, part)
@@ -49,14 +56,25 @@ def _can_cover(other: str, target: str) -> bool:
     return other == api.PEERS and bool(api.named_group(target))
 
 
-def _names_as_much(other: api.Rule, rule: api.Rule, member_ports: Container[int]) -> bool:
-    """Only a rule that names a member's port or a link-local address opens it. `any` does not."""
-    wide = FlatRule(other.to, other.ports or "")
-    narrow = FlatRule(rule.to, rule.ports or "")
-    port = named_port(narrow)
-    if port is not None and port in member_ports and named_port(wide) is None:
-        return False
-    return names_link_local(wide) or not names_link_local(narrow)
+def _omits_member_port(other: api.Rule, rule: api.Rule, member_ports: Container[int]) -> bool:
+    """Only a rule that names a member's port opens it. A range of ports does not."""
+    port = named_port(_flat(rule))
+    return port is not None and port in member_ports and named_port(_flat(other)) is None
+
+
+def _cover(other: api.Rule, rule: api.Rule) -> Block:
+    """Return what `other` opens at the target of `rule`.
+
+    At a link-local address, a rule that does not name it opens only DNS.
+    """
+    block = _block(other)
+    if names_link_local(_flat(rule)) and not names_link_local(_flat(other)):
+        return Block(block.addresses, block.ports & tcp_and_udp(DNS_PORT))
+    return block
+
+
+def _flat(rule: api.Rule) -> FlatRule:
+    return FlatRule(rule.to, rule.ports or "")
 
 
 def _possible_addresses(target: str) -> Spans:
