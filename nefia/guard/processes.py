@@ -214,16 +214,17 @@ class Children:
         if run in self._relays:
             self._relays[run].hurry(number)
             return
+        commands = [pid for pid, child in self.by_pid.items() if child.spawn.run == run]
         relay = StopRelay(
             self._pid,
             scan=partial(self._all_of_run, run),
             program=procfs.program,
-            is_wrapper=partial(_is_wrapper, is_wrapper_script=is_wrapper_script),
+            is_wrapper=partial(_is_wrapper, wrapper_scripts=commands if is_wrapper_script else ()),
             naps=procfs.naps,
             send=_signal,
             now=boottime,
         )
-        relay.begin(number, [pid for pid, child in self.by_pid.items() if child.spawn.run == run])
+        relay.begin(number, commands)
         self._relays[run] = relay
 
     def kill(self, run: int) -> None:
@@ -312,14 +313,14 @@ class Children:
         return int(run) if guard == self._mark and run.isdecimal() else None
 
 
-def _is_wrapper(shell: Process, *, is_wrapper_script: bool) -> bool:
+def _is_wrapper(shell: Process, *, wrapper_scripts: Collection[int]) -> bool:
     """Return whether a worker's shell is known to have no loop, in which it could take jobs itself.
 
     An `exec` may have replaced the command, so its arguments are read now. The guard reads no
-    files, so the daemon has looked at a script.
+    files, so the daemon has looked at the command's script.
     """
     code = inline_code(procfs.command_line(shell))
-    return not may_loop(code) if code else is_wrapper_script
+    return not may_loop(code) if code else shell.pid in wrapper_scripts
 
 
 def guard_mark(state_dir: Path) -> str:

@@ -12,7 +12,8 @@ guard's children, once each. For `sh -c "cd shop && celery worker"`:
 Two kinds of process can end while a job runs. Their children then count as signalled:
 
 * A command that dies of the signal. It may be a loop whose job is its child, unless it is a shell
-  whose code has no loop, or a Python program with a handler.
+  whose code has no loop, or a Python program with a handler. The same holds for what such a shell
+  has started, if no process below that has a handler, as a worker would.
 * A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
   job at a second signal.
 """
@@ -22,7 +23,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from enum import IntEnum, auto
-from signal import Signals
+from signal import SIGINT, Signals
 
 from nefia.base.procfs import Process
 from nefia.base.shells import SHELLS, SIGNAL_EXIT_BASE
@@ -77,7 +78,9 @@ class StopRelay:
         self._naps_of_handlers: dict[int, int | None] = {}
         """The `naps` of the processes in `_tree` that handle the stop signal, by PID."""
         self._loops: set[int] = set()
-        """The commands that may die of the stop signal in the middle of a job."""
+        """The signalled processes that may die of the stop signal in the middle of a job."""
+        self._wrappers: set[int] = set()
+        """The shells that have been signalled last, and that only start the worker or a loop."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -88,7 +91,7 @@ class StopRelay:
         """Send the stop signal to the processes that the guard itself has started."""
         self._signals = [number]
         self._look()
-        self._loops = {it.pid for it in self._tree if it.pid in commands and self._may_be_loop(it)}
+        self._classify(commands)
         for pid in commands:
             self._signal(pid)
             self._awaited.add(pid)
@@ -114,7 +117,9 @@ class StopRelay:
         if self._awaited:
             return
         detached = {each.pid for each in self._children_in(self._tree)}
+        wrapped = {each.pid for each in self._tree if each.parent in self._wrappers}
         self._look()
+        self._classify(wrapped, no_loops=self._ancestors_of_handlers())
         by_turn = self._waiting_by_turn(detached)
         for turn in _Turn:
             for each in by_turn[turn]:
@@ -134,8 +139,21 @@ class StopRelay:
         self._looked_at = self._now()
         catching = (each.pid for each in self._tree if each.catches(self._stop_signal))
         self._shells_with_trap = {pid for pid in catching if self._program(pid) in SHELLS}
-        handlers = (each.pid for each in self._tree if each.handles(self._stop_signal))
+        handlers = (each.pid for each in self._tree if self._is_handler(each))
         self._naps_of_handlers = {pid: self._naps(pid) for pid in handlers}
+
+    def _is_handler(self, process: Process) -> bool:
+        if process.catches(self._stop_signal):
+            return True
+        # A shell blocks the signal while it forks, and not in order to wait for it.
+        return process.handles(self._stop_signal) and self._program(process.pid) not in SHELLS
+
+    def _classify(self, pids: Collection[int], no_loops: Collection[int] = ()) -> None:
+        """Tell loops from wrappers before they get the signal, while they can still be read."""
+        processes = [each for each in self._tree if each.pid in pids]
+        self._loops = {each.pid for each in processes if self._may_be_loop(each)} - {*no_loops}
+        shells = {each.pid for each in processes if self._program(each.pid) in SHELLS}
+        self._wrappers = shells - self._loops
 
     def _may_be_loop(self, command: Process) -> bool:
         program = self._program(command.pid)
@@ -143,7 +161,9 @@ class StopRelay:
             return not self._is_wrapper(command)
         # Node.js, Go, Ruby and Java catch the signal in every program, only to die of it. A handler
         # in Python is the program's own, like that of `Worker.run`, which dies after its task.
-        return not (program.startswith("python") and command.catches(self._stop_signal))
+        # Only SIGINT is caught by Python itself.
+        has_own_handler = command.catches(self._stop_signal) and self._stop_signal != SIGINT
+        return not (program.startswith("python") and has_own_handler)
 
     def _spared_after(self, pid: int, code: int) -> set[int]:
         """Return the children of a signalled process that must get no signal after its end."""
@@ -170,7 +190,7 @@ class StopRelay:
 
     def _waiting_by_turn(self, detached: set[int]) -> dict[_Turn, list[Process]]:
         """Return the guard's children that have yet to get the signal."""
-        may_be_workers = self._handlers_and_their_ancestors()
+        may_be_workers = self._naps_of_handlers.keys() | self._ancestors_of_handlers()
         by_turn: dict[_Turn, list[Process]] = defaultdict(list)
         for each in self._children_in(self._tree):
             if each.pid in self._signalled:
@@ -183,11 +203,11 @@ class StopRelay:
                 by_turn[_Turn.NO_HANDLER].append(each)
         return by_turn
 
-    def _handlers_and_their_ancestors(self) -> set[int]:
+    def _ancestors_of_handlers(self) -> set[int]:
         parents = {each.pid: each.parent for each in self._tree}
         found: set[int] = set()
-        for handler in (each for each in self._tree if each.handles(self._stop_signal)):
-            pid = handler.pid
+        for handler in self._naps_of_handlers:
+            pid = parents[handler]
             while pid in parents and pid not in found:
                 found.add(pid)
                 pid = parents[pid]
@@ -201,7 +221,7 @@ class StopRelay:
         handlers = {
             (each.pid, each.started)
             for each in self._tree
-            if each.parent == wrapper and each.handles(self._stop_signal)
+            if each.parent == wrapper and each.pid in self._naps_of_handlers
         }
         adopted = self._children_in(self._scan())
         return {each.pid for each in adopted if (each.pid, each.started) in handlers}

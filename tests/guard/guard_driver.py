@@ -166,8 +166,8 @@ class GuardProcess:
         self.send(Start(seq, to_section(config), LEADER))
         return seq
 
-    def start(self, config: ServiceConfig) -> str:
-        return self.ask(lambda seq: Start(seq, to_section(config), LEADER))
+    def start(self, config: ServiceConfig, **fields) -> str:
+        return self.ask(lambda seq: Start(seq, to_section(config), LEADER, **fields))
 
     def stop(self, name: str) -> str:
         return self.ask(lambda seq: Stop(seq, name, "planned"))

@@ -89,6 +89,8 @@ WRAPPERS = {
     "forwards and cleans up": "trap 'kill $p' TERM; WORKER & p=$!; wait; true",
     "forwards and dies": 'bash -c \'trap "kill \\$p" EXIT; "$@" & p=$!; wait\' - WORKER',
     "bash": "exec bash -c '\"$@\"; true' - WORKER",
+    "shell and script": "cd DIR; echo 'WORKER; true' > start; sh start; true",
+    "script beside it": "cd DIR; echo 'sleep 1000; true' > beat; sh beat & WORKER; true",
     "pipeline": "WORKER | cat",
     "forwards and waits": "trap 'kill $p' TERM; WORKER & p=$!; wait; wait; exit 143",
     "forwards to one of two": "trap 'kill $p' TERM; sleep 1000 & WORKER & p=$!; wait",
@@ -110,7 +112,8 @@ def running(request, monkeypatch, tmp_path):
 def start_worker(running, directory, wrapper):
     """Return the PIDs of the processes that the worker will leave behind."""
     (directory / "worker.py").write_text(WORKER)
-    script = wrapper.replace("WORKER", f"{sys.executable} {directory}/worker.py {directory}")
+    script = wrapper.replace("WORKER", f"{sys.executable} DIR/worker.py DIR")
+    script = script.replace("DIR", str(directory))
     assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
     pid_in(directory / "pid")
     return pid_in(directory / "idle"), pid_in(directory / "detached")
@@ -140,6 +143,43 @@ def test_the_job_of_a_loop_that_dies_of_the_signal_is_finished(running, tmp_path
     (tmp_path / "job").write_text(handler + JOB)
     script = f"cd {tmp_path}; echo $$ > loop-pid; {loop.replace('JOB', 'sh job')}"
     assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
+    pid_in(tmp_path / "pid")
+
+    running.send(Stop(running.next_seq(), "app", "planned"))
+    until(lambda: not lives(pid_in(tmp_path / "loop-pid")), "the loop has died")
+    assert not running.has_sent(Answered, within=0.1)
+    (tmp_path / "go").touch()
+
+    assert running.receive(Answered).error == ""
+    assert (tmp_path / "finished").exists()
+
+
+@pytest.mark.parametrize("is_script", [False, True], ids=["sh -c", "script"])
+@pytest.mark.parametrize("name", ["shell", "runtime with a handler", "Python"])
+def test_the_job_of_a_loop_behind_a_shell_is_finished(running, tmp_path, name, is_script):
+    (tmp_path / "job").write_text(JOB)
+    (tmp_path / "loop").write_text(f"echo $$ > loop-pid; {LOOPS[name].replace('JOB', 'sh job')}")
+    (tmp_path / "start").write_text(wrapper := f"cd {tmp_path} && sh loop; true")
+    command = f"exec sh {tmp_path}/start" if is_script else wrapper
+    config = shell(command, finishes_jobs=True, stop_timeout=NEVER)
+    assert running.start(config, is_wrapper_script=is_script) == ""
+    pid_in(tmp_path / "pid")
+
+    running.send(Stop(running.next_seq(), "app", "planned"))
+    until(lambda: not lives(pid_in(tmp_path / "loop-pid")), "the loop has died")
+    assert not running.has_sent(Answered, within=0.1)
+    (tmp_path / "go").touch()
+
+    assert running.receive(Answered).error == ""
+    assert (tmp_path / "finished").exists()
+
+
+def test_python_has_no_handler_of_its_own_just_because_it_catches_sigint(running, tmp_path):
+    (tmp_path / "job").write_text(f"echo $PPID > loop-pid; {JOB}")
+    loop = "import subprocess\nwhile True: subprocess.Popen(['sh', 'job']).wait()"
+    script = f"cd {tmp_path}; exec {shlex.join([sys.executable, '-c', loop])}"
+    config = shell(script, finishes_jobs=True, stop_signal="INT", stop_timeout=NEVER)
+    assert running.start(config) == ""
     pid_in(tmp_path / "pid")
 
     running.send(Stop(running.next_seq(), "app", "planned"))

@@ -137,6 +137,20 @@ WORKER_MUTANTS = (
         TREE_TESTS,
     ),
     _mutant(
+        "the job of a loop behind a shell gets the signal",
+        RELAY,
+        "self._classify(wrapped, ",
+        "self._classify((), ",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "a worker behind two shells is taken for a job",
+        RELAY,
+        "no_loops=self._ancestors_of_handlers())",
+        "no_loops=())",
+        TREE_TESTS,
+    ),
+    _mutant(
         "a process that ignores the signal is waited for",
         RELAY,
         "if not each.ignores(self._stop_signal):",

@@ -20,6 +20,7 @@ TERM_BIT = 1 << (SIGTERM - 1)
 
 class Role(Enum):
     SHELL = "dies of the signal"
+    SCRIPT = "is such a shell too, but nobody has read its code"
     FORWARDER = "forwards the signal to its child, and exits with 143"
     TRAP = "is a shell that forwards the signal, and exits with 0"
     EXIT_TRAP = "is a shell that forwards the signal, and then dies of it"
@@ -32,6 +33,7 @@ class Role(Enum):
     PATIENT_FORWARDER = "forwards the signal, and exits with 143 after its child"
     WORKER = "exits after its job, and aborts it at a second signal"
     JOB = "does the job, and dies of the signal"
+    FORKING_JOB = "is such a job, and a shell that blocks the signal just now, in order to fork"
     ABORTING_JOB = "does the job, and has a handler that aborts it"
     HELPER = "is idle, and dies of the signal"
     MASTER = "is idle, and exits with 0 at the signal"
@@ -45,8 +47,8 @@ FORWARDERS = {
     Role.LAUNCHER: 0,
 }
 """The wrappers that do not wait for their child, with their exit codes."""
-SHELLS = (Role.LOOP, Role.CLEAN_UP, Role.SHELL, Role.TRAP, Role.EXIT_TRAP)
-PROGRAMS = {Role.NODE_LOOP: "node"} | dict.fromkeys(SHELLS, "dash")
+SHELLS = (Role.LOOP, Role.CLEAN_UP, Role.SHELL, Role.SCRIPT, Role.TRAP, Role.EXIT_TRAP)
+PROGRAMS = {Role.NODE_LOOP: "node"} | dict.fromkeys((*SHELLS, Role.FORKING_JOB), "dash")
 HANDLERS = (
     *FORWARDERS,
     Role.PATIENT_FORWARDER,
@@ -61,6 +63,7 @@ WRAPPERS = (
     (),
     (Role.SHELL,),
     (Role.SHELL, Role.SHELL),
+    (Role.SHELL, Role.SCRIPT),
     (Role.FORWARDER,),
     (Role.TRAP,),
     (Role.EXIT_TRAP,),
@@ -73,6 +76,7 @@ WRAPPERS = (
     (Role.SHELL, Role.LAUNCHER),
     (Role.TRAP, Role.LAUNCHER),
 )
+WRAPPERS_OF_LOOPS = ((), (), (Role.SHELL,), (Role.CLEAN_UP,), (Role.SHELL, Role.SHELL))
 JOB_SECONDS = 10
 
 
@@ -103,7 +107,13 @@ class ProcessTree:
 
     def _fork_loop(self, random: Random) -> list[int]:
         """Return the possible parents of idle processes."""
-        loop = self._fork(random.choice([Role.LOOP, Role.PROGRAM_LOOP, Role.NODE_LOOP]), GUARD)
+        parent = GUARD
+        for role in random.choice(WRAPPERS_OF_LOOPS):
+            parent = self._fork(role, parent)
+        loop = self._fork(random.choice([Role.LOOP, Role.PROGRAM_LOOP, Role.NODE_LOOP]), parent)
+        if parent != GUARD:  # There, a process with a handler is taken for the worker.
+            self._job = self._fork(random.choice([Role.JOB, Role.FORKING_JOB]), loop)
+            return [GUARD]
         self._job = self._fork(random.choice([Role.JOB, Role.ABORTING_JOB]), loop)
         return [GUARD, self._job]
 
@@ -133,7 +143,9 @@ class ProcessTree:
                 GUARD,
                 scan=self._scan,
                 program=lambda pid: PROGRAMS.get(self.members[pid].role, "python3"),
-                is_wrapper=lambda shell: self.members[shell.pid].role is not Role.LOOP,
+                is_wrapper=lambda shell: (
+                    self.members[shell.pid].role not in (Role.LOOP, Role.SCRIPT)
+                ),
                 naps=lambda pid: self.members[pid].signals + self.members[pid].uses,
                 send=self._signal,
                 now=lambda: self._seconds,
@@ -165,7 +177,7 @@ class ProcessTree:
                 exits=False,
                 ignored_signals=TERM_BIT if each.role is Role.TRACKER else 0,
                 caught_signals=TERM_BIT if each.role in HANDLERS else 0,
-                blocked_signals=0,
+                blocked_signals=TERM_BIT if each.role is Role.FORKING_JOB else 0,
             )
             for pid, each in self.members.items()
         ]
@@ -207,7 +219,11 @@ class ProcessTree:
                 self.is_job_harmed |= has_job  # The job may use the master.
                 return self._exit(pid, 0)
             case _:
-                self.is_job_harmed |= has_job and member.role in (Role.JOB, Role.TEE)
+                self.is_job_harmed |= has_job and member.role in (
+                    Role.JOB,
+                    Role.FORKING_JOB,
+                    Role.TEE,
+                )
                 return self._exit(pid, -SIGTERM)
 
     def _exit(self, pid: int, code: int) -> bool:
