@@ -29,13 +29,26 @@ _EXEC = re.compile(
 
 
 def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
-    """Yield a note for each command that is a worker behind a shell without `exec`. Blocks."""
+    """Yield a note for each worker that is behind `flock`, or a shell without `exec`. Blocks."""
     for each in worker_commands(services):
-        if is_shell_without_exec(each.run, search_path(each, "run")):
+        argv = _without_env(each.run)
+        code = _shell_code(argv, search_path(each, "run"))
+        if _is_forking_flock(argv):
+            yield (
+                f"{each.name} runs its worker through flock, which keeps the stop signal from the "
+                "worker. Give flock the option --no-fork."
+            )
+        elif _lacks_exec(code) and may_loop(code):
+            yield (
+                f"{each.name} runs a shell with a loop, so nefia takes the shell's child for a "
+                "job, and gives it no stop signal. That is right if the loop itself takes the "
+                "jobs, outside any pipeline. Otherwise put exec before the worker's command."
+            )
+        elif _lacks_exec(code):
             yield (
                 f"{each.name} runs its worker through a shell without exec, which can keep the "
                 "stop signal from the worker. Put exec before the worker's command, outside any "
-                "pipeline. A shell that itself takes the jobs, in a loop, needs no exec."
+                "pipeline. A shell whose trap forwards the signal needs no exec."
             )
 
 
@@ -44,8 +57,7 @@ def is_shell_without_exec(argv: Sequence[str], scripts: SearchPath | None) -> bo
 
     `scripts` says where a script is found. With None, none is read, so no disk is needed.
     """
-    argv = _without_env(argv)
-    return _lacks_exec(inline_code(argv) or (_script_code(argv, scripts) if scripts else ""))
+    return _lacks_exec(_shell_code(_without_env(argv), scripts))
 
 
 def runs_wrapper_script(command: CommandConfig) -> bool:
@@ -53,6 +65,15 @@ def runs_wrapper_script(command: CommandConfig) -> bool:
     argv = _without_env(command.run)
     code = "" if inline_code(argv) else _script_code(argv, search_path(command, "run"))
     return _lacks_exec(code) and not may_loop(code)
+
+
+def _is_forking_flock(argv: Sequence[str]) -> bool:
+    stays_out = any(re.fullmatch(r"--no-fork|-[a-zA-Z]*F[a-zA-Z]*", word) for word in argv)
+    return Path(argv[0]).name == "flock" and not stays_out
+
+
+def _shell_code(argv: Sequence[str], scripts: SearchPath | None) -> str:
+    return inline_code(argv) or (_script_code(argv, scripts) if scripts else "")
 
 
 def _lacks_exec(code: str) -> bool:

@@ -6,10 +6,14 @@ from nefia.config.schema.services import CommandConfig
 from nefia.config.shell_wrappers import workers_behind_shells
 
 
-def is_named(*run, finishes_jobs=True, **keys):
+def note_about(*run, finishes_jobs=True, **keys):
     argv = tuple(map(str, run))
     service = CommandConfig(name="jobs", run=argv, finishes_jobs=finishes_jobs, **keys)
-    return bool([*workers_behind_shells([service])])
+    return "".join(workers_behind_shells([service]))
+
+
+def is_named(*run, **keys):
+    return bool(note_about(*run, **keys))
 
 
 @pytest.mark.parametrize(
@@ -39,6 +43,19 @@ def test_the_code_is_found_in_an_argument_and_in_a_script(tmp_path, code, lacks_
     assert is_named("bash", "-euo", "pipefail", script, "-c", "4") == lacks_exec
     assert is_named("busybox", "sh", "-c", code) == lacks_exec
     assert is_named(script) == lacks_exec
+
+
+def test_a_loop_is_told_when_it_is_right():
+    note = note_about("sh", "-c", "while true; do ./job; done")
+    assert "right if the loop itself takes the jobs, outside any pipeline" in note
+    assert "loop" not in note_about("sh", "-c", "cd /srv && ./worker")
+    assert not is_named("sh", "-c", "until pg_isready; do sleep 1; done; exec ./worker")
+
+
+def test_flock_is_named_unless_it_does_not_fork():
+    assert "--no-fork" in note_about("/usr/bin/flock", "-n", "/run/lock/jobs", "celery", "worker")
+    assert not is_named("flock", "--no-fork", "/run/lock/jobs", "celery", "worker")
+    assert not is_named("flock", "-nF", "/run/lock/jobs", "celery", "worker")
 
 
 def test_other_commands_are_not_named(tmp_path):
