@@ -48,7 +48,7 @@ def brief(verdict: Verdict, status: Status) -> Iterator[str]:
         if first.code:
             yield f"  code: {first.code}"
         for code in dict.fromkeys(each.code for each in fold.consequences):
-            yield f"  code: {code} (consequence)"
+            yield f"  code: {code} (consequence; needs no action)"
     if status.hint:
         yield f"hint: {status.hint}"
     if has_news(verdict):

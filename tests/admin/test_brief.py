@@ -61,8 +61,8 @@ def test_a_dead_member_is_one_cause_with_one_action():
     assert action == "  Check that node-3 has power and network, and run nefia why there."
     assert codes == [
         "  code: member_unreachable",
-        "  code: no_standby_ready (consequence)",
-        "  code: ca_key_missing (consequence)",
+        "  code: no_standby_ready (consequence; needs no action)",
+        "  code: ca_key_missing (consequence; needs no action)",
     ]
     assert pointer == "For more, run nefia why."
     details = verdict_of(shown, []).explanation
@@ -155,7 +155,10 @@ def test_a_node_that_is_cut_off_names_its_own_side():
         assert verdict.startswith("verdict: node-1 is cut off, so only another node can tell")
         assert cause == f"fault: {fault.fact()}"
         assert step.startswith(f"  {action}")
-        assert codes == [f"  code: {fault.code()}", "  code: no_leader (consequence)"]
+        assert codes == [
+            f"  code: {fault.code()}",
+            "  code: no_leader (consequence; needs no action)",
+        ]
         assert "pre-vote" not in str(verdict_of(shown).explanation)
 
 
