@@ -244,6 +244,9 @@ class Services(ReadResult):
 class ServiceChanged(Changed):
     service: ServiceStatus
     """The service's status. The service may not have reached the requested state yet."""
+    cut_short_by: str = ""
+    """The reason why the worker's running jobs were interrupted: its `stop_timeout`. It is "" if
+    they were not."""
 
 
 class ServiceList(Read[Services]):

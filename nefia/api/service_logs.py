@@ -30,7 +30,7 @@ class LogEntry(Struct, frozen=True, gc=False):
     """The time, by that member's clock."""
     text: str
     """The line, without secrets and control characters. For an `end`, how the main process has
-    ended, if the service has one."""
+    ended, if the service has one, and whether its stop ran out of time."""
 
 
 class ServiceLog(Struct):

@@ -90,6 +90,15 @@ def stop(setup: Setup, name: str) -> None:
         _explain(answer.result.service)
     else:
         line(f"{name} {done}: it runs on no node until nefia service start {name}.")
+    warn_of_interrupted_jobs(answer.result.cut_short_by)
+
+
+def warn_of_interrupted_jobs(cut_short_by: str) -> None:
+    if cut_short_by:
+        note(
+            f"warning: running jobs were interrupted, since {cut_short_by}. "
+            "Check that their queue runs them again."
+        )
 
 
 @service.command()

@@ -157,6 +157,7 @@ class NoteEnd:
     """Mark in a service's output that nothing is left of its run, not even its clean-up."""
 
     service: str
+    was_stop_cut_short: bool
 
 
 @frozen

@@ -90,6 +90,8 @@ class Lifecycle:
     """The time at which the current phase times out."""
     is_terminated: bool = False
     """The stop signal has been sent."""
+    was_stop_cut_short: bool = False
+    """It was killed during its graceful stop, because the time for that was over."""
     is_gone: bool = False
     """The daemon has been told that only the clean-up remains."""
     clean_up_error: str = ""
@@ -238,7 +240,9 @@ class Lifecycles:
 
     def fence(self, name: str) -> None:
         service = self._services.get(name)
-        if service and service.needs_lease:
+        if service and service.phase is Phase.STOPPING:
+            self._time_out(service)  # The daemon times the stop too, and may be the first.
+        elif service and service.needs_lease:
             self._fail(service, "it was ended by force")
 
     def executed(self, number: int) -> None:
@@ -453,6 +457,7 @@ class Lifecycles:
                 self._fail(service, f"it was not ready within {seconds:g} s")
             case Phase.STOPPING:
                 self._out.log("stop_took_too_long", service=service.name)
+                service.was_stop_cut_short = True
                 self._fence(service)
             case Phase.CLEANING:
                 self._out.log("clean_up_took_too_long", service=service.name)
@@ -512,7 +517,7 @@ class Lifecycles:
         self._out.census_soon()
         for seq in service.stop_seqs:
             self._out.answer(seq)
-        self._out.add(NoteEnd(service.name))
+        self._out.add(NoteEnd(service.name, service.was_stop_cut_short))
 
 
 def _describe(step: Step) -> str:

@@ -389,8 +389,8 @@ class GuardLoop:
                 self._send(message)
             case NoteStart(service, environment):
                 self._output.service_starts(service, environment)
-            case NoteEnd(service):
-                self._output.service_has_ended(service)
+            case NoteEnd(service, was_stop_cut_short):
+                self._output.service_has_ended(service, was_stop_cut_short)
             case LogEvent(event, details):
                 self._log.info(event, **details)
             case _:

@@ -13,7 +13,7 @@ interrupts the jobs that still run when it begins (`services.supervisor`).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 
@@ -57,6 +57,11 @@ class Workers:
 
     def notify(self) -> None:
         """End the waits of `await_change`."""
+
+
+def timeout_of(workers: Iterable[str]) -> str:
+    """Return the reason why jobs were interrupted that have taken too long."""
+    return f"the stop_timeout of {', '.join(sorted(workers))} has run out"
 
 
 class JobWait:

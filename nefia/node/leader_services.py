@@ -105,6 +105,10 @@ class LeaderServices:
     async def settle(self, name: str) -> None:
         """Wait until the service is started or stopped as requested, or a timeout has passed."""
 
+    def job_timeouts(self, name: str) -> int:
+        """Return how often a worker's jobs have outlasted its `stop_timeout` on this node."""
+        return 0
+
     def restart(self, name: str) -> None:
         """Request a restart of the service. Raises NotFound and ServiceFailed."""
         raise _none_configured()

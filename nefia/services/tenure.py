@@ -32,6 +32,7 @@ docs/design/fencing.md explains why this is safe.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 
@@ -160,6 +161,7 @@ class TenureManager(LeaderServices):
         self.supervisor.want(node.member_health.placement.stopped)
         self._workers = SupervisedWorkers(self.supervisor, node)
         self.job_wait = JobWait(self._workers)
+        self._job_timeouts: Counter[str] = Counter()
         self._lease_end = -math.inf
         """The end of the lease that Raft has earned. The guard may not have heard of it yet."""
         self._were_up: list[str] = []
@@ -624,6 +626,9 @@ class TenureManager(LeaderServices):
                     return  # It starts on the next leader.
                 await sleep(self._clock, POLL_SECONDS)
 
+    def job_timeouts(self, name: str) -> int:
+        return self._job_timeouts[name]
+
     def restart(self, name: str) -> None:
         if self._state.is_running and self._state.planned_stop is not None:
             raise ServiceFailed(
@@ -715,6 +720,7 @@ class TenureManager(LeaderServices):
     def _on_jobs_timeout(self, worker: Supervised) -> None:
         self._reports.jobs_timed_out(worker)
         self.job_wait.timed_out.add(worker.name)
+        self._job_timeouts[worker.name] += 1
 
     def _note_interruption(self) -> None:
         """Count a lapse that has stopped a vital service, if no other node has led since.

@@ -72,6 +72,23 @@ def test_any_node_prints_what_each_leader_has_printed(cluster, workdir):
     assert 'there is no service "ap"' in third.refused("service", "logs", "ap").lower()
 
 
+def test_a_job_that_is_killed_at_the_stop_timeout_is_told_of(workdir):
+    loop = "while true; do sh -c 'echo begun; sleep 1000'; done"
+    jobs = command("jobs", "sh", "-c", loop, finishes_jobs=True, stop_timeout="100ms")
+    with new_cluster(workdir, 1, raft=PATIENT) as made:
+        made.daemons[0].configure(services=[jobs])
+        leader = made.form().wait_healthy()
+        until(lambda: "begun" in leader.ok("service", "logs", "jobs"), "the job has begun")
+
+        warning = "running jobs were interrupted, since the stop_timeout of jobs has run out"
+        assert warning in leader.cli("service", "stop", "jobs").stderr
+        assert warning not in leader.cli("service", "stop", "jobs").stderr
+        assert without_times_and_terms(leader.ok("service", "logs", "jobs"))[-1] == (
+            f"jobs has ended on {leader.node_id}: killed by SIGTERM; "
+            "its stop ran out of time, so whatever still ran was killed"
+        )
+
+
 @pytest.mark.parametrize("is_own_daemon", [False, True])
 def test_following_outlasts_the_leader(cluster, workdir, is_own_daemon):
     old = cluster.wait_healthy()

@@ -7,7 +7,7 @@ import math
 import pytest
 
 from nefia.base.commitment import commitment_of
-from nefia.guard.effects import Census, KillAll, Spawn, TakeCensus, Terminate
+from nefia.guard.effects import Census, KillAll, LogEvent, Spawn, TakeCensus, Terminate
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, LeaseHeld, Pledged
 from nefia.guard.lifecycle import MAX_SERVICES
 from nefia.guard.plan import Plan, Run
@@ -73,6 +73,24 @@ def test_a_renewal_at_the_end_comes_too_late(machine: TenureMachine) -> None:
     machine.renew(1.0, 2.0)
     assert LeaseHeld(2.0) not in said(machine)
     assert machine.lease_end == -math.inf
+
+
+@pytest.mark.parametrize("is_daemon_first", [False, True])
+def test_a_stop_that_takes_too_long_is_logged_alike_whoever_ends_it(machine, is_daemon_first):
+    machine.executed(0.0, started(machine))
+    machine.stop(0.0, 3, "app", "planned")
+    machine.take()
+    now = 0.0
+    while now < order().stop_timeout - 0.5:
+        now += 0.5
+        machine.renew(now, now + 1.0)
+
+    if is_daemon_first:
+        machine.fence(now, "app")
+    machine.tick(now + 0.5)
+
+    logged = [each.event for each in machine.take() if isinstance(each, LogEvent)]
+    assert logged == ["stop_took_too_long"]
 
 
 INPUTS = {

@@ -32,6 +32,7 @@ async def test_a_replaced_worker_has_stopped_only_when_its_job_has_ended(nodes, 
     await trio.sleep(2)
 
     assert call.result["service"]["state"] == "stopped"
+    assert call.result["cut_short_by"] == ""
     assert site.running_on() == {"ip": "n1"}
     assert not site.on_n1["job"].was_cut_short
 

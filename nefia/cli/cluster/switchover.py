@@ -13,6 +13,7 @@ from nefia.cli.completion import node_ids
 from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing
 from nefia.cli.output import note, show
+from nefia.cli.service import warn_of_interrupted_jobs
 
 LONG_STOP_SECONDS = 60.0
 LOOK_SECONDS = 1.0
@@ -80,11 +81,7 @@ def _transfer(setup: Setup, to: str | None, reason: str) -> None:
         if phases
         else f"{leader} is already the leader, in term {term}; nothing was changed.",
     )
-    if failure := answer.result.cut_short_by:
-        note(
-            f"warning: running jobs were interrupted, since {failure}. "
-            "Check that their queue runs them again."
-        )
+    warn_of_interrupted_jobs(answer.result.cut_short_by)
 
 
 @click.command(cls=NefiaCommand)

@@ -43,6 +43,7 @@ EXIT_SECONDS = 1.0
 """How long a guard that exits waits for the log to take the last lines."""
 MAX_TAILS = 2 * MAX_SERVICES
 """Beyond this many, the tail that was begun first is forgotten. Services can be renamed."""
+CUT_SHORT = "its stop ran out of time, so whatever still ran was killed"
 
 
 @define
@@ -98,14 +99,15 @@ class OutputReader:
         if child.spawn.is_main and (run := self._runs.get(child.spawn.service)):
             run.exit = describe_exit(code, b"")
 
-    def service_has_ended(self, service: str) -> None:
+    def service_has_ended(self, service: str, was_stop_cut_short: bool) -> None:
         """Mark the end, after what the last of its processes have printed."""
         if run := self._runs.pop(service, None):
             children = [pipe.child for pipe in self._pipes.values()]
             for child in children:
                 if child.spawn.service == service:
                     self._read_rest(child)
-            self._mark(service, "end", run.term, run.exit)
+            how = f"{run.exit}; {CUT_SHORT}" if was_stop_cut_short and run.exit else run.exit
+            self._mark(service, "end", run.term, how)
 
     def tail_of(self, service: str) -> Tail | None:
         return self._tails.get(service)

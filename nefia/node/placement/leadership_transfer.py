@@ -25,7 +25,7 @@ from nefia.base.errors import (
 )
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
-from nefia.node.job_wait import State
+from nefia.node.job_wait import State, timeout_of
 from nefia.node.leader_services import LeaderServices, await_jobs, services_stopped
 from nefia.node.placement.findings import Findings
 from nefia.node.replication.replica import Replica
@@ -167,8 +167,7 @@ class LeadershipTransfer:
                 phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
         cut_short_by = str(failure or "")
         if job_wait.timed_out and not failure:
-            workers = ", ".join(sorted(job_wait.timed_out))
-            cut_short_by = f"the stop_timeout of {workers} has run out"
+            cut_short_by = timeout_of(job_wait.timed_out)
         return Transferred(raft.leader_id, raft.term, phases, cut_short_by)
 
     async def require_successor(

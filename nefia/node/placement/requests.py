@@ -14,6 +14,7 @@ from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
 from nefia.base.errors import Conflict, NefiaError, NotMember
 from nefia.node.cluster import followers
+from nefia.node.job_wait import timeout_of
 from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import RECORD_SECONDS, LeadershipTransfer
@@ -178,9 +179,11 @@ class PlacementRequests:
         services = self._transfers.services()
         services.view(name)
         what = ServiceSwitched(name, "started" if runs else "stopped")
+        timeouts = services.job_timeouts(name)
         changed = await self._set(Remember(STOPPED, name, "" if runs else YES), what, reason)
         await services.settle(name)
-        return ServiceChanged(changed, services.view(name))
+        cut_short_by = timeout_of([name]) if services.job_timeouts(name) > timeouts else ""
+        return ServiceChanged(changed, services.view(name), cut_short_by)
 
     async def _set(
         self,
