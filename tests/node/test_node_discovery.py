@@ -134,13 +134,13 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
     assert (
         nodes["n1"]
         .status()
-        .warning.startswith("configuration of n3 differs from leader n1: services[0].run.")
+        .warning.startswith("configuration of n3 differs from leader n1: services[0].run;")
     )
     assert not nodes["n2"].status().warning
     assert (
         nodes["n3"]
         .status()
-        .warning.startswith("configuration differs from leader n1: services[0].run.")
+        .warning.startswith("configuration differs from leader n1: services[0].run;")
     )
     told = [each["keys"] for each in logs if each["event"] == "settings_differ"]
     assert told == [["services[0].run"]]
@@ -166,5 +166,5 @@ async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, na
     assert (
         cluster.up["n2"]
         .node.status()
-        .warning.startswith(f"configuration differs from leader n1: {tmp_path / name}.")
+        .warning.startswith(f"configuration differs from leader n1: {tmp_path / name};")
     )

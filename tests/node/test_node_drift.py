@@ -133,7 +133,7 @@ async def test_a_witness_that_has_to_lead_passes_it_over_too(nodes, nursery):
     services.prefer("n2", 90)
     for name in ("n1", "n3"):  # The drifting node is the first to catch up with the witness.
         nodes.disks[name].write_latency = lambda: 0.05
-    await nodes.up["n1"].node._transfers.transfer("n4", DaemonStopping(), leaves=True)
+    await nodes.up["n1"].node._transfers.transfer("n4", DaemonStopping(), is_detour=True)
     await nodes.until(services.lives.running)
     assert "n2" not in [each.node_id for each in nodes.leaderships]
 

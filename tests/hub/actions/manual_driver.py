@@ -458,6 +458,10 @@ class Driver:
         for form in page.all("form"):
             if form.fields.get("who") == wanted:
                 answer = await self.browser.post(page.url, form.fields)
+                for question in (it for it in answer.all("form") if "leavers" in it.fields):
+                    # The device keeps its own group and its key.
+                    fields = question.fields | {"drop_group": "", "end_key": ""}
+                    answer = await self.browser.post(page.url, fields)
                 if answer.status != 200:
                     raise Declined(answer.text)
                 self.model.assign(device, who)
