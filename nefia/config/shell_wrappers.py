@@ -26,6 +26,14 @@ _EXEC = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 """An `exec` that replaces the shell. pip's launchers have the word in quotes."""
+_FORKING_FLOCK = re.compile(
+    r"""
+    \b exec \s+ (\S*/)? flock
+    (?! (\s+ (-\S+ | [\d.]+))* \s+ (--no-fork | -[a-zA-Z]*F) )  # Its options, as in `-w 5 -F`.
+    \s
+    """,
+    re.VERBOSE,
+)
 
 
 def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
@@ -33,16 +41,16 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
     for each in worker_commands(services):
         argv = _without_env(each.run)
         code = _shell_code(argv, search_path(each, "run"))
-        if _is_forking_flock(argv):
+        if _FORKING_FLOCK.search(code or " ".join(["exec", *argv])):
             yield (
                 f"{each.name} runs its worker through flock, which keeps the stop signal from the "
                 "worker. Give flock the option --no-fork."
             )
         elif _lacks_exec(code) and may_loop(code):
             yield (
-                f"{each.name} runs a shell with a loop, so nefia takes the shell's child for a "
-                "job, and gives it no stop signal. That is right if the loop itself takes the "
-                "jobs, outside any pipeline. Otherwise put exec before the worker's command."
+                f"{each.name} runs a shell that may have a loop, so nefia takes the shell's child "
+                "for a job, and gives it no stop signal. That is right if the loop itself takes "
+                "the jobs, outside any pipeline. Otherwise put exec before the worker's command."
             )
         elif _lacks_exec(code):
             yield (
@@ -65,11 +73,6 @@ def runs_wrapper_script(command: CommandConfig) -> bool:
     argv = _without_env(command.run)
     code = "" if inline_code(argv) else _script_code(argv, search_path(command, "run"))
     return _lacks_exec(code) and not may_loop(code)
-
-
-def _is_forking_flock(argv: Sequence[str]) -> bool:
-    stays_out = any(re.fullmatch(r"--no-fork|-[a-zA-Z]*F[a-zA-Z]*", word) for word in argv)
-    return Path(argv[0]).name == "flock" and not stays_out
 
 
 def _shell_code(argv: Sequence[str], scripts: SearchPath | None) -> str:

@@ -44,6 +44,8 @@ from nefia.guard.plan import Plan, Run, Step
 
 MAX_STOPS_WAITING = 4
 """The number of `Stop` requests that may wait for one service."""
+LEAD_SECONDS = 1.0
+"""The daemon times a stop too. Its timer begins first, and so runs out up to this much earlier."""
 
 
 class Phase(Enum):
@@ -240,9 +242,11 @@ class Lifecycles:
 
     def fence(self, name: str) -> None:
         service = self._services.get(name)
-        if service and service.phase is Phase.STOPPING:
-            self._time_out(service)  # The daemon times the stop too, and may be the first.
-        elif service and service.needs_lease:
+        if service is None or not service.needs_lease:
+            return
+        if service.phase is Phase.STOPPING and service.deadline <= self._out.now + LEAD_SECONDS:
+            self._time_out(service)
+        else:
             self._fail(service, "it was ended by force")
 
     def executed(self, number: int) -> None:

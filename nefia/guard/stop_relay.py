@@ -12,8 +12,9 @@ guard's children, once each. For `sh -c "cd shop && celery worker"`:
 Two kinds of process can end while a job runs. Their children then count as signalled:
 
 * A command that dies of the signal. It may be a loop whose job is its child, unless it is a shell
-  whose code has no loop, or a Python program with a handler. The same holds for what such a shell
-  has started, if no process below that has a handler, as a worker would.
+  whose code has no loop, or a Python program with its own handler. In `sh -c "cd shop && ./loop"`,
+  the shell's child may be such a loop too, unless one of its descendants has a handler. That one
+  is taken for the worker.
 * A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
   job at a second signal.
 """
@@ -78,9 +79,9 @@ class StopRelay:
         self._naps_of_handlers: dict[int, int | None] = {}
         """The `naps` of the processes in `_tree` that handle the stop signal, by PID."""
         self._loops: set[int] = set()
-        """The signalled processes that may die of the stop signal in the middle of a job."""
+        """The processes that would leave a job behind if they died of the stop signal."""
         self._wrappers: set[int] = set()
-        """The shells that have been signalled last, and that only start the worker or a loop."""
+        """The shells that only start the worker or a loop. Their children are classified next."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -119,7 +120,7 @@ class StopRelay:
         detached = {each.pid for each in self._children_in(self._tree)}
         wrapped = {each.pid for each in self._tree if each.parent in self._wrappers}
         self._look()
-        self._classify(wrapped, no_loops=self._ancestors_of_handlers())
+        self._classify(wrapped, never_loops=self._ancestors_of_handlers())
         by_turn = self._waiting_by_turn(detached)
         for turn in _Turn:
             for each in by_turn[turn]:
@@ -148,10 +149,10 @@ class StopRelay:
         # A shell blocks the signal while it forks, and not in order to wait for it.
         return process.handles(self._stop_signal) and self._program(process.pid) not in SHELLS
 
-    def _classify(self, pids: Collection[int], no_loops: Collection[int] = ()) -> None:
+    def _classify(self, pids: Collection[int], never_loops: Collection[int] = ()) -> None:
         """Tell loops from wrappers before they get the signal, while they can still be read."""
         processes = [each for each in self._tree if each.pid in pids]
-        self._loops = {each.pid for each in processes if self._may_be_loop(each)} - {*no_loops}
+        self._loops = {each.pid for each in processes if self._may_be_loop(each)} - {*never_loops}
         shells = {each.pid for each in processes if self._program(each.pid) in SHELLS}
         self._wrappers = shells - self._loops
 
@@ -161,7 +162,7 @@ class StopRelay:
             return not self._is_wrapper(command)
         # Node.js, Go, Ruby and Java catch the signal in every program, only to die of it. A handler
         # in Python is the program's own, like that of `Worker.run`, which dies after its task.
-        # Only SIGINT is caught by Python itself.
+        # But Python always catches SIGINT, so a handler for that proves nothing.
         has_own_handler = command.catches(self._stop_signal) and self._stop_signal != SIGINT
         return not (program.startswith("python") and has_own_handler)
 

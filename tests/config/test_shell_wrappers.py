@@ -54,6 +54,10 @@ def test_a_loop_is_told_when_it_is_right():
 
 def test_flock_is_named_unless_it_does_not_fork():
     assert "--no-fork" in note_about("/usr/bin/flock", "-n", "/run/lock/jobs", "celery", "worker")
+    assert "--no-fork" in note_about("flock", "/run/lock/jobs", "worker", "-F")
+    assert "--no-fork" in note_about("sh", "-c", "cd /srv && exec flock jobs.lock ./worker")
+    assert not is_named("sh", "-c", "exec 9> jobs.lock; flock -n 9; exec ./worker")
+    assert not is_named("flock", "-w", "5", "-F", "/run/lock/jobs", "celery", "worker")
     assert not is_named("flock", "--no-fork", "/run/lock/jobs", "celery", "worker")
     assert not is_named("flock", "-nF", "/run/lock/jobs", "celery", "worker")
 

@@ -93,6 +93,17 @@ def test_a_stop_that_takes_too_long_is_logged_alike_whoever_ends_it(machine, is_
     assert logged == ["stop_took_too_long"]
 
 
+def test_a_stop_that_is_fenced_early_has_not_taken_too_long(machine):
+    machine.executed(0.0, started(machine))
+    machine.stop(0.0, 3, "app", "planned")
+    machine.take()
+
+    machine.fence(0.1, "app")
+
+    logged = [each.event for each in machine.take() if isinstance(each, LogEvent)]
+    assert logged == ["service_failed"]
+
+
 INPUTS = {
     "connect": lambda machine, now: machine.connect(now),
     "disconnect": lambda machine, now: machine.disconnect(now),

@@ -146,8 +146,8 @@ WORKER_MUTANTS = (
     _mutant(
         "a worker behind two shells is taken for a job",
         RELAY,
-        "no_loops=self._ancestors_of_handlers())",
-        "no_loops=())",
+        "never_loops=self._ancestors_of_handlers())",
+        "never_loops=())",
         TREE_TESTS,
     ),
     _mutant(
