@@ -403,17 +403,22 @@ def _watch_services(setup: Setup) -> None:
                 "it, and on_failure may move all services to another node",
             )
         if unsettled and now > began + WATCH_SECONDS:
-            names = ", ".join(map(_with_its_wait, unsettled))
-            note(f"Not running yet: {names}. See nefia service list.")
+            _note_waits(unsettled)
             return
         if unsettled:
             calm_since = now
         time.sleep(POLL_SECONDS)
 
 
+def _note_waits(unsettled: list[ServiceStatus]) -> None:
+    """A worker that awaits jobs may have been changed or removed."""
+    if workers := ", ".join(each.name for each in unsettled if each.awaits_jobs):
+        note(f"The change of {workers} takes effect when the running jobs have ended.")
+    if others := ", ".join(_with_its_wait(each) for each in unsettled if not each.awaits_jobs):
+        note(f"Not running yet: {others}. See nefia service list.")
+
+
 def _with_its_wait(service: ServiceStatus) -> str:
-    if service.awaits_jobs:
-        return f"{service.name} (it starts again when the running jobs have ended)"
     return f"{service.name} ({service.waits_for})" if service.waits_for else service.name
 
 

@@ -12,13 +12,16 @@ from tests.admin.statuses import failed
 @pytest.mark.parametrize(
     ("wait", "said"),
     [
-        ({}, "vpn"),
-        ({"waits_for": "shop-web-1 is unhealthy"}, "vpn (shop-web-1 is unhealthy)"),
-        ({"awaits_jobs": True}, "vpn (it starts again when the running jobs have ended)"),
+        ({}, "Not running yet: vpn. See nefia service list."),
+        (
+            {"waits_for": "shop-web-1 is unhealthy"},
+            "Not running yet: vpn (shop-web-1 is unhealthy). See nefia service list.",
+        ),
+        ({"awaits_jobs": True}, "The change of vpn takes effect when the running jobs have ended."),
     ],
 )
 def test_it_says_what_a_service_waits_for(monkeypatch, capsys, wait, said):
     monkeypatch.setattr(config, "WATCH_SECONDS", -1)
     listed = Services(node_id="node-1", services=[failed(error=None, failures=0, **wait)])
     config._watch_services(SimpleNamespace(call=lambda request: listed))
-    assert capsys.readouterr().err == f"Not running yet: {said}. See nefia service list.\n"
+    assert capsys.readouterr().err == f"{said}\n"
