@@ -14,8 +14,9 @@ SIGNAL_EXIT_BASE = 128
 
 _LOOP = re.compile(
     r"""
-    (^ | [;&)}]) \s* done\b
-    | (^ | [;&]) \s* (\. | source | eval) \s [^;&\n]* \s*\Z  # The last command runs unseen code.
+    (^ | [;&)}\]] | \b(fi|esac)) \s* done\b
+    | (^ | [;&|({] | \b(then|else)\s) \s* (\. | source | eval) [ \t]+  # It runs unseen code,
+      (?! [ \t] | \S*bin/activate\b)  # unless that is the script of a Python environment.
     """,
     re.MULTILINE | re.VERBOSE,
 )
@@ -43,5 +44,5 @@ def split_arguments(argv: Sequence[str]) -> tuple[Sequence[str], Sequence[str]]:
 
 
 def may_loop(code: str) -> bool:
-    """Return whether shell code has a loop, or ends by running further code that may have one."""
+    """Return whether shell code has a loop, or reads further code that may have one."""
     return bool(_LOOP.search(code))

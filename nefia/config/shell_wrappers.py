@@ -49,14 +49,15 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
         elif _lacks_exec(code) and may_loop(code):
             yield (
                 f"{each.name} runs a shell that may have a loop, so nefia takes the shell's child "
-                "for a job, and gives it no stop signal. That is right if the loop itself takes "
-                "the jobs, outside any pipeline. Otherwise put exec before the worker's command."
+                "for a job, and gives it no stop signal. That is right if the loop runs each job "
+                "as one command, outside any pipeline. Otherwise put exec before the worker's "
+                "command."
             )
         elif _lacks_exec(code):
             yield (
-                f"{each.name} runs its worker through a shell without exec, which can keep the "
-                "stop signal from the worker. Put exec before the worker's command, outside any "
-                "pipeline. A shell whose trap forwards the signal needs no exec."
+                f"{each.name} runs its worker through a shell without exec, so the stop signal "
+                "can miss the worker, or hit its job. Put exec before the worker's command, "
+                "outside any pipeline. A shell whose trap forwards the signal needs no exec."
             )
 
 

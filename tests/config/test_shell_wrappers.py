@@ -2,6 +2,7 @@
 
 import pytest
 
+from nefia.base.shells import may_loop
 from nefia.config.schema.services import CommandConfig
 from nefia.config.shell_wrappers import workers_behind_shells
 
@@ -47,9 +48,28 @@ def test_the_code_is_found_in_an_argument_and_in_a_script(tmp_path, code, lacks_
 
 def test_a_loop_is_told_when_it_is_right():
     note = note_about("sh", "-c", "while true; do ./job; done")
-    assert "right if the loop itself takes the jobs, outside any pipeline" in note
+    assert "right if the loop runs each job as one command, outside any pipeline" in note
     assert "loop" not in note_about("sh", "-c", "cd /srv && ./worker")
     assert not is_named("sh", "-c", "until pg_isready; do sleep 1; done; exec ./worker")
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [
+        ("while true; do ./job; done", True),
+        ("while true\ndo\n  ./job\ndone < list", True),
+        ("while true; do if test -e go; then ./job; fi done", True),
+        ("while read job; do case $job in *) ./job;; esac done", True),
+        (". /srv/lib.sh; main", True),
+        ('if true; then source "$LIB"; fi\nmain "$@"', True),
+        ("cd /srv && eval $COMMAND", True),
+        ("cd /srv && ./worker; echo done", False),
+        ("cd /srv && . venv/bin/activate && celery worker", False),
+        ('source  "$HOME/venv/bin/activate"\ncelery worker --workdir . -c 2', False),
+    ],
+)
+def test_code_that_is_not_seen_may_have_a_loop(code, expected):
+    assert may_loop(code) == expected
 
 
 def test_flock_is_named_unless_it_does_not_fork():
