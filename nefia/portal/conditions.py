@@ -96,6 +96,8 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
         step = "Switch it on again when you are done."
     elif isinstance(remark, MemberUnreachable) and remark.is_stopped and len(fold.causes) == 1:
         remedy = f"{remark.first_step()} The alert waits a few minutes, in case it comes back."
+    elif isinstance(remark, MemberUnreachable) and remark.dials_in and len(fold.causes) == 1:
+        remedy = remark.first_step().replace("nefia why", "`nefia why`")
     elif _is_due_to_maintenance(remark) and cluster.allows_maintenance:
         link = _MAINTENANCE
     elif _is_due_to_maintenance(remark):

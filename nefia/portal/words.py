@@ -163,7 +163,7 @@ def machine_state(machine: Machine) -> tuple[str, str]:
     """Return the tone and the name of a machine's state."""
     if machine.is_drained:
         return "warn", "Off for maintenance" if machine.is_down else "In maintenance"
-    return ("bad", "Down") if machine.is_down else ("good", "Up")
+    return ("bad", "Unreachable") if machine.is_down else ("good", "Up")
 
 
 def is_lost(name: str | None) -> bool:

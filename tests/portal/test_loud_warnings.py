@@ -13,12 +13,12 @@ async def test_a_dead_machine_is_named(unformed):
     await unformed.cluster.form("n1", "n2", "n3")
     web = Web(unformed)  # noqa: F405
     browser = await web.admin()
-    assert "is down" not in (await browser.open("/")).text
+    assert "is unreachable" not in (await browser.open("/")).text
     dead = web.office.cluster.follower()
     web.office.cluster.crash(dead)
     await trio.sleep(5)
     text = (await browser.open("/")).text
-    assert f"{dead} is down. If another machine fails, the VPN stops." in text
+    assert f"{dead} is unreachable. If another machine fails, the VPN stops." in text
 
 
 async def test_a_warning_is_shown_without_what_a_program_has_printed(web):

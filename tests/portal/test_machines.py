@@ -44,7 +44,7 @@ async def test_a_dead_machine_is_shown_with_its_remedy_and_its_failover(three):
     cluster.crash("n1")
     await trio.sleep(40)
     page = await admin.open("/machines")
-    assert "n1Standby Down It cannot take over: it does not answer" in page.text
+    assert "n1Standby Unreachable It cannot take over: it does not answer" in page.text
     assert "If another machine fails, the VPN stops." in page.text
     warnings = page.one(id="warnings").text
     assert "n1" in warnings

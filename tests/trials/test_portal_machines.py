@@ -21,9 +21,9 @@ from tests.waiting import until
 pytestmark = [*needs_browser, needs(*SSH_PROGRAMS)]
 
 SSH_SERVER = "10.88.0.101"
-MAX_PHONE_HEADER_PIXELS = 110
-"""The brand, and one row of tabs."""
-MAX_PHONE_FIRST_DEVICE_PIXELS = 560
+MAX_PHONE_HEADER_PIXELS = 135
+"""The brand, and two rows of tabs."""
+MAX_PHONE_FIRST_DEVICE_PIXELS = 590
 
 
 def echoes(session: socket.socket) -> bool:
@@ -82,7 +82,7 @@ class Caretaker(Desk):
             expect(advice).to_be_hidden()
             self.page.locator("[data-code=member_unreachable] summary").click()
             expect(advice).to_be_visible()
-            expect(self.row(dead.node_id).first).to_contain_text("Down")
+            expect(self.row(dead.node_id).first).to_contain_text("Unreachable")
             expect(self.page.locator("#failovers")).to_contain_text(f"{dead.node_id} to")
             for other in company.site.others(dead):
                 self.follow("Machines", f"Maintain {other}")

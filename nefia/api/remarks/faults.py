@@ -81,7 +81,7 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
 
     def first_step(self) -> str:
         if self.dials_in:
-            return f"Run nefia why on {self.node}, which tells a firewall from a changed address."
+            return f"Run nefia why on {self.node}, which looks for a firewall or a changed address."
         if self.is_stopped:
             return f"Unless {self.node} is just rebooting, switch it on or start nefia there."
         return f"Check that {self.node} has power and network, and run nefia why there."

@@ -91,7 +91,7 @@ class OwnAddressMissing(Fault, tag="own_address_missing"):
 class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
     """This node has no leader. It connects to other voters, but they do not connect to it."""
 
-    says = "{node} reaches {peers}, but no connection from there arrives"
+    says = "{node} reaches {peers}, but no member's connection arrives"
     headline = "no connection arrives at {node}"
     advice = (
         "open port {port} for TCP and UDP in this machine's firewall, and in any between the "
