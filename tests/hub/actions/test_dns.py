@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.base.errors import Conflict, InvalidArgument
-from nefia.hub.actions import dns
+from nefia.hub.actions import dns, lifetimes
 from nefia.hub.dns.closed_groups import ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import Readiness
@@ -252,6 +252,7 @@ async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):
 
 
 async def test_the_history_keeps_what_a_change_or_a_restore_replaces(office):
+    await trio.sleep(lifetimes.POLL_SECONDS + 1)  # The leader adds a record of its own by then.
     await office.tunnel("dns_on", upstreams=[OLD])
     await office.tunnel("dns_name", name="payroll", addresses=["10.1.0.20"])
     saved = save(office)
