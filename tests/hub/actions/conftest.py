@@ -10,7 +10,7 @@ from nefia.hub.hubs import Hubs
 from nefia.node.node import Node
 from tests.hub.actions.office import Office
 from tests.node.conftest import _few_logs  # noqa: F401
-from tests.node.simulated import run_simulated
+from tests.node.simulated import at_once, run_simulated
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -31,6 +31,7 @@ async def unformed(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Of
     office = Office(nursery)
     monkeypatch.setattr(Hubs, "tunnels", lambda self: office.tunnels_of(self.node))
     monkeypatch.setattr(Hubs, "in_thread", without_thread)
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     for module in (peer_admin, peer_import):
         monkeypatch.setattr(module, "protected_networks", lambda *_: {})
     monkeypatch.setattr(Node, "wall_offset_ms", lambda _: 1_790_000_000_000)
