@@ -18,6 +18,7 @@ from textwrap import indent
 
 import pytest
 
+from nefia.admin.brief import HEALTHY, POINTER
 from nefia.provisioning.ca_holder import PATIENCE_SECONDS
 from tests.admin.advice import unconditional_steps
 from tests.lab import faults
@@ -74,6 +75,8 @@ class Day:
         """`cause` is the code of the one cause that it must name, or "" for none."""
         blocks = re.split(r"(?m)^(?=\S)", machine.cli("status").stderr)
         said = "".join(it for it in blocks if not any(f"code: {code}" in it for code in LASTING))
+        if said == f"verdict: {HEALTHY}\n{POINTER}\n":
+            said = ""  # Those lines come with a lasting notice, a moment after a hub has started.
         assert re.findall(r"(?m)^  code: (\w+)$", said) == ([cause] if cause else []), said
         assert len(said.split()) <= MAX_WORDS, said
         self._note(f"nefia status on {machine}", said)
