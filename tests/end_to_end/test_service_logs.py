@@ -102,6 +102,8 @@ def test_following_outlasts_the_leader(cluster, workdir, is_own_daemon):
             old.kill()
             new = cluster.wait_leader()
             if is_own_daemon:
+                # A failover and a restart can fit between two of its polls.
+                until(lambda: "Waiting for this node's daemon" in seen.read_text(), "it waits")
                 old.start()
             until(lambda: f"hello from {new.node_id}" in seen.read_text(), "the next leader's")
         finally:
@@ -109,8 +111,6 @@ def test_following_outlasts_the_leader(cluster, workdir, is_own_daemon):
     text = seen.read_text()
     assert text.count("hello from") == 2
     assert f"app moves from {old.node_id} to {new.node_id}" in text
-    if is_own_daemon:
-        assert "Waiting for this node's daemon" in text
-    else:
+    if not is_own_daemon:
         assert text.count(f"{old.node_id} could not be asked") == 1
         assert "run: journalctl -u nefia-guard --grep 'service=app '" in text

@@ -126,7 +126,8 @@ def test_each_fault_moves_the_services_and_the_observer_agrees_with_its_record(s
             record = site.record_of_move(site.serving(but=old))
             client.await_service()
         assert record["data"]["from"] == old.node_id, fault.__name__
-        print(fault.__name__, record["data"]["downtime_ms"], client.outages[-1].seconds)
+        # A switchover can fit between two of the client's requests.
+        print(fault.__name__, record["data"]["downtime_ms"], client.outages[-1:])
 
 
 @pytest.mark.smoke
