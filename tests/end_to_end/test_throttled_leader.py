@@ -1,6 +1,8 @@
 """A leader with a small share of a core names the processor, and neither the MTU nor its disk."""
 
 import json
+import time
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
@@ -15,6 +17,7 @@ pytestmark = [pytest.mark.realtime, needs_throttling]
 
 GUESSES = {"large_messages_lost", "disks_stalled", "disk_hangs"}
 LOOKS = 5
+SECONDS_PER_SHARE = 30
 
 
 def conditions(daemon):
@@ -36,6 +39,23 @@ def assert_blames_the_processor(victim, found):
     assert all("CPU" in each for each in guesses), json.dumps(found)
 
 
+@contextmanager
+def throttled_until(condition, what, daemon, *, percent):
+    """A fast processor gets by with that share. It then gets a smaller one."""
+    with throttled(daemon.pid, percent=percent) as limit_to:
+        lowered_at = time.monotonic()
+
+        def holds():
+            nonlocal percent, lowered_at
+            if percent > 1 and time.monotonic() > lowered_at + SECONDS_PER_SHARE:
+                percent, lowered_at = percent - 1, time.monotonic()
+                limit_to(percent)
+            return condition()
+
+        until(holds, what, 120 + percent * SECONDS_PER_SHARE)
+        yield
+
+
 is_explained = partial(is_named, codes=("cpu_starved", "member_unreachable"))
 
 
@@ -48,8 +68,7 @@ def test_a_throttled_leader_names_the_processor(workdir, percent):
             leader.ask("queue_push", payload="work")
             return is_named(leader, by=leader)
 
-        with throttled(leader.pid, percent=percent):
-            until(works_and_knows, "the leader names its processor", 120)
+        with throttled_until(works_and_knows, "it names its processor", leader, percent=percent):
             # The others know it too, unless the leader cannot even keep its connections.
             for daemon in cluster.daemons:
                 until(partial(is_explained, leader, by=daemon), f"{daemon.node_id} knows it", 60)
@@ -67,13 +86,13 @@ def test_an_idle_leader_with_long_timeouts_names_the_processor(workdir):
     codes = ("cpu_scarce", "cpu_starved")
     with new_cluster(workdir, raft=PATIENT, tls=True) as cluster:
         leader = cluster.form().wait_healthy()
-        with throttled(leader.pid, percent=3):
-            until(partial(is_named, leader, by=leader, codes=codes), "it names its processor", 120)
-            follower = next(each for each in cluster.daemons if each is not leader)
+        follower = next(each for each in cluster.daemons if each is not leader)
 
-            def is_recorded():
-                conditions(leader)  # Unless it is asked, a fast processor's 3 % are enough for it.
-                recorded = follower.call("conditions", consistency="local")["conditions"]
-                return leader.node_id in [it["node_id"] for it in recorded if it["code"] in codes]
+        def is_named_and_recorded():
+            if not is_named(leader, by=leader, codes=codes):
+                return False
+            recorded = follower.call("conditions", consistency="local")["conditions"]
+            return leader.node_id in [it["node_id"] for it in recorded if it["code"] in codes]
 
-            until(is_recorded, "the others know it", 120, pause=1)
+        with throttled_until(is_named_and_recorded, "all know it", leader, percent=3):
+            assert_blames_the_processor(leader, conditions(follower))

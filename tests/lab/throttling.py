@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -28,22 +28,29 @@ needs_throttling = pytest.mark.skipif(
 
 
 @contextmanager
-def throttled(pid: int, *, percent: int) -> Iterator[None]:
-    """Keep the process in a new cgroup with that quota, and then put it back."""
+def throttled(pid: int, *, percent: int) -> Iterator[Callable[[int], None]]:
+    """Keep the process in a new cgroup with that quota, and then put it back.
+
+    Yields a function that sets another quota.
+    """
     lines = (each.split(":", 2) for each in Path(f"/proc/{pid}/cgroup").read_text().splitlines())
     wanted = "cpu" if IS_VERSION_1 else ""
     [former] = (path for _, controllers, path in lines if wanted in controllers.split(","))
     group = ROOT / f"nefia-test-{pid}"
-    quota_us = PERIOD_US * percent // 100
-    group.mkdir()
-    try:
+
+    def limit_to(percent: int) -> None:
+        quota_us = PERIOD_US * percent // 100
         if IS_VERSION_1:
             (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
             (group / "cpu.cfs_quota_us").write_text(str(quota_us))
         else:
             (group / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
+
+    group.mkdir()
+    try:
+        limit_to(percent)
         (group / "cgroup.procs").write_text(str(pid))
-        yield
+        yield limit_to
     finally:
         for each in (group / "cgroup.procs").read_text().split():
             with suppress(ProcessLookupError):
