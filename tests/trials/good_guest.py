@@ -105,6 +105,8 @@ class GuestHub:
     def _start_docker(self, machine: NspawnMachine) -> None:
         machine.type("systemctl start own-network docker")
         container = self._containers[machine]
+        # After a power loss, the kernel removes the former pair only some time later.
+        container.run("ip", "link", "delete", "eth0", check=False)
         link = f"veth-container master docker0 up type veth peer eth0 netns {container.pid}"
         machine.host.run("ip", "link", "add", *link.split())
         container.run("ip", "address", "add", f"{CONTAINER}/16", "dev", "eth0")
