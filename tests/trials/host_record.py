@@ -67,6 +67,10 @@ LISTED = (
 )
 
 
+PASSING = re.compile(r"fe80::|ff00::| veth| dev if\d+ ")
+"""Lines that come and go. ip has only a number for a link that does so during its listing."""
+
+
 def facts_of(machine: Machine) -> Facts:
     """Return the machine's state. The name of each fact begins with its kind."""
 
@@ -86,7 +90,7 @@ def facts_of(machine: Machine) -> Facts:
         "container": "! command -v docker >/dev/null || docker ps --format '{{.Names}}'",
     }
     for kind, command in listings.items():
-        stable = (line for line in lines(command) if not re.search(r"fe80::|ff00::| veth", line))
+        stable = (line for line in lines(command) if not PASSING.search(line))
         found |= {f"{kind} {line.replace(' linkdown', '').strip()}": "" for line in stable}
     return found
 
