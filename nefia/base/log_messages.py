@@ -249,6 +249,7 @@ MESSAGES = {
     "connections_at_risk": "A gateway's open connections may be lost in a failover.",
     "peers_called_again": "Repeated the call to peers that have not answered the new hub.",
     "gateway_not_admitted": "Could not admit a tunnel's packets through a firewall; retrying.",
+    "firewalld_settings_left_off": "Some permanent settings of a firewalld zone are not in force.",
     "gateway_not_removed": "Could not remove the rules of a tunnel that has stopped.",
     "routes_lost": "Routes of a tunnel have disappeared.",
     "routes_not_set": "Could not set the routes of a tunnel.",

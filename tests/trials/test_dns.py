@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from pathlib import Path
 
 from tests import ROOT
@@ -186,6 +187,9 @@ def test_each_firewall_is_named_until_it_has_the_pages_rule(debian, disks, timeo
             machine.type(enable)
             at_leisure(lambda: dig(laptop, INTRANET) is None, "the firewall drops the queries")
             at_leisure(is_named, "nefia names the firewall")
+            if "firewalld" in enable:  # nefia's own reload would leave a new rule off, and warn.
+                zone = "firewall-cmd --get-zone-of-interface=wg0"
+                at_leisure(partial(machine.succeeds, zone), "nefia has defined its zone")
             machine.type(rule)
             at_leisure(lambda: dig(laptop, INTRANET), "the rule admits them")
             assert dig(laptop, "+tcp", INTRANET) == [SERVER]

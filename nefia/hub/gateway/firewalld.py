@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import structlog
 import trio
 from attrs import frozen
 
@@ -23,6 +24,8 @@ CHAIN = Chain(INET, "firewalld", "filter_FORWARD")
 """With its older back end, firewalld has no such chain, and `iptables` admits the tunnel."""
 ZONE = "nefia"
 POLICY = "nefia-gateway"
+
+_log = structlog.get_logger("nefia.services")
 
 _BUS = "org.fedoraproject.FirewallD1"
 _PATH = "/org/fedoraproject/FirewallD1"
@@ -91,14 +94,19 @@ class Firewalld:
         before = {zone: await self._settings(zone) for zone in sorted(in_use)}
         await self._call("reload")
         for zone, settings in before.items():
-            await self._update(zone, settings, _RUNTIME)
+            # The operator may have switched these off at runtime, or may have reloaded just now
+            # in order to switch them on. nefia cannot tell, and opens nothing.
+            if left_off := await self._update(zone, settings, _RUNTIME):
+                hint = "if they should apply, run firewall-cmd --reload"
+                _log.warning("firewalld_settings_left_off", zone=zone, settings=left_off, hint=hint)
 
     async def _settings(self, zone: str) -> dict[str, Any]:
         """Return a zone's runtime settings. firewalld leaves out the empty ones."""
         found = await self._call("zone.getZoneSettings2", "s", zone)
         return {key: value["data"] for key, value in found.items()}
 
-    async def _update(self, zone: str, wanted: dict[str, Any], types: dict[str, str]) -> None:
+    async def _update(self, zone: str, wanted: dict[str, Any], types: dict[str, str]) -> list[str]:
+        """Change a zone's runtime settings, and return the keys that have lost something."""
         has = await self._settings(zone)
         changes = {
             key: (kind, wanted.get(key, False if kind == "b" else []))
@@ -107,6 +115,7 @@ class Firewalld:
         }
         if changes:
             await self._call("zone.setZoneSettings2", "sa{sv}", zone, *_words(changes))
+        return [key for key in changes if _has_more(has.get(key), wanted.get(key))]
 
     async def _call(self, method: str, *arguments: str) -> Any:
         """Call a method by busctl, which starts a hundred times as fast as firewall-cmd."""
@@ -137,6 +146,12 @@ def leave_command(interface: str, zone: str) -> str:
     """Return what leaves the link to nefia. A policy for `zone` would open its other links too."""
     leave = f"--zone {zone} --remove-interface {interface}"
     return f"firewall-cmd --permanent {leave}; firewall-cmd {leave}"
+
+
+def _has_more(value: Any, other: Any) -> bool:
+    if isinstance(value, list):
+        return any(each not in (other or ()) for each in value)
+    return bool(value) and not other
 
 
 def _unordered(value: Any) -> object:

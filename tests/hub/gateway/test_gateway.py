@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from itertools import count
 
 import pytest
+from structlog.testing import capture_logs
 
 from nefia.hub.gateway import chains, firewalld, firewalls, iptables
 from nefia.hub.gateway.firewalld import Firewalld
@@ -122,11 +123,15 @@ class FakeFirewalld:
         self.zone, self.zones, self.changes = zone, {"public": public}, []
         self.policies: list[str] = []
         self.permanent: list[str] = []
+        self.saved_public: dict[str, object] = {}
 
     async def run(self, argv: Sequence[str], _: str) -> str:
         method, *words = argv[argv.index("call") + 4 :]
         if method == "reload":
-            self.zones, self.policies = {"public": {}, "nefia": {}}, [firewalld.POLICY]
+            self.zones, self.policies = (
+                {"public": self.saved_public, "nefia": {}},
+                [firewalld.POLICY],
+            )
         if not method.startswith("get"):
             self.changes.append(" ".join([method, *words[1:]]))
             return ""
@@ -151,6 +156,17 @@ async def test_firewalld_opens_what_the_default_zone_opens_and_keeps_its_runtime
         "setZoneSettings2 nefia 1 ports a(ss) 1 9700 tcp",
         "changeZoneOfInterface nefia wg0",
     ]
+
+
+async def test_a_permanent_rule_that_is_left_off_after_the_reload_is_warned_of():
+    """The operator may have added it, and reloaded, while nefia was defining its zone."""
+    fake = FakeFirewalld(ports=[["9700", "tcp"]])
+    fake.saved_public = {"services": ["dns"]}
+    with capture_logs() as logs:
+        await Firewalld(fake.run).admit("wg0")
+    assert "setZoneSettings2 public 2 services as 0 ports a(ss) 1 9700 tcp" in fake.changes
+    told = [(each["event"], each["zone"], each["settings"]) for each in logs]
+    assert told == [("firewalld_settings_left_off", "public", ["services"])]
 
 
 async def test_firewalld_is_not_reloaded_again_and_again():
