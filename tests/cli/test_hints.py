@@ -14,7 +14,7 @@ from tests.source_modules import tree_of
 
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{-])")
 COMMAND = re.compile(r"(?<![\w/.-])nefia((?: [^\s;]+)+)")
-OF_OTHER_PROGRAMS = re.compile("age --decrypt|pipx install --force")
+OF_OTHER_PROGRAMS = re.compile("age --decrypt|firewall-cmd --reload|pipx install --force")
 PROSE = {"and", "or", "with", "on", "as", "again", "first", "then", "to", "in", "for", "there"}
 RUN_BY_SETUP = ("tunnel init", "portal init", "cluster init")
 NOT_UNDER_SETUP = {
