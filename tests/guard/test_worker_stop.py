@@ -137,21 +137,26 @@ def test_the_worker_gets_one_signal_and_its_helpers_get_theirs_after_the_job(
     assert not any(map(lives, helpers))
 
 
+def assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, directory):
+    pid_in(directory / "pid")
+
+    running.send(Stop(running.next_seq(), "app", "planned"))
+    until(lambda: not lives(pid_in(directory / "loop-pid")), "the loop has died")
+    assert not running.has_sent(Answered, within=0.1)
+    (directory / "go").touch()
+
+    assert running.receive(Answered).error == ""
+    assert (directory / "finished").exists()
+
+
 @pytest.mark.parametrize("handler", ["", "trap exit TERM; "], ids=["plain", "with a handler"])
 @pytest.mark.parametrize("loop", LOOPS.values(), ids=LOOPS.keys())
 def test_the_job_of_a_loop_that_dies_of_the_signal_is_finished(running, tmp_path, loop, handler):
     (tmp_path / "job").write_text(handler + JOB)
     script = f"cd {tmp_path}; echo $$ > loop-pid; {loop.replace('JOB', 'sh job')}"
     assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
-    pid_in(tmp_path / "pid")
 
-    running.send(Stop(running.next_seq(), "app", "planned"))
-    until(lambda: not lives(pid_in(tmp_path / "loop-pid")), "the loop has died")
-    assert not running.has_sent(Answered, within=0.1)
-    (tmp_path / "go").touch()
-
-    assert running.receive(Answered).error == ""
-    assert (tmp_path / "finished").exists()
+    assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path)
 
 
 @pytest.mark.parametrize("is_script", [False, True], ids=["sh -c", "script"])
@@ -163,15 +168,8 @@ def test_the_job_of_a_loop_behind_a_shell_is_finished(running, tmp_path, name, i
     command = f"exec sh {tmp_path}/start" if is_script else wrapper
     config = shell(command, finishes_jobs=True, stop_timeout=NEVER)
     assert running.start(config, is_wrapper_script=is_script) == ""
-    pid_in(tmp_path / "pid")
 
-    running.send(Stop(running.next_seq(), "app", "planned"))
-    until(lambda: not lives(pid_in(tmp_path / "loop-pid")), "the loop has died")
-    assert not running.has_sent(Answered, within=0.1)
-    (tmp_path / "go").touch()
-
-    assert running.receive(Answered).error == ""
-    assert (tmp_path / "finished").exists()
+    assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path)
 
 
 def test_python_has_no_handler_of_its_own_just_because_it_catches_sigint(running, tmp_path):
@@ -180,15 +178,8 @@ def test_python_has_no_handler_of_its_own_just_because_it_catches_sigint(running
     script = f"cd {tmp_path}; exec {shlex.join([sys.executable, '-c', loop])}"
     config = shell(script, finishes_jobs=True, stop_signal="INT", stop_timeout=NEVER)
     assert running.start(config) == ""
-    pid_in(tmp_path / "pid")
 
-    running.send(Stop(running.next_seq(), "app", "planned"))
-    until(lambda: not lives(pid_in(tmp_path / "loop-pid")), "the loop has died")
-    assert not running.has_sent(Answered, within=0.1)
-    (tmp_path / "go").touch()
-
-    assert running.receive(Answered).error == ""
-    assert (tmp_path / "finished").exists()
+    assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path)
 
 
 def test_the_sleeping_child_of_a_worker_without_a_job_gets_the_signal(running, tmp_path):
