@@ -445,7 +445,7 @@ class JobsTimedOut(Happening, tag="jobs_timed_out"):
 
     group = "service"
     coded_from = FINISHES_JOBS_LEVEL
-    says = "running jobs were interrupted, since the stop_timeout of {service} has run out"
+    says = "any running jobs were interrupted, since the stop_timeout of {service} has run out"
     service: Public[str]
 
 

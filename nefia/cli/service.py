@@ -96,7 +96,7 @@ def stop(setup: Setup, name: str) -> None:
 def warn_of_interrupted_jobs(cut_short_by: str) -> None:
     if cut_short_by:
         note(
-            f"warning: running jobs were interrupted, since {cut_short_by}. "
+            f"warning: any running jobs were interrupted, since {cut_short_by}. "
             "Check that their queue runs them again."
         )
 

@@ -51,7 +51,7 @@ async def test_a_job_that_outlasts_its_stop_timeout_is_reported(
     await trio.sleep(1)
     why = "the stop_timeout of job has run out"
     assert answer["cut_short_by"] == (why if is_interrupted else "")
-    assert (f"running jobs were interrupted, since {why}" in sentences(nodes)) == is_interrupted
+    assert (f"any running jobs were interrupted, since {why}" in sentences(nodes)) == is_interrupted
 
 
 async def test_a_cancelled_switchover_leaves_everything_as_it_was(nodes, nursery):
