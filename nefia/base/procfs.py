@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from signal import SIGCHLD
 
 from attrs import frozen
 
@@ -109,6 +110,18 @@ def naps(pid: int) -> int | None:
     except (OSError, KeyError, ValueError):  # An emulated /proc may lack these fields.
         return None
     return count
+
+
+def waits_for_child(process: Process) -> bool:
+    """Return whether a process has a thread in wait(2), or catches SIGCHLD, as event loops do."""
+    if process.catches(SIGCHLD):
+        return True
+    with suppress(OSError):
+        for thread in (_PROC / str(process.pid) / "task").iterdir():
+            with suppress(OSError):  # The thread has ended.
+                if (thread / "wchan").read_bytes() == b"do_wait":
+                    return True
+    return False
 
 
 def exiting() -> list[int]:

@@ -221,6 +221,7 @@ class Children:
             program=procfs.program,
             is_wrapper=partial(_is_wrapper, wrapper_scripts=commands if is_wrapper_script else ()),
             naps=procfs.naps,
+            waits_for_child=procfs.waits_for_child,
             send=_signal,
             now=boottime,
         )

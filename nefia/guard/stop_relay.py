@@ -9,12 +9,14 @@ guard's children, once each. For `sh -c "cd shop && celery worker"`:
 2. Celery's main process gets it. Its pool does not, and finishes the jobs.
 3. Whatever Celery leaves behind gets it.
 
-Two kinds of process can end while a job runs. Their children then count as signalled:
+Three kinds of process can end while a job runs. Their children then count as signalled:
 
 * A command that dies of the signal. It may be a loop whose job is its child, unless it is a shell
   whose code has no loop, or a Python program with its own handler. In `sh -c "cd shop && ./loop"`,
   the shell's child may be such a loop too, unless one of its descendants has a handler. That one
   is taken for the worker.
+* A process that waits for its children, and ends before any of them has. Its own handler may have
+  exited in the middle of a job, or a wrapper may have forwarded the signal to a loop.
 * A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
   job at a second signal.
 """
@@ -48,7 +50,7 @@ class StopRelay:
     """The stop of one worker.
 
     `scan` lists its living processes. `is_wrapper` tells whether a shell is known to have no loop,
-    and `program` and `naps` are as in `procfs`.
+    and `program`, `naps` and `waits_for_child` are as in `procfs`.
     """
 
     def __init__(
@@ -59,6 +61,7 @@ class StopRelay:
         program: Callable[[int], str],
         is_wrapper: Callable[[Process], bool],
         naps: Callable[[int], int | None],
+        waits_for_child: Callable[[Process], bool],
         send: Callable[[int, Signals], None],
         now: Callable[[], float],
     ) -> None:
@@ -67,6 +70,7 @@ class StopRelay:
         self._program = program
         self._is_wrapper = is_wrapper
         self._naps = naps
+        self._waits_for_child = waits_for_child
         self._send = send
         self._now = now
         self._signals: list[Signals] = []
@@ -82,6 +86,8 @@ class StopRelay:
         """The processes that would leave a job behind if they died of the stop signal."""
         self._wrappers: set[int] = set()
         """The shells that only start the worker or a loop. Their children are classified next."""
+        self._possible_jobs: dict[int, set[int]] = {}
+        """The children of each process that waits for one and is no such shell, by its PID."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -91,7 +97,7 @@ class StopRelay:
     def begin(self, number: Signals, commands: Collection[int]) -> None:
         """Send the stop signal to the processes that the guard itself has started."""
         self._signals = [number]
-        self._look()
+        self._look_at(self._scan())
         self._classify(commands)
         for pid in commands:
             self._signal(pid)
@@ -109,18 +115,22 @@ class StopRelay:
             return
         self._signalled.remove(pid)
         self._awaited.discard(pid)
-        spared = self._spared_after(pid, code)
-        self._signalled |= spared
-        self._awaited |= spared
+        self._spare(self._spared_after(pid, code) | self._abandoned_jobs(self._scan()))
 
     def pass_on(self) -> None:
         """Signal the next processes, if it is their turn. Call this after reaping."""
         if self._awaited:
             return
+        tree = self._scan()
+        self._spare(self._abandoned_jobs(tree))  # Their parent may have ended only just now.
+        if self._awaited:
+            return
         detached = {each.pid for each in self._children_in(self._tree)}
         wrapped = {each.pid for each in self._tree if each.parent in self._wrappers}
-        self._look()
-        self._classify(wrapped, never_loops=self._ancestors_of_handlers())
+        self._look_at(tree)
+        # A process that is awake may be a loop that is just dying of a forwarded signal.
+        asleep = {pid for pid in self._ancestors_of_handlers() if self._naps(pid) is not None}
+        self._classify(wrapped, never_loops=asleep)
         by_turn = self._waiting_by_turn(detached)
         for turn in _Turn:
             for each in by_turn[turn]:
@@ -135,8 +145,8 @@ class StopRelay:
     def _stop_signal(self) -> Signals:
         return self._signals[0]
 
-    def _look(self) -> None:
-        self._tree = self._scan()
+    def _look_at(self, tree: list[Process]) -> None:
+        self._tree = tree
         self._looked_at = self._now()
         catching = (each.pid for each in self._tree if each.catches(self._stop_signal))
         self._shells_with_trap = {pid for pid in catching if self._program(pid) in SHELLS}
@@ -155,6 +165,23 @@ class StopRelay:
         self._loops = {each.pid for each in processes if self._may_be_loop(each)} - {*never_loops}
         shells = {each.pid for each in processes if self._program(each.pid) in SHELLS}
         self._wrappers = shells - self._loops
+        self._possible_jobs = {
+            each.pid: children
+            for each in self._with_descendants(pids)
+            if (children := {it.pid for it in self._tree if it.parent == each.pid})
+            and each.pid not in never_loops
+            and self._may_wait_for_job(each)
+        }
+
+    def _may_wait_for_job(self, process: Process) -> bool:
+        if self._program(process.pid) in SHELLS and self._is_wrapper(process):
+            return False
+        return self._waits_for_child(process)
+
+    def _abandoned_jobs(self, tree: list[Process]) -> set[int]:
+        """Return the children of those processes that have ended before any of their children."""
+        adopted = {each.pid for each in self._children_in(tree)}
+        return {pid for jobs in self._possible_jobs.values() if jobs <= adopted for pid in jobs}
 
     def _may_be_loop(self, command: Process) -> bool:
         program = self._program(command.pid)
@@ -184,6 +211,11 @@ class StopRelay:
         before = self._naps_of_handlers[handler]
         return before is not None and before == self._naps(handler)
 
+    def _spare(self, pids: set[int]) -> None:
+        """Wait for these children of the guard as if they had the stop signal."""
+        self._signalled |= pids
+        self._awaited |= pids
+
     def _signal(self, pid: int) -> None:
         self._signalled.add(pid)
         for number in self._signals:
@@ -212,6 +244,12 @@ class StopRelay:
             while pid in parents and pid not in found:
                 found.add(pid)
                 pid = parents[pid]
+        return found
+
+    def _with_descendants(self, pids: Collection[int]) -> list[Process]:
+        found = [each for each in self._tree if each.pid in pids]
+        for parent in found:  # The list grows meanwhile.
+            found += [each for each in self._tree if each.parent == parent.pid]
         return found
 
     def _handlers_left_by(self, wrapper: int) -> set[int]:

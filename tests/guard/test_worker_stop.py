@@ -72,7 +72,32 @@ $SIG{TERM} = sub { $SIG{TERM} = 'DEFAULT'; kill TERM, $$ };
 (fork) ? wait : exec @ARGV while 1
 """
 """It catches the signal only to die of it, as the runtimes of Node.js, Go and Ruby do."""
+EXITING_PYTHON_LOOP = """
+import signal, subprocess, sys, threading
+
+def work():
+    while True:
+        subprocess.Popen(sys.argv[2:]).wait()
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+if sys.argv[1] == "thread":
+    threading.Thread(target=work, daemon=True).start()
+    signal.pause()
+work()
+"""
+EXITING_PERL_LOOP = (
+    "$SIG{TERM} = sub { exit }; $SIG{CHLD} = sub {}; (fork) ? sleep : exec @ARGV while 1"
+)
+"""It learns of its job's end from SIGCHLD, as Node.js does."""
+EXITING_LOOPS = {
+    "shell that exits": "trap 'exit 0' TERM; while true; do JOB & wait; done",
+    "Python that exits": f"exec {shlex.join([sys.executable, '-c', EXITING_PYTHON_LOOP])} main JOB",
+    "thread": f"exec {shlex.join([sys.executable, '-c', EXITING_PYTHON_LOOP])} thread JOB",
+    "event loop": f"exec {shlex.join(['perl', '-e', EXITING_PERL_LOOP])} JOB",
+}
+"""Their own handler exits with 0 while the job runs."""
 LOOPS = {
+    **EXITING_LOOPS,
     "shell": "while true; do JOB; done",
     "shell with a clean-up": "exec bash -c 'trap true EXIT; while true; do \"$@\"; done' - JOB",
     "script": "echo 'while true; do \"$@\"; done' > loop; exec sh loop JOB -c 4",
@@ -139,9 +164,11 @@ def test_the_worker_gets_one_signal_and_its_helpers_get_theirs_after_the_job(
 
 def assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, directory):
     pid_in(directory / "pid")
+    loop = pid_in(directory / "loop-pid")
+    until(lambda: procfs.naps(loop), "the loop waits for its job")
 
     running.send(Stop(running.next_seq(), "app", "planned"))
-    until(lambda: not lives(pid_in(directory / "loop-pid")), "the loop has died")
+    until(lambda: not lives(loop), "the loop has ended")
     assert not running.has_sent(Answered, within=0.1)
     (directory / "go").touch()
 
@@ -151,7 +178,7 @@ def assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, directory):
 
 @pytest.mark.parametrize("handler", ["", "trap exit TERM; "], ids=["plain", "with a handler"])
 @pytest.mark.parametrize("loop", LOOPS.values(), ids=LOOPS.keys())
-def test_the_job_of_a_loop_that_dies_of_the_signal_is_finished(running, tmp_path, loop, handler):
+def test_the_job_of_a_loop_that_ends_at_the_signal_is_finished(running, tmp_path, loop, handler):
     (tmp_path / "job").write_text(handler + JOB)
     script = f"cd {tmp_path}; echo $$ > loop-pid; {loop.replace('JOB', 'sh job')}"
     assert running.start(shell(script, finishes_jobs=True, stop_timeout=NEVER)) == ""
@@ -160,7 +187,7 @@ def test_the_job_of_a_loop_that_dies_of_the_signal_is_finished(running, tmp_path
 
 
 @pytest.mark.parametrize("is_script", [False, True], ids=["sh -c", "script"])
-@pytest.mark.parametrize("name", ["shell", "runtime with a handler", "Python"])
+@pytest.mark.parametrize("name", ["shell", "runtime with a handler", "Python", "event loop"])
 def test_the_job_of_a_loop_behind_a_shell_is_finished(running, tmp_path, name, is_script):
     (tmp_path / "job").write_text(JOB)
     (tmp_path / "loop").write_text(f"echo $$ > loop-pid; {LOOPS[name].replace('JOB', 'sh job')}")
@@ -168,6 +195,19 @@ def test_the_job_of_a_loop_behind_a_shell_is_finished(running, tmp_path, name, i
     command = f"exec sh {tmp_path}/start" if is_script else wrapper
     config = shell(command, finishes_jobs=True, stop_timeout=NEVER)
     assert running.start(config, is_wrapper_script=is_script) == ""
+
+    assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path)
+
+
+@pytest.mark.parametrize("then", ["wait", "wait; wait; exit 0"], ids=["exits", "waits"])
+@pytest.mark.parametrize("name", ["shell", "Python", "Python that exits", "event loop"])
+def test_the_job_of_a_loop_is_finished_if_a_wrapper_forwards_the_signal(
+    running, tmp_path, name, then
+):
+    (tmp_path / "job").write_text(JOB)
+    (tmp_path / "loop").write_text(f"echo $$ > loop-pid; {LOOPS[name].replace('JOB', 'sh job')}")
+    wrapper = f"cd {tmp_path}; trap 'kill $!' TERM; sh loop & {then}"
+    assert running.start(shell(wrapper, finishes_jobs=True, stop_timeout=NEVER)) == ""
 
     assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path)
 
@@ -191,6 +231,21 @@ def test_the_sleeping_child_of_a_worker_without_a_job_gets_the_signal(running, t
 
     assert running.stop("app") == ""
     assert not lives(child)
+
+
+def test_the_idle_child_of_a_loop_that_finishes_its_job_gets_the_signal(running, tmp_path):
+    (tmp_path / "job").write_text(JOB)
+    loop = "trap 'exit 0' TERM; sleep 1000 & echo $! > idle; while true; do sh job; done"
+    config = shell(f"cd {tmp_path}; {loop}", finishes_jobs=True, stop_timeout=NEVER)
+    assert running.start(config) == ""
+    pid_in(tmp_path / "pid")
+
+    running.send(Stop(running.next_seq(), "app", "planned"))
+    assert not running.has_sent(Answered, within=0.1)
+    (tmp_path / "go").touch()
+
+    assert running.receive(Answered).error == ""
+    assert not lives(pid_in(tmp_path / "idle"))
 
 
 def test_a_worker_behind_a_shell_is_told_of_an_interruption(running, tmp_path):

@@ -29,7 +29,8 @@ class Role(Enum):
     LOOP = "is a shell that runs one job after the other, and dies of the signal"
     PROGRAM_LOOP = "is such a loop, but no shell"
     NODE_LOOP = "is such a loop, in a runtime that catches the signal and then dies of it"
-    TEE = "reads the worker's output, and dies of the signal"
+    EXITING_LOOP = "is such a loop, whose own handler exits with 0 at once"
+    TEE = "reads the worker's output until it ends, and dies of the signal"
     PATIENT_FORWARDER = "forwards the signal, and exits with 143 after its child"
     WORKER = "exits after its job, and aborts it at a second signal"
     JOB = "does the job, and dies of the signal"
@@ -56,8 +57,11 @@ HANDLERS = (
     Role.MASTER,
     Role.ABORTING_JOB,
     Role.NODE_LOOP,
+    Role.EXITING_LOOP,
     Role.CLEAN_UP,
 )
+LOOPS = (Role.LOOP, Role.PROGRAM_LOOP, Role.NODE_LOOP, Role.EXITING_LOOP)
+JOBS = (Role.JOB, Role.FORKING_JOB, Role.ABORTING_JOB)
 WRAPPERS = (
     (),
     (),
@@ -76,7 +80,17 @@ WRAPPERS = (
     (Role.SHELL, Role.LAUNCHER),
     (Role.TRAP, Role.LAUNCHER),
 )
-WRAPPERS_OF_LOOPS = ((), (), (Role.SHELL,), (Role.CLEAN_UP,), (Role.SHELL, Role.SHELL))
+WRAPPERS_OF_LOOPS = (
+    (),
+    (),
+    (Role.SHELL,),
+    (Role.CLEAN_UP,),
+    (Role.SHELL, Role.SHELL),
+    (Role.TRAP,),
+    (Role.EXIT_TRAP,),
+    (Role.LAUNCHER,),
+    (Role.PATIENT_FORWARDER,),
+)
 JOB_SECONDS = 10
 
 
@@ -86,6 +100,7 @@ class _Member:
     parent: int
     signals: int = 0
     uses: int = 0
+    waits_for_child: bool = False
 
 
 class ProcessTree:
@@ -98,7 +113,7 @@ class ProcessTree:
         self._unreaped: list[tuple[int, int]] = []
         self._relay: StopRelay | None = None
         self._seconds = 0
-        parents = self._fork_loop(random) if random.random() < 0.15 else self._fork_worker(random)
+        parents = self._fork_loop(random) if random.random() < 0.25 else self._fork_worker(random)
         for _ in range(random.choice([0, 1, 1, 3])):
             role = random.choice([Role.HELPER, Role.MASTER, Role.TRACKER])
             pid = self._fork(role, random.choice(parents))
@@ -108,10 +123,12 @@ class ProcessTree:
     def _fork_loop(self, random: Random) -> list[int]:
         """Return the possible parents of idle processes."""
         parent = GUARD
-        for role in random.choice(WRAPPERS_OF_LOOPS):
+        wrappers = random.choice(WRAPPERS_OF_LOOPS)
+        for role in wrappers:
             parent = self._fork(role, parent)
-        loop = self._fork(random.choice([Role.LOOP, Role.PROGRAM_LOOP, Role.NODE_LOOP]), parent)
-        if parent != GUARD:  # There, a process with a handler is taken for the worker.
+        loop = self._fork(random.choice(LOOPS), parent)
+        if {Role.SHELL, Role.CLEAN_UP} & {*wrappers}:
+            # Behind these, a process with a handler is taken for the worker.
             self._job = self._fork(random.choice([Role.JOB, Role.FORKING_JOB]), loop)
             return [GUARD]
         self._job = self._fork(random.choice([Role.JOB, Role.ABORTING_JOB]), loop)
@@ -123,6 +140,7 @@ class ProcessTree:
         for role in random.choice(WRAPPERS):
             parent = self._fork(role, parent)
         worker = self._fork(Role.WORKER, parent)
+        self.members[worker].waits_for_child = random.random() < 0.5
         self._job = self._fork(Role.JOB, worker)
         if parent != GUARD and random.random() < 0.3:
             self._fork(Role.TEE, parent)
@@ -133,7 +151,7 @@ class ProcessTree:
 
     def _fork(self, role: Role, parent: int) -> int:
         pid = next(self._pids)
-        self.members[pid] = _Member(role, parent)
+        self.members[pid] = _Member(role, parent, waits_for_child=role not in JOBS)
         return pid
 
     def terminate(self) -> None:
@@ -146,7 +164,8 @@ class ProcessTree:
                 is_wrapper=lambda shell: (
                     self.members[shell.pid].role not in (Role.LOOP, Role.SCRIPT)
                 ),
-                naps=lambda pid: self.members[pid].signals + self.members[pid].uses,
+                naps=self._naps,
+                waits_for_child=lambda process: self.members[process.pid].waits_for_child,
                 send=self._signal,
                 now=lambda: self._seconds,
             )
@@ -182,6 +201,11 @@ class ProcessTree:
             for pid, each in self.members.items()
         ]
 
+    def _naps(self, pid: int) -> int | None:
+        member = self.members[pid]
+        is_dying = member.signals and member.role not in HANDLERS
+        return None if is_dying else member.signals + member.uses
+
     def _signal(self, pid: int, _number: int) -> None:
         self.members[pid].signals += 1
 
@@ -201,6 +225,10 @@ class ProcessTree:
         if member.role is Role.TRACKER:
             is_last = all(each.role is Role.TRACKER for each in self.members.values())
             return is_last and self._exit(pid, 0)
+        if member.role is Role.TEE and not any(
+            each.role is Role.WORKER for each in self.members.values()
+        ):
+            return self._exit(pid, 0)
         if not member.signals:
             return False
         match member.role:
@@ -215,6 +243,8 @@ class ProcessTree:
             case Role.WORKER:
                 self.is_job_harmed |= has_job and member.signals > 1
                 return not has_job and self._exit(pid, 0)
+            case Role.EXITING_LOOP:
+                return self._exit(pid, 0)
             case Role.MASTER | Role.ABORTING_JOB:
                 self.is_job_harmed |= has_job  # The job may use the master.
                 return self._exit(pid, 0)
