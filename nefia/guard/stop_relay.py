@@ -87,7 +87,7 @@ class StopRelay:
         self._wrappers: set[int] = set()
         """The shells that only start the worker or a loop. Their children are classified next."""
         self._possible_jobs: dict[int, set[int]] = {}
-        """The children of each process that waits for one and is no such shell, by its PID."""
+        """The children of each process that may end in the middle of a job, by its PID."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -170,12 +170,14 @@ class StopRelay:
             for each in self._with_descendants(pids)
             if (children := {it.pid for it in self._tree if it.parent == each.pid})
             and each.pid not in never_loops
-            and self._may_wait_for_job(each)
+            and self._may_abandon_job(each)
         }
 
-    def _may_wait_for_job(self, process: Process) -> bool:
+    def _may_abandon_job(self, process: Process) -> bool:
         if self._program(process.pid) in SHELLS and self._is_wrapper(process):
             return False
+        if process.parent in self._shells_with_trap and not self._is_handler(process):
+            return True  # It would die of a forwarded signal, like a loop.
         return self._waits_for_child(process)
 
     def _abandoned_jobs(self, tree: list[Process]) -> set[int]:

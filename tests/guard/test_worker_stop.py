@@ -67,6 +67,7 @@ signal.pause()
 """
 JOB = "echo $$ > pid; until [ -e go ]; do sleep 0.01; done; touch finished"
 PYTHON_LOOP = "import subprocess, sys\nwhile True: subprocess.run(sys.argv[1:])"
+POLLING_LOOP = "import subprocess, sys\nwhile True: subprocess.run(sys.argv[1:], timeout=1000)"
 PERL_LOOP = """
 $SIG{TERM} = sub { $SIG{TERM} = 'DEFAULT'; kill TERM, $$ };
 (fork) ? wait : exec @ARGV while 1
@@ -105,6 +106,7 @@ LOOPS = {
     "interrupted wait": "trap stop=1 TERM; while [ -z $stop ]; do JOB & wait; done",
     "runtime with a handler": f"exec {shlex.join(['perl', '-e', PERL_LOOP])} JOB",
     "Python": f"exec {shlex.join([sys.executable, '-c', PYTHON_LOOP])} JOB",
+    "polling": f"exec {shlex.join([sys.executable, '-c', POLLING_LOOP])} JOB",
 }
 WRAPPERS = {
     "exec": "exec WORKER",
@@ -200,7 +202,7 @@ def test_the_job_of_a_loop_behind_a_shell_is_finished(running, tmp_path, name, i
 
 
 @pytest.mark.parametrize("then", ["wait", "wait; wait; exit 0"], ids=["exits", "waits"])
-@pytest.mark.parametrize("name", ["shell", "Python", "Python that exits", "event loop"])
+@pytest.mark.parametrize("name", ["shell", "polling", "Python that exits", "event loop"])
 def test_the_job_of_a_loop_is_finished_if_a_wrapper_forwards_the_signal(
     running, tmp_path, name, then
 ):

@@ -127,6 +127,8 @@ class ProcessTree:
         for role in wrappers:
             parent = self._fork(role, parent)
         loop = self._fork(random.choice(LOOPS), parent)
+        if self.members[loop].role is Role.PROGRAM_LOOP and {*wrappers} <= {*SHELLS}:
+            self.members[loop].waits_for_child = random.random() < 0.5  # Or else it polls.
         if {Role.SHELL, Role.CLEAN_UP} & {*wrappers}:
             # Behind these, a process with a handler is taken for the worker.
             self._job = self._fork(random.choice([Role.JOB, Role.FORKING_JOB]), loop)
