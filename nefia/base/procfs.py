@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from signal import SIGCHLD
 
@@ -12,7 +13,7 @@ from attrs import frozen
 
 _MAX_STAT_BYTES = 4096
 _MAX_THREADS = 32
-"""`naps` gives up on a process with more, since each costs a read."""
+"""No more threads of one process are looked at, since each costs a read."""
 _PROC = Path("/proc")
 _LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
 _PF_EXITING = 0x4  # linux/sched.h
@@ -113,11 +114,14 @@ def naps(pid: int) -> int | None:
 
 
 def waits_for_child(process: Process) -> bool:
-    """Return whether a process has a thread in wait(2), or catches SIGCHLD, as event loops do."""
+    """Return whether a process catches SIGCHLD, as event loops do, or has a thread in wait(2).
+
+    An emulated /proc may not say where a thread sleeps. Then only the former is seen.
+    """
     if process.catches(SIGCHLD):
         return True
     with suppress(OSError):
-        for thread in (_PROC / str(process.pid) / "task").iterdir():
+        for thread in islice((_PROC / str(process.pid) / "task").iterdir(), _MAX_THREADS):
             with suppress(OSError):  # The thread has ended.
                 if (thread / "wchan").read_bytes() == b"do_wait":
                     return True

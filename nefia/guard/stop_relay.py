@@ -14,9 +14,10 @@ Three kinds of process can end while a job runs. Their children then count as si
 * A command that dies of the signal. It may be a loop whose job is its child, unless it is a shell
   whose code has no loop, or a Python program with its own handler. In `sh -c "cd shop && ./loop"`,
   the shell's child may be such a loop too, unless one of its descendants has a handler. That one
-  is taken for the worker.
-* A process that waits for its children, and ends before any of them has. Its own handler may have
-  exited in the middle of a job, or a wrapper may have forwarded the signal to a loop.
+  is taken for the worker, unless the loop is already dying.
+* A process that waits for a child, and ends before its youngest child has. Its own handler may have
+  exited in the middle of a job. Or a shell's trap may have forwarded the signal to a loop, so a
+  child of such a shell counts as waiting if it has no handler.
 * A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
   job at a second signal.
 """
@@ -87,7 +88,7 @@ class StopRelay:
         self._wrappers: set[int] = set()
         """The shells that only start the worker or a loop. Their children are classified next."""
         self._possible_jobs: dict[int, set[int]] = {}
-        """The children of each process that may end in the middle of a job, by its PID."""
+        """The children of each process that may end in the middle of a job, by the youngest."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -128,9 +129,8 @@ class StopRelay:
         detached = {each.pid for each in self._children_in(self._tree)}
         wrapped = {each.pid for each in self._tree if each.parent in self._wrappers}
         self._look_at(tree)
-        # A process that is awake may be a loop that is just dying of a forwarded signal.
-        asleep = {pid for pid in self._ancestors_of_handlers() if self._naps(pid) is not None}
-        self._classify(wrapped, never_loops=asleep)
+        above_worker = {pid for pid in self._ancestors_of_handlers() if not self._may_be_dying(pid)}
+        self._classify(wrapped, never_loops=above_worker)
         by_turn = self._waiting_by_turn(detached)
         for turn in _Turn:
             for each in by_turn[turn]:
@@ -160,18 +160,29 @@ class StopRelay:
         return process.handles(self._stop_signal) and self._program(process.pid) not in SHELLS
 
     def _classify(self, pids: Collection[int], never_loops: Collection[int] = ()) -> None:
-        """Tell loops from wrappers before they get the signal, while they can still be read."""
+        """Note the loops, wrappers and jobs before the signal, while they can still be read."""
         processes = [each for each in self._tree if each.pid in pids]
         self._loops = {each.pid for each in processes if self._may_be_loop(each)} - {*never_loops}
         shells = {each.pid for each in processes if self._program(each.pid) in SHELLS}
         self._wrappers = shells - self._loops
-        self._possible_jobs = {
-            each.pid: children
-            for each in self._with_descendants(pids)
-            if (children := {it.pid for it in self._tree if it.parent == each.pid})
-            and each.pid not in never_loops
-            and self._may_abandon_job(each)
-        }
+        self._possible_jobs = self._possible_jobs_below(pids, never_loops)
+
+    def _possible_jobs_below(
+        self, pids: Collection[int], never_loops: Collection[int]
+    ) -> dict[int, set[int]]:
+        """Return `_possible_jobs` for these processes and their descendants."""
+        children_of: dict[int, list[Process]] = defaultdict(list)
+        for each in sorted(self._tree, key=lambda it: (it.started, it.pid)):
+            children_of[each.parent].append(each)
+        found: dict[int, set[int]] = {}
+        parents = [each for each in self._tree if each.pid in pids]
+        while parents:
+            parent = parents.pop()
+            children = children_of.pop(parent.pid, [])
+            parents += children
+            if children and parent.pid not in never_loops and self._may_abandon_job(parent):
+                found[children[-1].pid] = {each.pid for each in children}
+        return found
 
     def _may_abandon_job(self, process: Process) -> bool:
         if self._program(process.pid) in SHELLS and self._is_wrapper(process):
@@ -181,9 +192,10 @@ class StopRelay:
         return self._waits_for_child(process)
 
     def _abandoned_jobs(self, tree: list[Process]) -> set[int]:
-        """Return the children of those processes that have ended before any of their children."""
+        """Return the children of each process whose youngest child the guard has adopted."""
         adopted = {each.pid for each in self._children_in(tree)}
-        return {pid for jobs in self._possible_jobs.values() if jobs <= adopted for pid in jobs}
+        families = (jobs for youngest, jobs in self._possible_jobs.items() if youngest in adopted)
+        return adopted & {pid for jobs in families for pid in jobs}
 
     def _may_be_loop(self, command: Process) -> bool:
         program = self._program(command.pid)
@@ -248,11 +260,9 @@ class StopRelay:
                 pid = parents[pid]
         return found
 
-    def _with_descendants(self, pids: Collection[int]) -> list[Process]:
-        found = [each for each in self._tree if each.pid in pids]
-        for parent in found:  # The list grows meanwhile.
-            found += [each for each in self._tree if each.parent == parent.pid]
-        return found
+    def _may_be_dying(self, pid: int) -> bool:
+        """Return whether a process has no handler and is awake, as after a forwarded signal."""
+        return pid not in self._naps_of_handlers and self._naps(pid) is None
 
     def _handlers_left_by(self, wrapper: int) -> set[int]:
         """Return the children of an ended wrapper to which it may have forwarded the signal.

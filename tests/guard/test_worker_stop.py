@@ -92,6 +92,9 @@ EXITING_PERL_LOOP = (
 """It learns of its job's end from SIGCHLD, as Node.js does."""
 EXITING_LOOPS = {
     "shell that exits": "trap 'exit 0' TERM; while true; do JOB & wait; done",
+    "shell that ends its helper": (
+        "sleep 1000 & p=$!; trap 'kill $p; wait $p; exit 0' TERM; while true; do JOB & wait; done"
+    ),
     "Python that exits": f"exec {shlex.join([sys.executable, '-c', EXITING_PYTHON_LOOP])} main JOB",
     "thread": f"exec {shlex.join([sys.executable, '-c', EXITING_PYTHON_LOOP])} thread JOB",
     "event loop": f"exec {shlex.join(['perl', '-e', EXITING_PERL_LOOP])} JOB",
@@ -236,6 +239,7 @@ def test_the_sleeping_child_of_a_worker_without_a_job_gets_the_signal(running, t
 
 
 def test_the_idle_child_of_a_loop_that_finishes_its_job_gets_the_signal(running, tmp_path):
+    """A shell runs its trap only when the command in its foreground has ended."""
     (tmp_path / "job").write_text(JOB)
     loop = "trap 'exit 0' TERM; sleep 1000 & echo $! > idle; while true; do sh job; done"
     config = shell(f"cd {tmp_path}; {loop}", finishes_jobs=True, stop_timeout=NEVER)

@@ -192,7 +192,7 @@ class ProcessTree:
                 parent=each.parent,
                 group=pid,
                 session=pid,
-                started=0,
+                started=int(pid == self._job),  # The idle processes were there before the job.
                 has_ended=False,
                 hangs=False,
                 exits=False,
