@@ -50,8 +50,8 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
             yield (
                 f"{each.name} runs a shell that may have a loop, so nefia takes the shell's child "
                 "for a job, and gives it no stop signal. That is right if the loop runs each job "
-                "as one command, outside any pipeline. Otherwise put exec before the worker's "
-                "command."
+                "as one command, outside any pipeline, and a trap waits for background jobs before "
+                "it exits. If the child is the worker, put exec before its command."
             )
         elif _lacks_exec(code):
             yield (

@@ -192,6 +192,8 @@ class GuardLoop:
                 self._machine.reaped(boottime())
             else:
                 self._ended(child, code)
+        for process in self._children.pass_on_stop_signals():
+            self._log.info("stop_signal_passed_on", pid=process.pid, program=process.name)
 
     def _accept(self) -> None:
         assert self._listener is not None

@@ -180,15 +180,17 @@ class Children:
     def reap(self) -> Iterator[tuple[Child | None, int]]:
         """Yield each child that has ended, with its code from `os.waitstatus_to_exitcode`.
 
-        An adopted orphan is yielded as None. The stop signals of workers are passed on afterwards.
+        An adopted orphan is yielded as None.
         """
         for pid, code in _ended_children():
             self.invalidate_scan()
             for relay in self._relays.values():
                 relay.ended(pid, code)
             yield self.by_pid.pop(pid, None), code
-        for relay in self._relays.values():
-            relay.pass_on()
+
+    def pass_on_stop_signals(self) -> list[Process]:
+        """Signal the processes that stopping workers have left behind, and return them."""
+        return [process for relay in self._relays.values() for process in relay.pass_on()]
 
     def invalidate_scan(self) -> None:
         """Drop the cached scan. Call this before each burst of signals.

@@ -118,28 +118,31 @@ class StopRelay:
         self._awaited.discard(pid)
         self._spare(self._spared_after(pid, code) | self._abandoned_jobs(self._scan()))
 
-    def pass_on(self) -> None:
-        """Signal the next processes, if it is their turn. Call this after reaping."""
+    def pass_on(self) -> list[Process]:
+        """Signal the next processes if it is their turn, and return them. Call it after reaping."""
         if self._awaited:
-            return
+            return []
         tree = self._scan()
         self._spare(self._abandoned_jobs(tree))  # Their parent may have ended only just now.
         if self._awaited:
-            return
+            return []
         detached = {each.pid for each in self._children_in(self._tree)}
         wrapped = {each.pid for each in self._tree if each.parent in self._wrappers}
         self._look_at(tree)
         above_worker = {pid for pid in self._ancestors_of_handlers() if not self._may_be_dying(pid)}
         self._classify(wrapped, never_loops=above_worker)
         by_turn = self._waiting_by_turn(detached)
+        signalled: list[Process] = []
         for turn in _Turn:
+            signalled += by_turn[turn]
             for each in by_turn[turn]:
                 self._signal(each.pid)
                 # Python's resource tracker ignores the signal, and ends only after the pool has.
                 if not each.ignores(self._stop_signal):
                     self._awaited.add(each.pid)
             if self._awaited:
-                return
+                break
+        return signalled
 
     @property
     def _stop_signal(self) -> Signals:

@@ -236,6 +236,7 @@ def test_the_sleeping_child_of_a_worker_without_a_job_gets_the_signal(running, t
 
     assert running.stop("app") == ""
     assert not lives(child)
+    until(lambda: "stop_signal_passed_on" in running.log.read_text(), "the signal is logged")
 
 
 def test_the_idle_child_of_a_loop_that_finishes_its_job_gets_the_signal(running, tmp_path):

@@ -104,8 +104,8 @@ WORKER_MUTANTS = (
     _mutant(
         "the stop signal reaches only the command",
         RELAY,
-        "        if self._awaited:\n            return\n        detached",
-        "        if True:\n            return\n        detached",
+        "        if self._awaited:\n            return []\n        detached",
+        "        if True:\n            return []\n        detached",
         TREE_TESTS,
     ),
     _mutant(
