@@ -42,6 +42,11 @@ class Process:
     caught_signals: int
     blocked_signals: int
 
+    @property
+    def start_seconds(self) -> float:
+        """The time from the boot to its start, as CLOCK_BOOTTIME counts it."""
+        return self.started / os.sysconf("SC_CLK_TCK")
+
     def ignores(self, number: int) -> bool:
         return bool(self.ignored_signals & 1 << (number - 1))
 

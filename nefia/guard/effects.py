@@ -68,6 +68,7 @@ class Terminate:
     spares_children: bool = False
     stop_signal: str = "TERM"
     is_wrapper_script: bool = False
+    stop_timeout: float = 0.0
 
 
 @frozen

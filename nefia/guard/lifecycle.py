@@ -356,6 +356,7 @@ class Lifecycles:
                         plan.stops_its_children,
                         plan.stop_signal,
                         plan.is_wrapper_script,
+                        service.spec.stop_timeout,
                     )
                 )
                 self._out.census_soon()

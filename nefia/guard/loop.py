@@ -401,7 +401,9 @@ class GuardLoop:
     def _terminate(self, effect: Terminate) -> None:
         number = signal.Signals[f"SIG{effect.stop_signal}"]
         if effect.spares_children:
-            self._children.send_to_worker(number, effect.run, effect.is_wrapper_script)
+            self._children.send_to_worker(
+                number, effect.run, effect.is_wrapper_script, effect.stop_timeout
+            )
         else:
             self._children.send(number, effect.run)
 

@@ -207,7 +207,11 @@ class Children:
             _signal(pid, number)
 
     def send_to_worker(
-        self, number: signal.Signals, run: int, is_wrapper_script: bool = False
+        self,
+        number: signal.Signals,
+        run: int,
+        is_wrapper_script: bool = False,
+        stop_timeout: float = 0.0,
     ) -> None:
         """Send a signal to a worker, but not to its jobs (`stop_relay`).
 
@@ -219,6 +223,7 @@ class Children:
         commands = [pid for pid, child in self.by_pid.items() if child.spawn.run == run]
         relay = StopRelay(
             self._pid,
+            job_seconds=stop_timeout,
             scan=partial(self._all_of_run, run),
             program=procfs.program,
             is_wrapper=partial(_is_wrapper, wrapper_scripts=commands if is_wrapper_script else ()),

@@ -20,6 +20,9 @@ Three kinds of process can end while a job runs. Their children then count as si
   child of such a shell counts as waiting if it has no handler.
 * A wrapper that forwards the signal, as with `trap 'kill $p' TERM; wait`. Many workers abort their
   job at a second signal.
+
+A recent child counts as a job too, however its parent ends: one that was forked after its parent's
+start-up, and has not yet run for as long as a job may.
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ from nefia.base.shells import SHELLS, SIGNAL_EXIT_BASE
 
 LAUNCHER_SECONDS = 2.0
 """A program that forwards the signal without waiting for the worker ends within this time."""
+START_UP_SECONDS = 30.0
+"""A child that is forked this soon after its parent may be a helper, like a pool's process."""
 
 
 class _Turn(IntEnum):
@@ -51,13 +56,15 @@ class StopRelay:
     """The stop of one worker.
 
     `scan` lists its living processes. `is_wrapper` tells whether a shell is known to have no loop,
-    and `program`, `naps` and `waits_for_child` are as in `procfs`.
+    and `program`, `naps` and `waits_for_child` are as in `procfs`. `now` is the time since the
+    boot, and no job takes more than `job_seconds`.
     """
 
     def __init__(
         self,
         guard: int,
         *,
+        job_seconds: float,
         scan: Callable[[], list[Process]],
         program: Callable[[int], str],
         is_wrapper: Callable[[Process], bool],
@@ -67,6 +74,7 @@ class StopRelay:
         now: Callable[[], float],
     ) -> None:
         self._guard = guard
+        self._job_seconds = job_seconds
         self._scan = scan
         self._program = program
         self._is_wrapper = is_wrapper
@@ -88,7 +96,7 @@ class StopRelay:
         self._wrappers: set[int] = set()
         """The shells that only start the worker or a loop. Their children are classified next."""
         self._possible_jobs: dict[int, set[int]] = {}
-        """The children of each process that may end in the middle of a job, by the youngest."""
+        """The processes that count as jobs once the guard has adopted the process of the key."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -183,22 +191,28 @@ class StopRelay:
             parent = parents.pop()
             children = children_of.pop(parent.pid, [])
             parents += children
-            if children and parent.pid not in never_loops and self._may_abandon_job(parent):
-                found[children[-1].pid] = {each.pid for each in children}
+            if not children or (self._program(parent.pid) in SHELLS and self._is_wrapper(parent)):
+                continue
+            found |= {each.pid: {each.pid} for each in children if self._is_recent(each, parent)}
+            if parent.pid not in never_loops and self._may_abandon_job(parent):
+                youngest = children[-1]
+                found[youngest.pid] = {each.pid for each in children}
         return found
 
+    def _is_recent(self, child: Process, parent: Process) -> bool:
+        is_late = child.start_seconds > parent.start_seconds + START_UP_SECONDS
+        return is_late and self._now() < child.start_seconds + self._job_seconds
+
     def _may_abandon_job(self, process: Process) -> bool:
-        if self._program(process.pid) in SHELLS and self._is_wrapper(process):
-            return False
         if process.parent in self._shells_with_trap and not self._is_handler(process):
             return True  # It would die of a forwarded signal, like a loop.
         return self._waits_for_child(process)
 
     def _abandoned_jobs(self, tree: list[Process]) -> set[int]:
-        """Return the children of each process whose youngest child the guard has adopted."""
+        """Return the guard's children that were left behind in the middle of a job."""
         adopted = {each.pid for each in self._children_in(tree)}
-        families = (jobs for youngest, jobs in self._possible_jobs.items() if youngest in adopted)
-        return adopted & {pid for jobs in families for pid in jobs}
+        groups = (jobs for pid, jobs in self._possible_jobs.items() if pid in adopted)
+        return adopted & {pid for jobs in groups for pid in jobs}
 
     def _may_be_loop(self, command: Process) -> bool:
         program = self._program(command.pid)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import shlex
 import sys
+import time
 
 import pytest
 
 from nefia.base import procfs
 from nefia.guard.ipc import Answered, Interrupt, Stop
+from nefia.guard.stop_relay import START_UP_SECONDS
 from tests.guard.guard_driver import guard, shell
 from tests.guard.hidden_processes import NO_CGROUPS, without
 from tests.processes import lives, pid_in
@@ -167,12 +169,12 @@ def test_the_worker_gets_one_signal_and_its_helpers_get_theirs_after_the_job(
     assert not any(map(lives, helpers))
 
 
-def assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, directory):
+def assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, directory, name="app"):
     pid_in(directory / "pid")
     loop = pid_in(directory / "loop-pid")
     until(lambda: procfs.naps(loop), "the loop waits for its job")
 
-    running.send(Stop(running.next_seq(), "app", "planned"))
+    running.send(Stop(running.next_seq(), name, "planned"))
     until(lambda: not lives(loop), "the loop has ended")
     assert not running.has_sent(Answered, within=0.1)
     (directory / "go").touch()
@@ -215,6 +217,31 @@ def test_the_job_of_a_loop_is_finished_if_a_wrapper_forwards_the_signal(
     assert running.start(shell(wrapper, finishes_jobs=True, stop_timeout=NEVER)) == ""
 
     assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path)
+
+
+def test_a_job_that_begins_after_the_start_up_is_finished_however_its_loop_ends(tmp_path):
+    poll = "import signal, subprocess, sys, time; signal.signal(15, lambda *_: sys.exit())"
+    poll += f"; time.sleep({START_UP_SECONDS + 1}); subprocess.Popen(['sh', 'job']).wait(1000)"
+    later = f"echo $$ > loop-pid; sleep {START_UP_SECONDS + 1}"
+    workers = {
+        "polls": f"echo $$ > loop-pid; exec {shlex.join([sys.executable, '-c', poll])}",
+        "sleeps": f"trap 'exit 0' TERM; {later}; sh job & while true; do sleep 0.01; done",
+        "behind-a-shell": "sh loop; true",
+    }
+    with guard(tmp_path) as running:
+        assert running.begin(lease=120) == ""
+        for name, code in workers.items():
+            (directory := tmp_path / name).mkdir()
+            (directory / "job").write_text(f"trap exit TERM; {JOB}")
+            (directory / "loop").write_text(f"{later}; while true; do sh job; done")
+            config = shell(
+                f"cd {directory}; {code}", name=name, finishes_jobs=True, stop_timeout=NEVER
+            )
+            assert running.start(config) == ""
+        time.sleep(START_UP_SECONDS)
+
+        for name in workers:
+            assert_that_a_stop_ends_the_loop_and_awaits_its_job(running, tmp_path / name, name)
 
 
 def test_python_has_no_handler_of_its_own_just_because_it_catches_sigint(running, tmp_path):

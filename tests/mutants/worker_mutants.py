@@ -153,7 +153,7 @@ WORKER_MUTANTS = (
     _mutant(
         "an idle child is taken for a job although the job has ended",
         RELAY,
-        " if youngest in adopted)",
+        " if pid in adopted)",
         ")",
         TREE_TESTS,
     ),
@@ -162,6 +162,20 @@ WORKER_MUTANTS = (
         RELAY,
         " if not self._may_be_dying(pid)}",
         "}",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "a recent child gets the signal",
+        RELAY,
+        "return is_late and ",
+        "return False and ",
+        TREE_TESTS,
+    ),
+    _mutant(
+        "an old idle child is taken for a job",
+        RELAY,
+        " and self._now() < child.start_seconds + self._job_seconds",
+        "",
         TREE_TESTS,
     ),
     _mutant(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from enum import Enum
 from itertools import count
 from random import Random
@@ -92,6 +93,8 @@ WRAPPERS_OF_LOOPS = (
     (Role.PATIENT_FORWARDER,),
 )
 JOB_SECONDS = 10
+STOP_TIMEOUT = 60
+DAY = 86_400
 
 
 @define(eq=False)
@@ -100,6 +103,7 @@ class _Member:
     parent: int
     signals: int = 0
     uses: int = 0
+    start_seconds: int = 0
     waits_for_child: bool = False
 
 
@@ -112,13 +116,22 @@ class ProcessTree:
         self._pids = count(GUARD + 1)
         self._unreaped: list[tuple[int, int]] = []
         self._relay: StopRelay | None = None
-        self._seconds = 0
+        self._seconds = random.choice([1, DAY])
+        """The time since the worker's start."""
         parents = self._fork_loop(random) if random.random() < 0.25 else self._fork_worker(random)
         for _ in range(random.choice([0, 1, 1, 3])):
             role = random.choice([Role.HELPER, Role.MASTER, Role.TRACKER])
             pid = self._fork(role, random.choice(parents))
             if role is not Role.TRACKER:
                 parents.append(pid)
+            if self._is_old:  # An earlier job may have started it.
+                self.members[pid].start_seconds = random.choice([0, DAY // 2])
+        self.members[self._job].start_seconds = self._seconds
+
+    @property
+    def _is_old(self) -> bool:
+        """Whether the job began after the start-up, so that it is known by its age alone."""
+        return self._seconds >= DAY
 
     def _fork_loop(self, random: Random) -> list[int]:
         """Return the possible parents of idle processes."""
@@ -127,9 +140,10 @@ class ProcessTree:
         for role in wrappers:
             parent = self._fork(role, parent)
         loop = self._fork(random.choice(LOOPS), parent)
-        if self.members[loop].role is Role.PROGRAM_LOOP and {*wrappers} <= {*SHELLS}:
+        is_plain = self.members[loop].role is Role.PROGRAM_LOOP and {*wrappers} <= {*SHELLS}
+        if is_plain or self._is_old:
             self.members[loop].waits_for_child = random.random() < 0.5  # Or else it polls.
-        if {Role.SHELL, Role.CLEAN_UP} & {*wrappers}:
+        if {Role.SHELL, Role.CLEAN_UP} & {*wrappers} and not self._is_old:
             # Behind these, a process with a handler is taken for the worker.
             self._job = self._fork(random.choice([Role.JOB, Role.FORKING_JOB]), loop)
             return [GUARD]
@@ -161,6 +175,7 @@ class ProcessTree:
         if self._relay is None:
             self._relay = StopRelay(
                 GUARD,
+                job_seconds=STOP_TIMEOUT,
                 scan=self._scan,
                 program=lambda pid: PROGRAMS.get(self.members[pid].role, "python3"),
                 is_wrapper=lambda shell: (
@@ -192,7 +207,7 @@ class ProcessTree:
                 parent=each.parent,
                 group=pid,
                 session=pid,
-                started=int(pid == self._job),  # The idle processes were there before the job.
+                started=each.start_seconds * os.sysconf("SC_CLK_TCK"),
                 has_ended=False,
                 hangs=False,
                 exits=False,
