@@ -96,7 +96,8 @@ class StopRelay:
         self._wrappers: set[int] = set()
         """The shells that only start the worker or a loop. Their children are classified next."""
         self._possible_jobs: dict[int, set[int]] = {}
-        """The processes that count as jobs once the guard has adopted the process of the key."""
+        """For a child's PID, the processes that count as jobs if that child outlives its parent.
+        A recent child stands for itself, and a waiting process's youngest child for all of them."""
         self._signalled: set[int] = set()
         """The guard's children that have got the stop signal, or count as if they had. No
         other process can get the PID of a child until the guard has reaped it."""
@@ -124,7 +125,9 @@ class StopRelay:
             return
         self._signalled.remove(pid)
         self._awaited.discard(pid)
-        self._spare(self._spared_after(pid, code) | self._abandoned_jobs(self._scan()))
+        tree = self._scan()
+        self._spare(self._spared_after(pid, code, tree))
+        self._spare(self._abandoned_jobs(tree))
 
     def pass_on(self) -> list[Process]:
         """Signal the next processes if it is their turn, and return them. Call it after reaping."""
@@ -224,17 +227,18 @@ class StopRelay:
         has_own_handler = command.catches(self._stop_signal) and self._stop_signal != SIGINT
         return not (program.startswith("python") and has_own_handler)
 
-    def _spared_after(self, pid: int, code: int) -> set[int]:
+    def _spared_after(self, pid: int, code: int, tree: list[Process]) -> set[int]:
         """Return the children of a signalled process that must get no signal after its end."""
         reported_signal = SIGNAL_EXIT_BASE + self._stop_signal
         if pid in self._loops and code in (-self._stop_signal, reported_signal):
             detached = {each.pid for each in self._children_in(self._tree)}
-            return {each.pid for each in self._children_in(self._scan())} - detached
+            return {each.pid for each in self._children_in(tree)} - detached
         is_at_once = self._now() < self._looked_at + LAUNCHER_SECONDS
         may_be_launcher = is_at_once and pid in self._naps_of_handlers
         if may_be_launcher or pid in self._shells_with_trap or code == reported_signal:
             # It may have forwarded the signal, which would have woken the child.
-            return {each for each in self._handlers_left_by(pid) if not self._has_slept(each)}
+            handlers = self._handlers_left_by(pid, tree)
+            return {each for each in handlers if not self._has_slept(each)}
         return set()
 
     def _has_slept(self, handler: int) -> bool:
@@ -281,7 +285,7 @@ class StopRelay:
         """Return whether a process has no handler and is awake, as after a forwarded signal."""
         return pid not in self._naps_of_handlers and self._naps(pid) is None
 
-    def _handlers_left_by(self, wrapper: int) -> set[int]:
+    def _handlers_left_by(self, wrapper: int, tree: list[Process]) -> set[int]:
         """Return the children of an ended wrapper to which it may have forwarded the signal.
 
         A child without a handler would have died of the signal, so it has yet to get it.
@@ -291,7 +295,7 @@ class StopRelay:
             for each in self._tree
             if each.parent == wrapper and each.pid in self._naps_of_handlers
         }
-        adopted = self._children_in(self._scan())
+        adopted = self._children_in(tree)
         return {each.pid for each in adopted if (each.pid, each.started) in handlers}
 
     def _children_in(self, tree: list[Process]) -> list[Process]:
