@@ -245,8 +245,8 @@ class ServiceChanged(Changed):
     service: ServiceStatus
     """The service's status. The service may not have reached the requested state yet."""
     cut_short_by: str = ""
-    """The reason why the worker's running jobs were interrupted: its `stop_timeout`. It is "" if
-    they were not."""
+    """The reason why any running jobs of the worker were interrupted: its `stop_timeout`. It is ""
+    if the worker has ended in time."""
 
 
 class ServiceList(Read[Services]):

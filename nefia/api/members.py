@@ -118,8 +118,8 @@ class Transferred(Struct):
     workers ran, `jobs_ms` comes first, during which the other services still served. There are no
     steps if the target was the leader already."""
     cut_short_by: str = ""
-    """The reason why running jobs were interrupted: a failure, or a worker's `stop_timeout`. It is
-    "" if none was interrupted."""
+    """The reason why any running jobs were interrupted: a failure, or a worker's `stop_timeout`. It
+    is "" if none was interrupted."""
 
 
 class SnapshotTaken(Struct):
