@@ -47,18 +47,25 @@ def workers_behind_shells(services: Sequence[ServiceConfig]) -> Iterator[str]:
                 "worker. Give flock the option --no-fork."
             )
         elif _lacks_exec(code) and may_loop(code):
-            yield (
-                f"{each.name} runs a shell that may have a loop, so nefia takes the shell's child "
-                "for a job, and gives it no stop signal. That is right if the loop runs each job "
-                "as one command, outside any pipeline, and a trap waits for background jobs before "
-                "it exits. If the child is the worker, put exec before its command."
-            )
+            yield _note_on_loop(each)
         elif _lacks_exec(code):
             yield (
                 f"{each.name} runs its worker through a shell without exec, so the stop signal "
                 "can miss the worker, or hit its job. Put exec before the worker's command, "
                 "outside any pipeline. A shell whose trap forwards the signal needs no exec."
             )
+
+
+def _note_on_loop(worker: CommandConfig) -> str:
+    note = (
+        f"{worker.name} runs a shell that may have a loop, so nefia takes the shell's child "
+        "for a job, and gives it no stop signal. That is right if the loop runs each job "
+        "as one command, outside any pipeline, and a trap waits for background jobs before "
+        "it exits. If the child is the worker, put exec before its command."
+    )
+    if worker.stop_signal == "INT":
+        note += " A loop in bash goes on after SIGINT, unless it has: trap 'wait; exit' INT"
+    return note
 
 
 def is_shell_without_exec(argv: Sequence[str], scripts: SearchPath | None) -> bool:

@@ -53,6 +53,12 @@ def test_a_loop_is_told_when_it_is_right():
     assert not is_named("sh", "-c", "until pg_isready; do sleep 1; done; exec ./worker")
 
 
+def test_a_loop_that_is_stopped_by_sigint_is_told_to_trap_it():
+    loop = ("bash", "-c", "while true; do ./job; done")
+    assert "trap 'wait; exit' INT" in note_about(*loop, stop_signal="INT")
+    assert "INT" not in note_about(*loop)
+
+
 @pytest.mark.parametrize(
     ("code", "expected"),
     [
