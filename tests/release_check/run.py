@@ -16,7 +16,7 @@ import threading
 import time
 import zlib
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
@@ -24,7 +24,7 @@ from pathlib import Path
 import nefia
 from tests import ROOT
 from tests.release_check import results
-from tests.release_check.commands import run_all, spelled_out
+from tests.release_check.commands import POLL_SECONDS, run_all, spelled_out
 from tests.release_check.needs import first_unmet
 from tests.release_check.results import NOT_RUN, PASSED, Result
 from tests.release_check.selection import named
@@ -64,9 +64,12 @@ class Runner:
     def _side_by_side(self, stages: Sequence[Stage], jobs: int) -> None:
         with ThreadPoolExecutor(jobs) as pool:
             try:
-                runs = [pool.submit(self._run, stage, jobs) for stage in stages]
-                for run in as_completed(runs):
-                    run.result()
+                running = {pool.submit(self._run, stage, jobs) for stage in stages}
+                while running:
+                    # Only this thread runs a signal's handler, and not every signal wakes it.
+                    ended, running = wait(running, POLL_SECONDS)
+                    for run in ended:
+                        run.result()
             except BaseException:
                 self._interrupted.set()
                 raise

@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -200,6 +201,22 @@ def test_an_interruption_ends_every_stage_that_runs(check):
     stages = Stage("a", [AWAITS_B, INTERRUPTS]), Stage("b", [IS_B, PAUSES])
     assert check("--jobs 2", *stages) == 1
     assert check.outcomes() == [("a", "not-run"), ("b", "not-run")]
+
+
+@pytest.mark.usefixtures("restored_signals")
+def test_a_signal_that_lands_in_a_stages_thread_interrupts_the_check(check):
+    signals = [signal.SIGTERM]
+
+    def signal_this_thread():
+        time.sleep(0.2)  # By then the main thread is waiting.
+        if signals:
+            signal.raise_signal(signals.pop())
+        return True
+
+    run.interrupt_on_signals()
+    need = Need("a signal", signal_this_thread)
+    assert check("", Stage("a", ["do 'import time; time.sleep(10)'"], needs=(need,))) == 1
+    assert check.outcomes() == [("a", "not-run")]
 
 
 def test_a_stage_fails_at_its_limit(check, capsys, monkeypatch):
