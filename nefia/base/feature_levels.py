@@ -103,4 +103,9 @@ OPENINGS_LEVEL = 10
 SLOTS_LEVEL = 10
 """A leader knows the parameters of a writer's slot, and the state keeps slots."""
 
-NEWEST_LEVEL = 10
+# Level 11, in 0.10.0: safe defaults.
+
+SAFE_DEFAULTS_LEVEL = 11
+"""A member knows the keys, commands and rules of 0.10.0, which refuse what 0.9.0 warned of."""
+
+NEWEST_LEVEL = 11
