@@ -26,6 +26,7 @@ from pathlib import Path
 from tests import ROOT
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
+from tests.releases import RELEASES
 from tests.releases.installed import export
 
 BARE = "import gc; gc.disable(); import click, json, msgspec, pathlib, socket; gc.freeze()"
@@ -110,7 +111,7 @@ def compare(directory: Path, daemon: Daemon, before: Path, measure: Measure, rou
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--before", default="1c2f50da", metavar="COMMIT")
+    parser.add_argument("--before", default=RELEASES[-1], metavar="COMMIT")
     parser.add_argument("--rounds", type=int, default=21)
     parser.add_argument("--instructions", action="store_true", help="needs valgrind")
     options = parser.parse_args()

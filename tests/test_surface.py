@@ -1,7 +1,8 @@
-"""Nothing that a release has made public is lost (docs/reference/stability.md).
+"""Nothing that a release has made public is lost by accident (docs/reference/stability.md).
 
 `fixtures/surface/RELEASE/` was written by `tools/surface.py` from that release's own code, and is
-never written again. If a test here fails, restore what was lost.
+never written again. If a test here fails, restore what was lost, or accept a deliberate break in
+`accepted_removals.txt`.
 """
 
 import hashlib
@@ -34,30 +35,15 @@ DIGESTS = {
     "fbd323d": "cd45b7fe63baa4224629275b3f4b25b769571c6bef1962326c1362ada57126a9",
     "03be83a": "5d4a554c79e24fa5368a0cc6e6051cc1e69a43603a4ffc1e962de7fee4bebdc9",
     "1c2f50d": "c712f68f7a1bc62c1ffe5d87089343a9eef3133826241cd608c007cfc437b34e",
+    "d02d434": "c5b9f4817649428937554bae5c9365e9f1c606115252a0e845381e62afe6923e",
 }
 """The releases, the oldest first, each with the SHA-256 of its files."""
 
-REPLACED_BY_C22B662 = {
-    "key services[kind: reactor].rules[].do[action: alert].max_attempts defaults to 5",
-    "key services[kind: reactor].rules[].do[action: exec].max_attempts defaults to 5",
-    "log disk_failed",  # still logged, by a computed name: see `event disk_failed`
-    "log leader_stays",
-    "log leader_yields",
-    "log membership_change_asked",
-    "log services_not_reloaded",
-    "log witness_leads_on",
+ACCEPTED_REMOVALS = {
+    line
+    for line in (ROOT / "tests" / "accepted_removals.txt").read_text().splitlines()
+    if line and not line.startswith("#")
 }
-"""Where the two releases conflict, the newer one wins (docs/operate/upgrading.md)."""
-
-CORRECTED = {"action queue_stats defaults limit to 250"}
-"""That default silently left queues out. A client that follows the cursor gets the same queues."""
-
-
-NEW_DEFAULTS = {
-    f'key services[kind: {kind}].on_failure defaults to "retry"'
-    for kind in ("address", "command", "hook", "reactor", "wireguard")
-}
-"""`auto` differs from `retry` only where a service would stay down beside healthy nodes."""
 
 
 def listing(release):
@@ -91,8 +77,14 @@ def today():
 
 @pytest.mark.end_to_end
 def test_nothing_of_any_release_is_lost(today):
-    promised = set().union(*map(listing, DIGESTS)) - REPLACED_BY_C22B662 - CORRECTED - NEW_DEFAULTS
+    promised = set().union(*map(listing, DIGESTS)) - ACCEPTED_REMOVALS
     assert lost(promised, today) == []
+
+
+@pytest.mark.end_to_end
+def test_each_accepted_removal_was_promised_and_is_gone(today):
+    promised = set().union(*map(listing, DIGESTS))
+    assert sorted(ACCEPTED_REMOVALS - set(lost(promised, today))) == []
 
 
 @pytest.mark.end_to_end
@@ -105,10 +97,6 @@ def test_a_remark_of_the_status_counts_the_voters():
         cluster.daemons[0].configure(services=[service])
         remarks = cluster.form().wait_leader().status()["remarks"]
     assert {each["code"]: each["data"] for each in remarks}["too_few_voters"] == {"voters": 1}
-
-
-def test_only_what_c22b662_has_dropped_counts_as_a_conflict():
-    assert listing("e82f0cb") - listing("c22b662") >= REPLACED_BY_C22B662
 
 
 def test_a_loss_and_a_new_requirement_are_noticed():

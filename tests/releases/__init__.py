@@ -12,6 +12,7 @@ RELEASES = (
     "fbd323d",
     "03be83a",
     "1c2f50d",
+    "d02d434",
 )
 """The released commits, oldest first."""
 

@@ -45,6 +45,9 @@ CHANGES = (
     "tunnel add desktop --group staff",
     "person assign Dave desktop",
     "person suspend Dave",
+    "tunnel add spare --group staff",
+    "person assign Carol spare",
+    "person unassign spare --drop-group --end-key",
     "tunnel log keep 30d",
     "tunnel access apply /etc/nefia/access.yaml",
     "tunnel dns on --upstream 192.0.2.53 --allow staff,contractors --force",
@@ -120,8 +123,10 @@ def record_hub(release, directory, target):
 
 def _found(hub):
     site = {"name": "site", "kind": "command", "run": ["sleep", "infinity"], "files": ["/etc/site"]}
+    site |= {"directory": "/etc/site", "env_file": "/etc/nefia/site.env", "stop_signal": "INT"}
     hub.adopt(f"{CLUSTER}services:\n  - {json.dumps(site)}\n")
     hub.install(PAGE, "", 0o640)
+    hub.install("/etc/nefia/site.env", "PORT=8000\n", 0o600)
     hub.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
     hub.type("nefia portal init https://vpn.example.com --listen 127.0.0.1:8080 --user nobody")
     hub.found()

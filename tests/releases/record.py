@@ -98,6 +98,11 @@ def work(ask, name):
     ask("kv_put", key="cursor", value="too late", term=9999)
     ask("kv_put", key="gone", value="")
     ask("kv_delete", key="gone")
+    # A slot keeps only its last answer, so each has one write.
+    ask("kv_put", key="slotted", value=name, slot=f"put-{name}", slot_counter=3)
+    ask("kv_put", key="slotted", value="", if_version=0, slot=f"conflict-{name}", slot_counter=1)
+    ask("kv_delete", key="cursor", slot=f"delete-{name}", slot_counter=1)
+    ask("kv_put", key="cursor", value=name)
 
 
 def record(release, directory, target):

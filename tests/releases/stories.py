@@ -25,6 +25,7 @@ HAS_LEVEL_6 = hasattr(commands, "SetLogRetention")
 HAS_LEVEL_7 = hasattr(commands, "PushPeriod")
 HAS_LEVEL_8 = hasattr(commands, "SetAccess")
 HAS_LEVEL_9 = hasattr(commands, "PutValue")
+HAS_LEVEL_10 = hasattr(commands, "PutValueInSlot")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
@@ -160,6 +161,9 @@ def random_command(story, random):
     if HAS_LEVEL_9:
         choices += kv_commands(story, random)
         choices += comment_and_following_commands(story, random)
+    if HAS_LEVEL_10:
+        choices += slot_commands(story, random)
+        choices += handover_commands(story, random)
     return pick(choices)
 
 
@@ -413,6 +417,34 @@ def comment_and_following_commands(story, random):
         *[commands.SetAccess("hub", policy, present.digest)] * 3,
         *[commands.SetTunnelDns("hub", dns)] * 3,
     ]
+
+
+def slot_commands(story, random):
+    """Return the commands of level 10 for writes within a slot. Some of them come too late."""
+    pick = random.choice
+    key = pick(("cursor", "import/a"))
+    slot = pick(("importer", "exporter"))
+    counters = [each.counter for each in held(story, "slot") if each.name == slot]
+    counter = max(counters, default=1) + pick((0, 1, 1, 1))
+    conditions = (pick((None, None, 0)), None)
+    return [
+        *[commands.PutValueInSlot(key, pick(("17", "Zoë")), *conditions, slot, counter)] * 12,
+        *[commands.DeleteValueInSlot(key, *conditions, slot, counter)] * 4,
+    ]
+
+
+def handover_commands(story, random):
+    """Return the handovers of level 10, which drop a device's own group or end its key."""
+    pick = random.choice
+    keys = [each.public_key for each in held(story, "tunnel_peer") if not each.is_removed]
+    placeholder = b64encode(random.randbytes(32)).decode()
+    person = pick((records.Identity.local("ada"), records.Identity.local("bob"), None))
+    assign = partial(commands.AssignDevice, "hub", pick(keys or [placeholder]), person)
+    return [
+        assign(copies_nothing=True, drops_group=True),
+        assign(copies_nothing=True, placeholder_key=placeholder),
+        assign(copies_nothing=True, drops_group=True, placeholder_key=placeholder),
+    ] * 2
 
 
 def bulk_story():

@@ -28,6 +28,7 @@ RELEASED_FORMATS = {
     "period": 6,
     **dict.fromkeys(("unused_names", "tunnel_dns", "device_lifetime"), 7),
     "key_value": 8,
+    "slot": 9,
 }
 
 
@@ -41,7 +42,7 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
         assert json.loads(metadata.splitlines()[0])["format"] == 1
         assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
     else:
-        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 9)}"):
+        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 10)}"):
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 

@@ -58,6 +58,7 @@ MIXABLE = {
     "fbd323d": Release("0.6.0", 7, 10),
     "03be83a": Release("0.7.0", 8, 10),
     "1c2f50d": Release("0.8.0", 9, 10),
+    "d02d434": Release("0.9.0", 10, 11),
 }
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
