@@ -9,7 +9,6 @@ them install it. A rollback pushes a kept bundle again, as a new version.
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -37,6 +36,7 @@ from nefia.base.errors import (
 )
 from nefia.base.text import printable
 from nefia.cli import config_history
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
@@ -239,14 +239,14 @@ def _review(config: Config, name: str, bundle: Bundle, why: str) -> None:
 def _accept_unverified(name: str, *, yes: bool, force: bool) -> None:
     if force:
         return
-    if yes or not sys.stdin.isatty():
+    hint = f"review it with nefia config diff --show-secrets files {name}, and add --force"
+    if yes:  # It stands for the question about the push, not for this one.
         raise Permission(
-            f"version {name} is not verified, so the daemon could have changed it",
-            hint=f"review it with nefia config diff --show-secrets files {name}, and add --force",
+            f"version {name} is not verified, so the daemon could have changed it", hint=hint
         )
     note(f"To see the full differences, run nefia config diff --show-secrets files {name}.")
-    if not click.confirm("The daemon could have changed it. Trust it?", err=True):
-        raise Conflict("the rollback was not confirmed")
+    question = f"Version {name} is not verified, so the daemon could have changed it. Trust it?"
+    confirm(question, yes=False, hint=hint, refusal=Permission)
 
 
 class SignedPush:
@@ -335,8 +335,7 @@ class SignedPush:
             note("This was a dry run, so nothing was changed.")
             show(checked.json | {"changed": False})
             return False
-        if not yes:
-            _confirm()
+        confirm("Push these changes?", yes=yes)
         return True
 
     def commit(self, version: int, remark: str) -> Answer[Pushed]:
@@ -460,16 +459,6 @@ def _show_changes(sender: str, checked: PushChecked) -> None:
         line(f"{', '.join(names)}:{'' if lines else ' no file changes'}")
         for change in lines:
             line(f"  {change}")
-
-
-def _confirm() -> None:
-    if not sys.stdin.isatty():
-        raise InvalidArgument(
-            "the push needs confirmation, but stdin is not a terminal",
-            hint="add --yes to push anyway",
-        )
-    if not click.confirm("Push these changes?", err=True):
-        raise Conflict("the push was not confirmed")
 
 
 def note_lacking(config: Config) -> None:

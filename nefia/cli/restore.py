@@ -44,9 +44,10 @@ from nefia.cli.backup import (
     reading,
 )
 from nefia.cli.config import note_lacking
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note, show
-from nefia.cli.snapshot import confirm, dated, described, is_terminal, named
+from nefia.cli.snapshot import dated, described, named
 from nefia.cli.units import how_to_start
 from nefia.tls.keystore import write_file
 
@@ -137,13 +138,7 @@ def restore(
         return
     _require_bare(setup, manifest, files, addr)
     _require_off(summary)
-    if not yes:
-        if not is_terminal():
-            raise RecoveryRefused(
-                "the restore needs confirmation, but this is not a terminal",
-                hint="if all old nodes are off and will stay off, add --yes",
-            )
-        confirm("Are all old nodes off, and will they stay off?")
+    confirm("Are all old nodes off, and will they stay off?", yes=yes, refusal=RecoveryRefused)
     config, cluster_id = _install(setup, backup, summary, files)
     done = f"Restored {config.node_id} as the first node of the new cluster {cluster_id}."
     show(result | {"cluster_id": cluster_id}, done)

@@ -7,14 +7,12 @@ finish it whatever happens to the command.
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-import click
 from attrs import frozen
 
 from nefia.api.certificates import CertificateSurvey, Survey, SurveyedMember
@@ -32,6 +30,7 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.base.text import printable
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note, show, show_table
 from nefia.config import require_config
@@ -184,13 +183,8 @@ def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
             )
         return
     note("On each machine, `nefia cert inspect` of its tls_cert_file must show the same key.")
-    if not sys.stdin.isatty():
-        raise InvalidArgument(
-            "the keys need confirmation, but stdin is not a terminal",
-            hint="compare them, and name each with --confirm KEY",
-        )
-    if not click.confirm("Certify these keys with a new CA?", err=True):
-        raise InvalidArgument("the keys were not confirmed")
+    hint = "compare the keys, and name each with --confirm KEY"
+    confirm("Certify these keys with a new CA?", yes=False, hint=hint)
 
 
 def _require_unchanged(before: Survey, after: Survey, without: Sequence[str]) -> None:

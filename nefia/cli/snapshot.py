@@ -40,6 +40,7 @@ from nefia.base.errors import (
     UnknownAction,
 )
 from nefia.base.text import format_duration, parse_address
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import (
     LEADER_WAIT_SECONDS,
     Group,
@@ -48,7 +49,7 @@ from nefia.cli.framework import (
     pass_setup,
     with_retries,
 )
-from nefia.cli.options import forward_option, timeout_option
+from nefia.cli.options import forward_option, timeout_option, yes_option
 from nefia.cli.output import joined, label_of, line, note, show, show_data, show_fields, show_table
 from nefia.cli.paging import all_pages, all_peers
 
@@ -190,7 +191,7 @@ def inspect(file: Path) -> None:
     is_flag=True,
     help="Also bring back the access rules, groups and expiries in FILE.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask, even on a terminal.")
+@yes_option
 @forward_option
 @timeout_option
 @pass_setup
@@ -201,7 +202,7 @@ def restore(
 
     The present people, access rules and groups stay, and a peer gets the earlier of two expiries.
     It shows the date of FILE, the rights and settings that differ and the tunnel peers that would
-    be dropped, and asks if both stdin and stdout are a terminal.
+    be dropped, and asks. Without a terminal it needs --yes.
 
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
@@ -245,8 +246,8 @@ def restore(
         replaced = "all sessions, tasks, kv keys and tunnel peers"
         show(result, f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
-    if not yes and is_terminal():
-        confirm("Replace all sessions, tasks, kv keys and tunnel peers?")
+    question = "Replace all sessions, tasks, kv keys and tunnel peers?"
+    confirm(question, yes=yes, refusal=RecoveryRefused)
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     level = status.feature_level or 2
     says_so = old_rights and present is not None  # An older daemon lacks the parameter.
@@ -355,16 +356,6 @@ def named(names: Sequence[str]) -> str:
     """List the first `MAX_NAMES` names, and count the rest."""
     more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
     return ", ".join(names[:MAX_NAMES]) + more or "none"
-
-
-def is_terminal() -> bool:
-    """Return whether somebody can be asked. A script that captures the output is never asked."""
-    return os.isatty(0) and os.isatty(1)
-
-
-def confirm(question: str) -> None:
-    if not click.confirm(question, err=True):
-        raise RecoveryRefused("the restore was not confirmed")
 
 
 def _await_epoch(setup: Setup, before: int) -> str:

@@ -161,8 +161,8 @@ def test_the_archive_has_a_snapshot_for_other_tools(machine: Machine, tmp_path: 
 
 def test_the_operator_confirms(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     machine.lose()
-    machine.refuses(machine.restore, "needs confirmation", "add --yes")
-    monkeypatch.setattr("nefia.cli.restore.is_terminal", lambda: True)
+    machine.refuses(machine.restore, "needs confirmation", "Add --yes")
+    monkeypatch.setattr("os.isatty", lambda _: True)
     machine.refuses(lambda: machine.restore(stdin="\n"), "Are all old nodes off", "not confirmed")
     assert machine.restore(stdin="y\n").exit_code == 0
 

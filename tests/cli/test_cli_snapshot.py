@@ -211,8 +211,16 @@ class Cluster:
 
 class TestRestoring:
     def restore(
-        self, tmp_path: Path, cluster: Cluster, cluster_id: str, *options: str, stdin: str = ""
+        self,
+        tmp_path: Path,
+        cluster: Cluster,
+        cluster_id: str,
+        *options: str,
+        stdin: str | None = None,
     ) -> tuple[Any, list[str]]:
+        """Restore the file `f`, with --yes unless `stdin` is given."""
+        if stdin is None:
+            options = (*options, "--yes")
         (tmp_path / "admin.sock").unlink(missing_ok=True)
 
         def status(request: AdminRequest) -> dict[str, Any]:
@@ -272,7 +280,7 @@ class TestRestoring:
 
         (tmp_path / "admin.sock").unlink(missing_ok=True)
         with FakeDaemon(tmp_path, status=status, snapshot_restore=cluster.restore):
-            result = run("snapshot", "restore", str(tmp_path / "f"))
+            result = run("snapshot", "restore", str(tmp_path / "f"), "--yes")
         assert result.exit_code == 0, result.stderr
         assert result.stdout.startswith("Restored ")
         assert "may not have restarted yet: the daemon is stopping" in result.stderr
@@ -293,11 +301,20 @@ class TestRestoring:
         assert "nothing was changed" in result.stdout
         assert actions == ["status"]
 
+    @pytest.mark.parametrize("stdin", ["", "y\n"])
+    def test_a_script_needs_yes(
+        self, tmp_path: Path, directory: SnapshotDirectory, stdin: str
+    ) -> None:
+        save(tmp_path)
+        result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin=stdin)
+        assert (result.exit_code, actions) == (5, ["status"])
+        assert "Add --yes" in result.stderr
+
     def test_it_asks_on_a_terminal(
         self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         save(tmp_path)
-        monkeypatch.setattr("nefia.cli.snapshot.is_terminal", lambda: True)
+        monkeypatch.setattr("os.isatty", lambda _: True)
         result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
         lost, older, restart, question, *_ = result.stderr.splitlines()
         assert lost.endswith("All later changes would be lost.")
@@ -374,7 +391,7 @@ class TestRestoring:
             snapshot_rights={"records": [*map(encode_rights, present)], "cursor": None},
             snapshot_restore=cluster.restore,
         ) as daemon:
-            shown = run("snapshot", "restore", str(tmp_path / "f"), *options).stderr
+            shown = run("snapshot", "restore", str(tmp_path / "f"), "--yes", *options).stderr
         undone = [
             "wg0: the default would change from none to any.",
             "wg0: the group staff would gain internet.",

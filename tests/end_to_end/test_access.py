@@ -172,7 +172,7 @@ def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(site: S
     office.tunnel("access", "revoke", "guests", address)
     office.tunnel("set", "laptop", "--expires", "1h")
     for options in (["--dry-run"], [], ["--old-rights"]):
-        done = standby.cli("snapshot", "restore", saved, *options)
+        done = standby.cli("snapshot", "restore", saved, "--yes", *options)
         assert done.returncode == 0, done.stderr
         change = "would gain" if "--old-rights" in options else "has since lost"
         assert f"guests {change} {address}/32" in done.stdout + done.stderr

@@ -161,7 +161,7 @@ def saved_and_restored(cluster: Cluster, daemon: Daemon, workdir: Path) -> None:
     leader = cluster.wait_leader()
     token = leader.call("queue_claim", worker="w")["task"]["token"]
     leader.call("queue_push", payload=2)
-    restored = daemon.cli("snapshot", "restore", str(file))
+    restored = daemon.cli("snapshot", "restore", str(file), "--yes")
     assert restored.returncode == 0, restored.stderr
     cluster.wait_equal()
     assert told(daemon) == tasks

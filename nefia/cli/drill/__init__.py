@@ -6,7 +6,6 @@ evaluates the evidence without any I/O.
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 import click
@@ -14,6 +13,7 @@ import click
 from nefia.admin.client import connect
 from nefia.api.cluster import GetMembers
 from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument, NefiaError
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, yes_option
 from nefia.cli.output import cell, line, note, show_data, show_fields
@@ -117,15 +117,7 @@ def _confirm(plan: Drill, yes: bool) -> None:
     note(text.format(leader=plan.before.node_id, pid=pid, address=plan.address))
     services = f", and these services pause: {', '.join(plan.services)}" if plan.services else ""
     note(f"Until there is a new leader, the cluster accepts no changes{services}.")
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise DrillRefused(
-            "the drill needs confirmation, but stdin is not a terminal",
-            hint="add --yes to run it anyway",
-        )
-    if not click.confirm("Continue?", err=True):
-        raise DrillRefused("the drill was not confirmed")
+    confirm("Run the drill?", yes=yes, refusal=DrillRefused)
 
 
 def _show(report: DrillReport) -> None:

@@ -15,11 +15,11 @@ from nefia.api.hub.rechecks import RecheckList
 from nefia.base import spreadsheets
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import InvalidValue, listed, printable
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.paging import all_pages
-from nefia.hub.commands.confirmation import confirm
 from nefia.hub.commands.regrouping import DRY_RUN, note_regroupings
 from nefia.hub.commands.tunnel.requests import require_in_effect
 
@@ -80,8 +80,7 @@ def move(
         note(DRY_RUN)
         show(plan)
         return
-    if not yes:
-        confirm("Move these people?")
+    confirm("Move these people?", yes=yes)
     in_effect = _perform(setup, plan.moves, issuer, new_issuer)
     show(plan, f"People moved to {new_issuer}: {len(plan.moves)}.")
     require_in_effect(setup, in_effect=in_effect)

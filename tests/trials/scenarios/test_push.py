@@ -197,7 +197,7 @@ def test_a_push_outlasts_a_restore_and_a_recovery(site: Site, hub: ManualHub, ti
     first.type(PUSH)
     before = files(site)
     site.healthy()
-    first.type("nefia snapshot restore /var/tmp/early.snapshot")
+    first.type("nefia snapshot restore /var/tmp/early.snapshot --yes")
     site.healthy()
     assert versions(site) == {1}
     assert files(site) == before

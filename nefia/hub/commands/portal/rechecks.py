@@ -7,11 +7,11 @@ from collections.abc import Iterable
 import click
 
 from nefia.api.hub import rechecks as api
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading, yes_option
 from nefia.cli.output import line, show, show_data, show_records
 from nefia.cli.paging import all_pages
-from nefia.hub.commands.confirmation import confirm
 from nefia.hub.commands.tunnel.requests import require_in_effect
 
 
@@ -42,8 +42,7 @@ def confirm_losses(setup: Setup, yes: bool) -> None:
     for each in listed.people:
         if each.risk in api.HELD_RISKS:
             line(f"{each.name} ({each.id}): {api.explained(each)}")
-    if not yes:
-        confirm("Apply these losses now?")
+    confirm("Apply these losses now?", yes=yes)
     answer = setup.answer(api.RecheckConfirm(listed.digest))
     show(answer, f"Losses applied: {answer.result.confirmed}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)

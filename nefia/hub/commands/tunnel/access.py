@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from nefia.api.hub import access as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NefiaError, NewerFormat
 from nefia.base.text import listed
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, write_data
@@ -155,9 +155,8 @@ def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
 @pass_setup
 def off(setup: Setup, service: str, yes: bool, dry_run: bool) -> None:
     """Delete the whole policy, so that every peer reaches everything again."""
-    if not yes and not dry_run:
-        question = "Delete all access rules, and let every peer reach everything?"
-        click.confirm(question, err=True, abort=True)
+    if not dry_run:
+        confirm("Delete all access rules, and let every peer reach everything?", yes=yes)
     _change(setup, api.AccessOff(service=service, dry_run=dry_run))
 
 
@@ -257,8 +256,8 @@ def apply(setup: Setup, file: Path, keep_guarded_names: bool, service: str, dry_
 def _confirm_first_rule(
     setup: Setup, request: api.AccessAllow | api.AccessSetDefault, group: str = ""
 ) -> None:
-    """On a terminal, ask before the first restriction cuts off the groups other than `group`."""
-    if request.dry_run or not os.isatty(0):
+    """Ask before the first restriction cuts off the groups other than `group`."""
+    if request.dry_run:
         return
     rules = setup.answer(api.AccessShow(service=request.service)).result
     is_refused = rules.ungrouped_peers and not request.default
@@ -268,7 +267,7 @@ def _confirm_first_rule(
             f"{rules.service} has no access rules yet. After this change, these groups reach "
             f"nothing until they get rules too: {listed(others)}."
         )
-        click.confirm("Continue?", err=True, abort=True)
+        confirm("Cut these groups off?", yes=False)
 
 
 def _ports(given: tuple[str, ...] | None) -> tuple[str, ...]:

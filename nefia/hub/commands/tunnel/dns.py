@@ -12,11 +12,11 @@ from nefia.api.hub import dns as api
 from nefia.api.hub.access import AccessAllow, AccessShow, is_name
 from nefia.api.hub.access_policy import WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.commands.confirmation import confirm
 from nefia.hub.commands.tunnel.access_output import lines_for_file
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
@@ -207,8 +207,9 @@ def off(setup: Setup, service: str, yes: bool) -> None:
     before = setup.call(api.DnsShow(service))
     if before.dns:
         note(f"{_files(before)}. Such a device resolves no names until it has a new file.")
-        if not yes:
-            confirm("Switch the hub's DNS off, and delete its settings and the servers' names?")
+        confirm(
+            "Switch the hub's DNS off, and delete its settings and the servers' names?", yes=yes
+        )
     _show_result(setup.answer(api.DnsOff(service)).result)
     check_name_servers(setup, service)
 

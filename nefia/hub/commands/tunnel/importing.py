@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -23,6 +22,7 @@ from nefia.base.errors import (
     UnknownAction,
 )
 from nefia.base.text import format_second
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import (
     timeout_option,
@@ -92,8 +92,7 @@ def _from_wg_easy(setup: Setup, server: Server, service: str, *, dry_run: bool, 
     _preview(plan, refused)
     due = [each for each in plan.peers if each.public_key not in refused]
     if not dry_run:
-        if not (yes or (sys.stdin.isatty() and click.confirm("Import this?", err=True))):
-            raise InvalidArgument("the import was not confirmed", hint="to confirm it, add --yes")
+        confirm("Import this?", yes=yes)
         try:
             _prepare(setup, plan, rules)
             late = _import(setup, due, service, dry_run=False)

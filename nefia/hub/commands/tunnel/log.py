@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from nefia.api.hub import connection_log as api
 from nefia.api.values import Duration
 from nefia.base.text import format_days, quoted
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, show_table
@@ -116,8 +117,7 @@ def keep(setup: Setup, retention: Duration) -> None:
 @pass_setup
 def off(setup: Setup, yes: bool) -> None:
     """Switch the log off, and delete its entries."""
-    if not yes:
-        click.confirm("Delete the connection log of all tunnels?", err=True, abort=True)
+    confirm("Delete the connection log of all tunnels?", yes=yes)
     answer = setup.answer(api.LogOff())
     if not show_data(answer):
         line(_described(answer.result))
@@ -133,8 +133,7 @@ def erase(setup: Setup, person: str, yes: bool) -> None:
 
     WHO is the person's id or name. Backups keep the entries of their time.
     """
-    if not yes:
-        click.confirm(f"Delete the logged connections of {person}?", err=True, abort=True)
+    confirm(f"Delete the logged connections of {person}?", yes=yes)
     answer = setup.answer(api.LogErase(person))
     if not show_data(answer):
         line(f"Entries erased for {person} ({answer.result.person}): {answer.result.entries}.")

@@ -19,10 +19,10 @@ from msgspec import to_builtins
 from nefia.api.hub.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import BETWEEN_LEADERS, NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
-from nefia.hub.commands.confirmation import confirm
 from nefia.hub.commands.tunnel.options import service_option
 from nefia.hub.commands.tunnel.requests import send
 
@@ -60,8 +60,7 @@ def replace_key(setup: Setup, service: str, yes: bool, dry_run: bool, resume: bo
         note("This was a dry run, so nothing was changed.")
         show(in_use)
         return
-    if not yes:
-        confirm(f"Replace the key of {service}, and cut off all of its clients?")
+    confirm(f"Replace the key of {service}, and cut off all of its clients?", yes=yes)
     if not resume:
         send(setup, TunnelPrepareKey(service))
         _write(path, _with_new_key(_read(path)))
