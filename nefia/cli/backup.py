@@ -322,6 +322,7 @@ def _require_replaceable(file: Path) -> None:
 
 
 def _manifest_of(config: Config) -> Manifest:
+    from nefia.config import carried_over
     from nefia.storage.backup.archive import Manifest
 
     cluster = config.cluster
@@ -342,6 +343,7 @@ def _manifest_of(config: Config) -> Manifest:
         bind_addr=cluster.bind_addr if cluster.enabled else "",
         advertise_addr=cluster.advertise_addr if cluster.enabled else "",
         tls_files=tls_files,
+        carried_over=carried_over.read(config),
     )
 
 

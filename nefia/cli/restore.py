@@ -455,6 +455,8 @@ def _install(
     """
     import trio
 
+    from nefia.config import carried_over
+    from nefia.config.loader import load_unchecked
     from nefia.daemon.runtime import make_state_dir
     from nefia.storage.backup.archive import ArchivedFile
 
@@ -465,7 +467,12 @@ def _install(
         _write(journal, ArchivedFile(b"\n".join(sorted(digests)), 0o600), undo)
         for path, file in files.items():
             _write(path, file, undo, left)
-        config = setup.load_from(Path(backup.manifest.config))
+        config = load_unchecked(
+            Path(backup.manifest.config),
+            state_dir=setup.state_dir,
+            environ=os.environ,
+            is_root=os.geteuid() == 0,
+        )
         # Only nefia.yaml says for certain where the socket and the data are.
         with suppress(NoDaemon):
             setup.call(GetStatus())
@@ -474,6 +481,8 @@ def _install(
         if not config.state_dir.exists():
             undo.callback(shutil.rmtree, config.state_dir, ignore_errors=True)
         make_state_dir(config)
+        carried_over.write(config.state_dir, backup.manifest.carried_over)
+        config = setup.load_from(Path(backup.manifest.config))
         with _marked_unfinished(config.data_dir, undo):
             cluster_id = trio.run(_write_data, config, backup, summary)
             _install_sets(config, backup.file_sets, undo)  # `undo` cannot reverse this step.

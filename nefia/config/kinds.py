@@ -14,6 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
+from nefia.api.remarks.remark import KeyMissing
 from nefia.config.queue_worker import undeclared_workers, wrong_stop_signals
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
@@ -31,6 +32,7 @@ from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.shell_wrappers import workers_behind_shells
 from nefia.config.validation import compose, portal, reactor, services, virtual_ips, wireguard
+from nefia.config.validation.containers import check_containers, unfenced_containers
 from nefia.config.validation.findings import Check
 
 
@@ -47,6 +49,9 @@ class ConfigKind:
     """The checks of files and programs, which a witness does not need."""
     advice: Callable[[Config], Iterable[str]] = lambda config: ()
     """Yields notes on settings that are valid but rarely intended."""
+    missing_keys: Callable[[], Iterable[KeyMissing]] = tuple
+    """Yields a fault for each key that it needs and lacks. Only a service that lacks one at the
+    upgrade is carried over (`config.carried_over`)."""
     command_lines: Callable[[], Iterable[tuple[str, Sequence[str]]]] = tuple
     """Yields each command that the service may run indirectly, after the key that leads to it."""
     start_scripts: Callable[[], Iterable[tuple[str, str]]] = tuple
@@ -79,9 +84,18 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         return ConfigKind()
     match service:
         case CommandConfig():
-            return ConfigKind(checks=(services.check_commands,), advice=services.sandbox_advice)
+            return ConfigKind(
+                checks=(services.check_commands, check_containers),
+                advice=services.sandbox_advice,
+                missing_keys=partial(unfenced_containers, service),
+            )
         case HookConfig():
-            return ConfigKind(advice=services.sandbox_advice, may_mount=True)
+            return ConfigKind(
+                checks=(check_containers,),
+                advice=services.sandbox_advice,
+                missing_keys=partial(unfenced_containers, service),
+                may_mount=True,
+            )
         case WireguardConfig():
             return ConfigKind(
                 host_checks=(wireguard.check_tunnels,),
@@ -144,15 +158,18 @@ def problems(configs: Iterable[ServiceConfig]) -> list[str]:
     return [each for service in configs for each in kind_of(service).problems()]
 
 
+def missing_keys(configs: Iterable[ServiceConfig]) -> list[KeyMissing]:
+    """Return a fault for each key that a service needs and lacks. Blocks."""
+    return [each for service in configs for each in kind_of(service).missing_keys()]
+
+
 def advice(config: Config) -> Iterator[str]:
     """Yield notes on settings that are valid but rarely intended."""
-    from nefia.config.validation.containers import unfenced_containers
-
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
     yield from services.env_file_advice(config)
     yield from undeclared_workers(config.services)
-    yield from (f"{each}." for each in unfenced_containers(config.services))
+    yield from (f"{each}." for each in missing_keys(config.services))
     yield from wrong_stop_signals(config.services)
     yield from workers_behind_shells(config.services)
 

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from attrs import evolve
+
 from nefia.base.places import Environment, resolve_state_dir
 from nefia.config.report import Report
 from nefia.config.schema.keys import Items, Section, Variants, settings_of
@@ -39,11 +41,27 @@ def load(path: Path, *, state_dir: str | None, environ: Environment, is_root: bo
 
     report = Report(path)
     values = read_file(path, report)
-    config = _build(values, path, state_dir, environ, is_root)
+    config = _with_origins(_build(values, path, state_dir, environ, is_root), values)
     check(config, report, is_root=is_root)
     if report.mistakes:
         raise report.error()
     return config
+
+
+def load_unchecked(
+    path: Path, *, state_dir: str | None, environ: Environment, is_root: bool
+) -> Config:
+    """Like `load`, but for a file that today's rules may refuse, such as one from an old backup.
+
+    Only the node's identity and its directories are sure to be right. Start no service from it.
+    """
+    from nefia.config.parsing.reader import read_file
+
+    report = Report(path)
+    values = read_file(path, report)
+    if any(map(report.is_faulty, ("state_dir", "cluster.data_dir", "cluster.node_id"))):
+        raise report.error()
+    return _build(values, path, state_dir, environ, is_root)
 
 
 def read_state_dir(path: Path) -> Path | None:
@@ -82,6 +100,20 @@ def _build(
         "services": tuple(_services(values.get("services", ()))),
     }
     return Config(**values | made)
+
+
+def _with_origins(config: Config, values: Values) -> Config:
+    """Tell each service whether it ran before the upgrade."""
+    from nefia.config import carried_over
+
+    record = carried_over.read(config) if config.services else {}
+    services = []
+    for service, written in zip(config.services, values.get("services", ()), strict=True):
+        alike = {key: value for key, value in written.items() if key not in service.per_node}
+        digest = carried_over.digest_of(alike)
+        origin = carried_over.origin_of(service.name, digest, record)
+        services.append(evolve(service, origin=origin, digest=digest))
+    return evolve(config, services=tuple(services))
 
 
 def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:

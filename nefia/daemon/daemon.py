@@ -69,7 +69,7 @@ from nefia.base.protection import lock_loaded_code
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
-from nefia.config import ClusterConfig, Config
+from nefia.config import ClusterConfig, Config, carried_over
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.config.service_files import channels_file
@@ -157,6 +157,7 @@ def initialize(
     if not config.cluster.enabled:
         raise _not_clustered()
     make_state_dir(config)
+    carried_over.settle(config)
     return trio.run(_initialize, config, force, settle)
 
 
@@ -294,6 +295,7 @@ class Daemon:
     async def opened(self) -> AsyncIterator[trio.Nursery]:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
+        carried_over.settle(self._config)
         async with trio.open_nursery() as self._guard_nursery:
             # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
             # Its client also removes the gate of a Compose project that has left that file.

@@ -26,7 +26,8 @@ from nefia.base.text import (
     listed,
     parse_address,
 )
-from nefia.config import Config
+from nefia.config import Config, carried_over
+from nefia.config.carried_over import Record
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 from nefia.config.parsing.writer import shared_part
@@ -101,6 +102,8 @@ class JoinAnswer(Struct, kw_only=True):
     http: Http | UnsetType = UNSET
     remarks: tuple[str, ...] | UnsetType = UNSET
     """What the new machine's operator should know."""
+    carried_over: Record = None
+    """The services that ran before the upgrade. A member of 0.9.0 does not say, since all do."""
 
     def encode(self) -> str:
         """Raises Overloaded if a new machine would not accept that much."""
@@ -193,6 +196,7 @@ def answer_for(
         file_sets=(collect(config) or UNSET) if is_server else UNSET,
         http=http or UNSET,
         remarks=tuple(remarks) or UNSET,
+        carried_over=carried_over.read(config) if is_server else {},
     )
 
 

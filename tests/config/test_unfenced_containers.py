@@ -1,4 +1,4 @@
-"""Commands and hooks that start containers through Docker are named, since nothing fences those."""
+"""Commands and hooks that start containers are found, since nothing fences those."""
 
 import shlex
 from types import SimpleNamespace
@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
+from nefia.config.kinds import missing_keys
 from nefia.config.schema.services import CommandConfig, HookConfig
-from nefia.config.validation.containers import unfenced_containers
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.eligibility import EligibilityCheck
 from tests.waiting import eventually
@@ -28,11 +28,12 @@ def command(line):
         "sh -c 'cd /srv/shop && exec docker compose up'",
         "systemd-run --wait docker restart shop",
         "nefia queue work -- docker run job",
+        "podman run --rm shop",
     ],
 )
 def test_a_start_of_containers_is_named(line):
-    [notice] = unfenced_containers([command(line)])
-    assert str(notice).startswith("run of app starts containers through Docker, which are not")
+    [fault] = missing_keys([command(line)])
+    assert str(fault).startswith("run of app starts containers, which are not")
 
 
 @pytest.mark.parametrize(
@@ -47,19 +48,19 @@ def test_a_start_of_containers_is_named(line):
     ],
 )
 def test_other_commands_are_not_named(line):
-    assert unfenced_containers([command(line)]) == []
+    assert missing_keys([command(line)]) == []
 
 
 def test_the_script_of_a_hook_is_read_without_its_comments(tmp_path):
     script = tmp_path / "promote.sh"
     hook = HookConfig(name="shop", on_promote=(str(script),), on_demote=("docker", "stop", "shop"))
     script.write_text("#!/bin/sh\n# docker start shop\n")
-    assert unfenced_containers([hook]) == []
+    assert missing_keys([hook]) == []
     script.write_text("#!/bin/sh\ndocker compose \\\n  --file /srv/shop.yaml \\\n  up -d\n")
-    assert [each.key for each in unfenced_containers([hook])] == ["on_promote"]
+    assert [each.key for each in missing_keys([hook])] == ["on_promote"]
 
 
-async def test_the_notice_lasts_until_a_reload_removes_the_command(nursery):
+async def test_the_fault_lasts_until_a_reload_removes_the_command(nursery):
     own = SimpleNamespace(may_lead=True, reason="", failed=FailedChecks(), turns=0)
     members = SimpleNamespace(own=own, update=vars(own).update, node_id="n1", leader_id="n1")
     links = SimpleNamespace(changed=trio.Event(), is_known=True)

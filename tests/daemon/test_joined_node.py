@@ -19,7 +19,7 @@ from nefia.api.status import ConfigVersions
 from nefia.base.errors import ServiceFailed
 from nefia.cli import units
 from nefia.cli.cluster import join as join_command
-from nefia.config import load
+from nefia.config import carried_over, load
 from nefia.config.push.store import PushStore, Version
 from nefia.hub.link import joining
 from nefia.provisioning.join_answer import Owner
@@ -296,3 +296,13 @@ async def test_only_the_key_is_kept_while_a_link_has_the_tunnels_name(elsewhere,
     elsewhere.shared.with_name("sent").rename(elsewhere.shared)
     again = await nefia(*elsewhere.words, "--addr", "127.0.0.2:7")
     assert again.exit_code == 0, again.stderr
+
+
+@pytest.mark.parametrize("record", [{}, {"shop": "ab" * 32}])
+async def test_a_joined_node_knows_which_services_ran_before_the_upgrade(record):
+    async with tls_cluster() as cluster:
+        carried_over.write(cluster.members[0].setup.load().state_dir, record)
+        new, words = await invited(cluster, "node-4")
+        assert (await nefia(*words)).exit_code == 0
+        config = load(Path(new.setup.config), state_dir=None, environ={}, is_root=True)
+        assert carried_over.read(config) == record

@@ -1,28 +1,29 @@
-"""The notice about containers that a service starts."""
+"""The fault about containers that a service starts."""
 
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Notice
+from nefia.api.remarks.remark import KeyMissing
 
 
-class ContainersNotFenced(Notice, tag="containers_not_fenced"):
-    """A command or hook starts containers through Docker, which nefia cannot stop.
+class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
+    """A command or hook starts containers, which nefia cannot stop.
 
-    They are children of Docker's daemon, so killing the service's processes leaves them running.
+    They belong to Docker or Podman, so killing the service's processes leaves them running. A
+    service has this fault if it ran before 0.10.0, or if its script was edited in place.
     """
 
     headline = "the containers of {service} are not fenced"
     remedy = (
-        "Run the containers as `kind: compose`, which fences them. Keep the command only if "
-        "two copies at once do no harm, and look for leftovers with `docker ps` on each node."
+        "Run the containers as `kind: compose`, which fences them. Add `accept_unfenced: true` "
+        "only if two copies at once do no harm. Look for leftovers with `docker ps` on each node."
     )
     service: Public[str]
     key: Public[str]
     """`run` or `on_promote`."""
 
     says = (
-        "{key} of {service} starts containers through Docker, which are not fenced, so after a "
-        "switchover or a failover they may run on two nodes"
+        "{key} of {service} starts containers, which are not fenced, so after a switchover or a "
+        "failover they may run on two nodes"
     )
-    advice = "run the containers as kind: compose"
+    advice = "run them as kind: compose, or add accept_unfenced: true if two copies do no harm"

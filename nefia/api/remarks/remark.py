@@ -123,6 +123,13 @@ class Fault(Remark):
     alerts = True
 
 
+class KeyMissing(Fault):
+    """A service goes on without a key that 0.10.0 asks for (`config.carried_over`).
+
+    Status has it only once all voters know that key.
+    """
+
+
 class StatusWarning(Remark):
     """Something that an operator has to fix. It fails `status --check`."""
 

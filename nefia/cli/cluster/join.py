@@ -331,7 +331,9 @@ def _write_files(
     answer: JoinAnswer, token: Token, config: Path, address: str, state_dir: str | None
 ) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
+    from nefia.config import carried_over
     from nefia.config.service_files import File
+    from nefia.daemon.runtime import make_state_dir
     from nefia.hub.link.joining import require_free_links
     from nefia.provisioning.join_files import JoinedFiles, differs
 
@@ -354,6 +356,8 @@ def _write_files(
         line(done)
     for path in joined.kept:
         note(f"warning: {path} differs from the inviting member's, and was kept.")
+    make_state_dir(outline)
+    carried_over.write(outline.state_dir, answer.carried_over)
     certificate = answer.certificate.encode()
     ca = answer.authority.encode()
     write_files(directory, {CA: ca, CERT: certificate}, replace=True)

@@ -13,7 +13,12 @@ from attrs import frozen
 from msgspec import UNSET
 
 from nefia.base.errors import Conflict
-from nefia.base.feature_levels import COMMAND_KEYS_LEVEL, FILE_SETS_LEVEL, FINISHES_JOBS_LEVEL
+from nefia.base.feature_levels import (
+    COMMAND_KEYS_LEVEL,
+    FILE_SETS_LEVEL,
+    FINISHES_JOBS_LEVEL,
+    SAFE_DEFAULTS_LEVEL,
+)
 from nefia.base.text import format_size
 from nefia.config.loader import load
 from nefia.config.push import bundle
@@ -34,6 +39,7 @@ KEY_LEVELS = {
     "directory": COMMAND_KEYS_LEVEL,
     "env_file": COMMAND_KEYS_LEVEL,
     "stop_signal": COMMAND_KEYS_LEVEL,
+    "accept_unfenced": SAFE_DEFAULTS_LEVEL,
 }
 """The feature level from which a member can load a service with each of these keys."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from enum import Enum, auto
 from pathlib import PurePath
 from typing import ClassVar, Self
 
@@ -88,6 +89,17 @@ RETRY = "retry"
 YIELD = "yield"
 
 
+class Origin(Enum):
+    """Whether a service ran before the upgrade, without a key that it now needs."""
+
+    NEW = auto()
+    """It did not, so today's rules and defaults apply."""
+    CARRIED_OVER = auto()
+    """It did, with the same settings."""
+    CHANGED = auto()
+    """A service of its name did, with other settings."""
+
+
 @frozen(kw_only=True)
 class ServiceBase:
     """The keys that every kind of service has. Durations are in seconds."""
@@ -101,6 +113,10 @@ class ServiceBase:
     """The level from which a member knows this kind."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
+
+    origin: Origin = field(default=Origin.NEW, eq=False)
+    """This and `digest` are no keys. The loader sets them from `config.carried_over`."""
+    digest: str = field(default="", eq=False, repr=False)
 
     name: str = field(
         metadata=described(name_of("a service"), None, "The service's name, unique in this file.")

@@ -349,6 +349,12 @@ class ProgramBase(ServiceBase):
         "",
         "The group that the service's commands run as. Empty: the user's primary group.",
     )
+    accept_unfenced: bool = setting(
+        BOOLEAN,
+        False,
+        "Allow a command that starts containers, as `docker run` does. nefia [cannot stop "
+        "them](../design/guarantees.md#limits-of-fencing), so they may run on two nodes at once.",
+    )
 
     @property
     def account(self) -> tuple[str | None, str | None]:

@@ -27,10 +27,10 @@ from nefia.api.remarks.hooks import CheckCannotStart
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
-from nefia.config.kinds import problems
+from nefia.config.kinds import missing_keys, problems
+from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
-from nefia.config.validation.containers import unfenced_containers
 from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.ownership import unsafe_paths
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
@@ -405,7 +405,8 @@ class EligibilityCheck:
 
 def _may_have_remarks(service: ServiceConfig) -> bool:
     runs_programs = any(getattr(service, key, ()) for key in (*NEEDED_TO_START, "can_run"))
-    return runs_programs or service.created_interface is not None or bool(service.env)
+    is_old = service.origin is not Origin.NEW
+    return runs_programs or is_old or service.created_interface is not None or bool(service.env)
 
 
 def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]:
@@ -413,7 +414,7 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
     return [
         *missing_links(node_id, services),
         *unsafe_paths(services),
-        *unfenced_containers(services),
+        *missing_keys(services),
     ]
 
 

@@ -21,6 +21,7 @@ from attrs import evolve, field, frozen
 from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, NewerFormat
+from nefia.config.carried_over import Record
 from nefia.config.files.sets import FileSet
 
 FORMAT = 2
@@ -57,6 +58,8 @@ class Manifest:
     """The paths of the node's certificate, its key and the CA, or None without TLS."""
     lacks_push: bool = False
     """Whether the node had not installed the newest push, so that its files were out of date."""
+    carried_over: Record = None
+    """The services that ran before the upgrade. A backup of 0.9.0 does not say, since all did."""
 
 
 @frozen

@@ -1,0 +1,91 @@
+"""Decides which services ran before the upgrade to 0.10.0, and so go on as they did.
+
+A command that starts containers needs `accept_unfenced`, for example. The operator cannot add that
+key beforehand, since 0.9.0 refuses it, and an upgrade must stop no service. So such a service is
+*carried over*: it runs without the key, and status has a fault once the key can be used.
+
+The first start of the daemon records these services in the state directory, each with a digest of
+its settings. `join` and `restore` bring that record along. It never changes afterwards, so a
+rollback to the old settings works too.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from hashlib import sha256
+from pathlib import Path
+from typing import TypeAlias
+
+import msgspec
+
+from nefia.base.atomic_files import write_atomically
+from nefia.base.errors import DataDamaged, Permission
+from nefia.config.kinds import kind_of
+from nefia.config.schema.service_base import Origin
+from nefia.config.schema.top_level import Config
+
+FILE_NAME = "carried-over.json"
+"""The name is the format's version. Another format needs another, such as `carried-over.2.json`."""
+FILE_MODE = 0o600
+"""A digest would let a reader test guessed passwords."""
+LOG_NAME = "raft.db"
+
+Record: TypeAlias = dict[str, str] | None
+"""The digest of each service that is carried over, by its name. None means that the services are
+those of an earlier release, and that no daemon has recorded them yet."""
+
+
+def origin_of(name: str, digest: str, record: Record) -> Origin:
+    """Return whether the service with this name and these settings ran before the upgrade."""
+    if record is None or record.get(name) == digest:
+        return Origin.CARRIED_OVER
+    return Origin.CHANGED if name in record else Origin.NEW
+
+
+def digest_of(written: Mapping[str, object]) -> str:
+    """Return a digest of a service's keys as the file has them, so that no default counts.
+
+    Paths are left out, since `join` and a push rewrite them.
+    """
+    text = json.dumps(written, sort_keys=True, default=lambda path: None)
+    return sha256(text.encode()).hexdigest()
+
+
+def read(config: Config) -> Record:
+    """Return this node's record. Raises DataDamaged."""
+    path = config.state_dir / FILE_NAME
+    # A new node writes its record before its log, so look at them in the other order.
+    has_data = os.path.exists(config.data_dir / LOG_NAME)
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Record)
+    except (FileNotFoundError, NotADirectoryError):
+        return None if has_data else {}
+    except PermissionError:
+        return None  # This user does not run the daemon, and so starts no service.
+    except (OSError, msgspec.DecodeError) as error:
+        raise DataDamaged(
+            f"{path} cannot be read: {error}", hint="copy it from another server"
+        ) from None
+
+
+def write(state_dir: Path, record: Record) -> None:
+    """Replace this node's record. Raises Permission."""
+    path = state_dir / FILE_NAME
+    try:
+        write_atomically(path, msgspec.json.encode(record), FILE_MODE, owner_of=state_dir)
+    except OSError as error:
+        raise Permission(f"{path} cannot be written: {error.strerror}") from None
+
+
+def settle(config: Config) -> None:
+    """Record the services that are carried over, unless that has been done. Raises NefiaError.
+
+    Call it before the data directory is made, or a new node would pass for an upgraded one.
+    """
+    if read(config) is None:
+        lacking = [each for each in config.services if any(kind_of(each).missing_keys())]
+        write(config.state_dir, {each.name: each.digest for each in lacking})
+    elif not (config.state_dir / FILE_NAME).exists():
+        write(config.state_dir, {})

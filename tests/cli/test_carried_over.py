@@ -1,0 +1,174 @@
+"""A service that needs a new key is refused, unless it ran like that before the upgrade."""
+
+import json
+import shutil
+
+import pytest
+from attrs import evolve
+
+from nefia.base.errors import DataDamaged, InvalidConfiguration
+from nefia.cli import backup
+from nefia.config import carried_over, load
+from nefia.config.kinds import missing_keys
+from nefia.config.schema.service_base import Origin
+from tests.cli.backups import machine, open_directory  # noqa: F401 - fixtures
+from tests.cli.fake_daemon import run
+
+SHOP = {"name": "shop", "kind": "command", "run": ["sh", "-c", "docker run --rm shop"]}
+CLOCK = {"name": "clock", "kind": "command", "run": ["sleep", "1000"]}
+
+
+class Node:
+    def __init__(self, directory):
+        self.path = directory / "nefia.yaml"
+        self.state_dir = directory / "state"
+        self.state_dir.mkdir()
+
+    def load(self, *services):
+        self.path.write_text(json.dumps({"services": services}))
+        return load(self.path, state_dir=str(self.state_dir), environ={}, is_root=False)
+
+    def make_data(self):
+        (self.load().data_dir / "raft.db").mkdir(parents=True, exist_ok=True)
+
+    def start(self, *services):
+        """Do what a daemon of this release does at its start."""
+        carried_over.settle(self.load(*services))
+        self.make_data()
+
+    def refuses(self, *services):
+        with pytest.raises(InvalidConfiguration, match=r"kind: compose.*accept_unfenced"):
+            self.load(*services)
+
+
+@pytest.fixture
+def node(tmp_path):
+    return Node(tmp_path)
+
+
+@pytest.fixture
+def upgraded(node):
+    """A node on which 0.9.0 has run the shop, and which has been upgraded."""
+    node.make_data()
+    node.start(SHOP, CLOCK)
+    return node
+
+
+def test_a_new_node_refuses_a_command_that_starts_containers(node):
+    node.refuses(SHOP)
+    node.refuses({"name": "shop", "kind": "hook", "on_promote": ["docker", "start", "shop"]})
+
+
+def test_a_node_that_this_release_has_made_never_passes_for_an_upgraded_one(node):
+    node.start(CLOCK)
+    node.start(CLOCK)
+    node.refuses(CLOCK, SHOP)
+
+
+def test_the_key_accepts_the_risk_and_ends_the_fault(node):
+    config = node.load(SHOP | {"accept_unfenced": True})
+    assert missing_keys(config.services) == []
+
+
+def test_the_check_before_an_upgrade_passes_and_writes_nothing(node):
+    node.make_data()
+    [shop] = node.load(SHOP).services
+    assert shop.origin is Origin.CARRIED_OVER
+    assert not (node.state_dir / carried_over.FILE_NAME).exists()
+
+
+def test_an_old_service_goes_on_with_a_fault(upgraded):
+    config = upgraded.load(CLOCK, SHOP)
+    assert [each.origin for each in config.services] == [Origin.NEW, Origin.CARRIED_OVER]
+    [fault] = missing_keys(config.services)
+    assert (fault.level, fault.code()) == ("fault", "containers_not_fenced")
+
+
+def test_the_order_of_its_keys_is_no_change(upgraded):
+    [shop] = upgraded.load(dict(reversed(SHOP.items()))).services
+    assert shop.origin is Origin.CARRIED_OVER
+
+
+@pytest.mark.parametrize(
+    "change", [{"run": ["docker", "run", "shop:2"]}, {"env": {"A": "b"}}, {"name": "store"}]
+)
+def test_a_change_of_its_settings_needs_the_key(upgraded, change):
+    upgraded.start(SHOP, CLOCK)
+    upgraded.refuses(SHOP | change)
+
+
+def test_another_old_service_cannot_begin_to_start_containers(upgraded):
+    upgraded.refuses(SHOP | {"name": "clock"})
+
+
+def test_a_rollback_to_the_old_settings_works(upgraded):
+    upgraded.start(SHOP | {"accept_unfenced": True})
+    [shop] = upgraded.load(SHOP).services
+    assert shop.origin is Origin.CARRIED_OVER
+
+
+def test_recording_a_service_does_not_restart_it_at_the_next_reload(node):
+    node.make_data()
+    before = node.load(SHOP, CLOCK)
+    carried_over.settle(before)
+    assert node.load(SHOP, CLOCK).services == before.services
+
+
+def test_a_recorded_digest_keeps_its_meaning(node):
+    """Later releases must find the same digest, or they would refuse the service."""
+    more = {"stop_timeout": "90s", "env": {"A": "b"}, "check_failures": 2, "finishes_jobs": True}
+    recorded = {"shop": "e737bc509d50ae09dc121bb363287176b145302e59656bdc9404ff0b8f5f69b0"}
+    carried_over.write(node.state_dir, recorded)
+    [shop] = node.load(SHOP | more).services
+    assert shop.origin is Origin.CARRIED_OVER
+
+
+def test_a_corrupt_record_is_named(upgraded):
+    (upgraded.state_dir / carried_over.FILE_NAME).write_text("[")
+    with pytest.raises(DataDamaged, match=r"carried-over\.json cannot be read"):
+        upgraded.load(SHOP)
+
+
+def add_shop(machine):  # noqa: F811 - a fixture
+    with (machine.etc / "nefia.yaml").open("a") as file:
+        file.write(f"  - {json.dumps(SHOP)}\n")
+
+
+def origins(machine):  # noqa: F811
+    config = load(machine.etc / "nefia.yaml", state_dir=None, environ={}, is_root=False)
+    carried_over.settle(config)
+    config = load(machine.etc / "nefia.yaml", state_dir=None, environ={}, is_root=False)
+    return {each.name: each.origin for each in config.services}
+
+
+@pytest.mark.parametrize("release", ["0.9.0", "this"])
+def test_a_restore_keeps_an_old_service(machine, monkeypatch, release):  # noqa: F811
+    (machine.root / "state" / carried_over.FILE_NAME).unlink()
+    add_shop(machine)
+    before = origins(machine)
+    if release == "0.9.0":
+        manifest_of = backup._manifest_of
+        monkeypatch.setattr(
+            backup, "_manifest_of", lambda config: evolve(manifest_of(config), carried_over=None)
+        )
+    machine.lose()
+
+    assert machine.restore("--yes").exit_code == 0
+
+    assert origins(machine) == before == {"app": Origin.NEW, "shop": Origin.CARRIED_OVER}
+
+
+def test_a_restored_cluster_of_this_release_is_no_upgraded_one(machine):  # noqa: F811
+    machine.lose()
+    assert machine.restore("--yes").exit_code == 0
+    add_shop(machine)
+    assert "accept_unfenced" in run("config", "check").stderr
+    assert run("config", "check").exit_code == 2
+
+
+def test_init_on_a_new_machine_refuses_it(machine):  # noqa: F811
+    shutil.rmtree(machine.root / "state")
+    add_shop(machine)
+    refused = run("cluster", "init", "--force")
+    assert refused.exit_code == 2
+    assert "accept_unfenced" in refused.stderr
