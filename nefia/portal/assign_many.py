@@ -31,7 +31,8 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     except InvalidArgument as error:
         raise words.Invalid("list", error.message) from None
     # The first dry run finds the devices that leave a person, and the second has their options.
-    keeping = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
+    with_keys = tuple(replace(each, keep_key=True) for each in listed)
+    keeping = await visit.site.ask(api.PortalAssignMany(visit.secret, with_keys, dry_run=True))
     leavers = gains.leavers_among(each.handover for each in keeping.results)
     # An answer is outdated if a former person has lost their access since the preview.
     has_answer = assigns and ("1" not in leavers or visit.form["leavers"] == leavers)
@@ -89,4 +90,5 @@ def _with_options(
         asked,
         drop_group=drops_group and handover.own_group is not None,
         end_key=ends_key and handover.keeps_key,
+        keep_key=handover.leaves_inactive_person and not ends_key,
     )

@@ -29,7 +29,7 @@ async def assign(visit: Visit) -> Response:
 
 async def _give(visit: Visit, device: Device) -> Response:
     """Ask first if the device leaves a person, or opens a guarded address to its new one."""
-    request = PortalAssign(visit.secret, device.peer.public_key, visit.form["who"])
+    request = PortalAssign(visit.secret, device.peer.public_key, visit.form["who"], keep_key=True)
     kept = await visit.site.ask(replace(request, dry_run=True))
     assert kept.handover is not None
     dropped = await _with_group_dropped(visit, request)
@@ -54,6 +54,8 @@ async def _give(visit: Visit, device: Device) -> Response:
     if (device.person or "") != request.who:
         request.drop_group = bool(visit.form["drop_group"])
         request.end_key = bool(visit.form["end_key"])
+    # Only a box that was shown ticked, and was then cleared, keeps a leaver's key.
+    request.keep_key = kept.handover.leaves_inactive_person and not request.end_key
     given = await visit.site.ask(request)
     return visit.done(
         f"/device?{urlencode({'name': given.device.peer.name})}",

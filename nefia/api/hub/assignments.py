@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import PersonName
-from nefia.api.hub.people import DropGroup, EndKey
+from nefia.api.hub.people import DropGroup, EndKey, KeepKey
 from nefia.api.hub.portal import WithSecret
 from nefia.api.hub.tunnels import Handover, NameOrKey, TunnelName
 
@@ -29,6 +29,7 @@ class Assignment(Params):
     """As in `person_show`. A name that nobody has adds a person without a provider."""
     drop_group: DropGroup = False
     end_key: EndKey = False
+    keep_key: KeepKey = False
 
 
 AssignmentList: TypeAlias = Annotated[

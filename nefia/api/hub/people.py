@@ -51,6 +51,13 @@ EndKey: TypeAlias = Annotated[
         "device then needs a new file, from `tunnel_reissue` or `tunnel_rotate`."
     ),
 ]
+KeepKey: TypeAlias = Annotated[
+    bool,
+    Meta(
+        description="Keep the device's key although it leaves a person who is not active. That "
+        "person's copy of its file then works again."
+    ),
+]
 ShortText: TypeAlias = Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)]
 
 
@@ -225,7 +232,7 @@ class PersonRemove(Who, Change[PersonDetail]):
 
 class PersonAssign(OnPeer, kw_only=True):
     """Give a peer to a person, so that its access ends with theirs. Unless told otherwise, the peer
-    keeps its key and its own group."""
+    keeps its own group, and loses its key only if it leaves a person who is not active."""
 
     action = "person_assign"
 
@@ -234,6 +241,7 @@ class PersonAssign(OnPeer, kw_only=True):
     drop_group: DropGroup = False
     end_key: EndKey = False
     dry_run: DryRun = False
+    keep_key: KeepKey = False
 
 
 class PortalPeople(PersonFilter, PortalRequest[PersonPage], kw_only=True):
@@ -328,3 +336,4 @@ class PortalAssign(OnDevice[Changed]):
     drop_group: DropGroup = False
     end_key: EndKey = False
     dry_run: DryRun = False
+    keep_key: KeepKey = False

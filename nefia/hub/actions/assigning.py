@@ -56,6 +56,7 @@ class Assigning:
                 who=request.who,
                 drop_group=request.drop_group,
                 end_key=request.end_key,
+                keep_key=request.keep_key,
                 dry_run=request.dry_run,
             )
             return visit.changed(await self._assign_one(asked, visit.grant.hash))
@@ -109,9 +110,10 @@ class Assigning:
             copies_nothing=level >= SOURCES_LEVEL,
             drops_group=asked.drop_group,
         )
-        command = plain
-        if asked.end_key:
-            command = await hubs.in_thread(lambda: handover.ending_key(plain, peer, directory))
+        now = hubs.now()
+        command = await hubs.in_thread(
+            lambda: handover.settling_key(plain, asked, peer, directory, now, level)
+        )
         handover.require_known_to_all(command, level)
         return command
 
@@ -152,15 +154,16 @@ class Assigning:
 
         `by` is the hash of the administrator's sign-in, or "" on the command line.
         """
-        if self._hubs.node.replica.feature_level < SOURCES_LEVEL:
+        level = self._hubs.node.replica.feature_level
+        if level < SOURCES_LEVEL:
             raise needs_newer_members("assign a list of devices", "assign them one by one")
         roster = Roster.of(self._hubs)
         steps = await self._hubs.in_thread(
-            lambda: Planner(directory, roster, require_allowed).plan(request.assignments)
+            lambda: Planner(directory, roster, require_allowed, level).plan(request.assignments)
         )
         commands = [each.command for each in steps if each.command]
         for command in commands:
-            handover.require_known_to_all(command, self._hubs.node.replica.feature_level)
+            handover.require_known_to_all(command, level)
         results = [each.result for each in steps]
         answer = api.Assigned(results, may_reach=_reach_by_group(directory, results))
         change = _change_by(self._hubs, commands)
@@ -203,7 +206,7 @@ class Assigning:
         ended = []
         if command.drops_group:
             ended.append("own group")
-        if command.placeholder_key:
+        if new.public_key != old.public_key:
             ended.append("key")
         has_left = old.identity not in (None, new.identity)
         event = DeviceAssigned(

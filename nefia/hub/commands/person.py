@@ -41,6 +41,11 @@ _drop_group = click.option(
 _end_key = click.option(
     "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
 )
+_keep_key = click.option(
+    "--keep-key",
+    is_flag=True,
+    help="Keep the key of a device whose person is not active. Their copy of its file then works.",
+)
 _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.PersonSetting)])
 
 
@@ -185,6 +190,7 @@ def remove(setup: Setup, who: str) -> None:
 @_device
 @_drop_group
 @_end_key
+@_keep_key
 @service_option
 @dry_run_option
 @changing
@@ -192,8 +198,8 @@ def remove(setup: Setup, who: str) -> None:
 def assign(setup: Setup, /, who: str, device: str, **options: Any) -> None:
     """Give an existing peer to a person, so that its access ends with theirs.
 
-    The peer keeps its key, its own group and its expiry. For a leaver's device, add --drop-group
-    and --end-key.
+    The peer keeps its own group and its expiry. If it leaves a person who is not active, its key
+    is revoked, and it needs a new file. For a leaver's device, add --drop-group.
     """
     if not who:  # An unset variable in a script must not free a leaver's device.
         raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")
@@ -239,26 +245,28 @@ def unassigned(setup: Setup, service: str) -> None:
 @click.argument("file", type=click.File("rb"))
 @_drop_group
 @_end_key
+@_keep_key
 @service_option
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @timeout_option
 @pass_setup
 def assign_many(
-    setup: Setup, file: BinaryIO, drop_group: bool, end_key: bool, service: str, dry_run: bool
+    setup: Setup, /, file: BinaryIO, service: str, dry_run: bool, **options: bool
 ) -> None:
     """Give up to 200 peers to people, and add the people who are missing.
 
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
-    --drop-group and --end-key apply only to the devices that leave another person.
+    A device that leaves a person who is not active loses its key. --drop-group, --end-key and
+    --keep-key apply only to the devices that leave another person.
     """
     from nefia.config.tunnel import assignment_list
 
     listed = assignment_list.read(read_list(file))
     answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
-    if drop_group or end_key:
+    if any(options.values()):
         listed = tuple(
-            replace(asked, drop_group=drop_group, end_key=end_key) if _leaves_person(it) else asked
+            replace(asked, **options) if _leaves_person(it) else asked
             for asked, it in zip(listed, answer.result.results, strict=True)
         )
         answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
@@ -275,7 +283,7 @@ def assign_many(
         assert each.handover is not None
         note_handover(each.device, each.person_id or "", each.handover)
     settled = [it.device for it in answer.result.results if not it.problem and not it.changes]
-    if settled and (drop_group or end_key):
+    if settled and any(options.values()):
         note(
             f"warning: the options do not apply to {text.listed(settled)}, whose person stays the "
             "same. For such a device, give them to nefia person assign WHO DEVICE."
@@ -315,15 +323,16 @@ def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...
 @_device
 @_drop_group
 @_end_key
+@_keep_key
 @service_option
 @dry_run_option
 @changing
 @pass_setup
 def unassign(setup: Setup, /, device: str, **options: Any) -> None:
-    """Let a peer belong to nobody. It keeps its key, and its own group and expiry.
+    """Let a peer belong to nobody. It keeps its own group and its expiry.
 
-    Its person's suspension no longer binds it. For a leaver's device, add --drop-group and
-    --end-key.
+    If it leaves a person who is not active, its key is revoked, and it needs a new file. For a
+    leaver's device, add --drop-group.
     """
     _hand_over(setup, api.PersonAssign(device, who="", **options))
 

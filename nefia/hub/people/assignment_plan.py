@@ -22,7 +22,7 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people.handover import ending_key, handover_of
+from nefia.hub.people.handover import handover_of, settling_key
 from nefia.hub.people.listing import Roster
 from nefia.state.commands import AssignDevice
 from nefia.state.records import Identity, PeerProfile, PeerState, Person
@@ -43,6 +43,8 @@ class Planner:
     roster: Roster
     require_allowed: Callable[[KnownPeer], None]
     """Raises a refusal for a peer that the asker may not give away."""
+    level: int
+    """The feature level in force."""
     _keys: set[str] = field(init=False, factory=set)
     _added: dict[str, Person] = field(init=False, factory=dict)
     """The people whom earlier rows add, by their names without case."""
@@ -103,7 +105,7 @@ class Planner:
             is_same_human=is_owner and peer.identity == Identity.local(peer.name),
             drops_group=asked.drop_group,
         )
-        return ending_key(command, peer, self.directory) if asked.end_key else command
+        return settling_key(command, asked, peer, self.directory, self.roster.now, self.level)
 
     def _person(self, who: str) -> tuple[Person, bool]:
         """Return a person, and whether they have to be added."""

@@ -1,15 +1,18 @@
 """Builds the command that gives a device to a person or to nobody, and says what the device keeps.
 
-A leaver's laptop goes to an intern. Unless the command ends them, it keeps the group that an
-administrator gave it, and the key of which the leaver may have a copy.
+A leaver's laptop goes to an intern. The leaver's suspension binds it no longer, so a copy of its
+file would work again. Its key therefore ends with the handover, unless the request keeps it.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from nefia.api.hub.assignments import Assignment
+from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
-from nefia.base.errors import NewerFormat
+from nefia.base.errors import InvalidArgument, NewerFormat
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
 from nefia.hub.peers.peer_directory import PeerDirectory
@@ -18,8 +21,30 @@ from nefia.state.records import PeerProfile
 from nefia.state.tunnels import group_sources, rule
 
 
-def ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory) -> AssignDevice:
-    """Return the command so that it also revokes the peer's key. Call it in a thread."""
+def settling_key(
+    command: AssignDevice,
+    asked: PersonAssign | Assignment,
+    peer: KnownPeer,
+    directory: PeerDirectory,
+    now: int,
+    level: int,
+) -> AssignDevice:
+    """Return the command with what becomes of the peer's key. Call it in a thread."""
+    if asked.keep_key and asked.end_key:
+        raise InvalidArgument("a key cannot be both kept and ended", hint="ask for one of the two")
+    if asked.keep_key:
+        return command
+    if asked.end_key:
+        return _ending_key(command, peer, directory)
+    if level >= SAFE_DEFAULTS_LEVEL:
+        # The state decides, since the person may be suspended just before this commits.
+        return replace(_ending_key(command, peer, directory), only_leavers_key=True)
+    if rule.leaves_inactive(peer.identity, command.identity, directory.registry.people, now):
+        return _ending_key(command, peer, directory)
+    return command
+
+
+def _ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory) -> AssignDevice:
     key = new_ended_key()
     sealed = directory.sealed(unknown_preshared_key(), key) if peer.has_preshared_key else b""
     return replace(command, placeholder_key=key, sealed_key=sealed)
@@ -42,12 +67,12 @@ def handover_of(
     registry = directory.registry
     place = directory.service, peer.public_key
     own_group = group_sources.own_group(registry.profiles.get(place) or PeerProfile(*place))
-    former = None
-    if peer.identity and peer.identity != command.identity and not command.is_same_human:
-        former = rule.person_of(peer.identity, registry.people)
+    is_leaver = rule.leaves_inactive(peer.identity, command.identity, registry.people, now)
+    changes_hands = peer.identity not in (None, command.identity) and not command.is_same_human
+    ends_key = command.placeholder_key and (is_leaver or not command.only_leavers_key)
     return Handover(
-        former_person=peer.person_name if former else None,
-        is_former_active=former is not None and rule.standing(former, now) == "active",
-        keeps_key=not (command.placeholder_key or is_placeholder(peer.public_key)),
+        former_person=peer.person_name if changes_hands or is_leaver else None,
+        is_former_active=changes_hands and not is_leaver,
+        keeps_key=not (ends_key or is_placeholder(peer.public_key)),
         own_group=None if command.drops_group else own_group or None,
     )

@@ -99,6 +99,8 @@ class AssignDevice(Command, frozen=True, tag=102):
     """If set, `public_key` is revoked, and the device gets this key, which nobody can use."""
     sealed_key: Annotated[bytes, Since(10)] = b""
     """The device's preshared key, sealed for `placeholder_key`."""
+    only_leavers_key: Annotated[bool, Since(11)] = False
+    """If True, `placeholder_key` is used only if the device leaves a person who is not active."""
 
     def check(self) -> None:
         not_empty("service", self.service)

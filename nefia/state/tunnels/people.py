@@ -138,10 +138,15 @@ class People:
         peer = tunnels.table.records.get((command.service, command.public_key))
         if peer is None or peer.is_removed or peer.is_undone:
             return Denial("no_such_peer")
-        changes_hands = tunnels.profiles.of(peer.service, peer.public_key).identity != identity
+        former = tunnels.profiles.of(peer.service, peer.public_key).identity
+        changes_hands = former != identity
         if changes_hands and identity and not self.has_room(identity):
             return Denial("no_room")
-        if rotation := command.rotation:  # It can be refused, and so comes before all changes.
+        rotation = command.rotation
+        is_leaver = rule.leaves_inactive(former, identity, tunnels.people.records, now)
+        if command.only_leavers_key and not is_leaver:
+            rotation = None
+        if rotation:  # It can be refused, and so comes before all changes.
             outcome = tunnels.rotate(rotation, now)
             if isinstance(outcome, Refusal):
                 return outcome

@@ -42,6 +42,15 @@ def standing(person: Person, now: int) -> Standing:
     return "refused" if person.is_refused else "active"
 
 
+def leaves_inactive(
+    former: Identity | None, to: Identity | None, people: PersonRecords, now: int
+) -> bool:
+    """Tell whether a device that goes from `former` to `to` leaves a person without access."""
+    if former is None or former == to:
+        return False
+    return standing(person_of(former, people), now) != "active"
+
+
 def counts(grant: Grant, people: PersonRecords, now: int) -> bool:
     """A sign-in or link needs an active holder, and an invitation an active sponsor too."""
     return all(standing(person_of(each, people), now) == "active" for each in grant.people)

@@ -53,11 +53,11 @@ async def openings(office) -> list[str]:
 
 
 @pytest.mark.parametrize(("who", "whom"), [("Ivy", "laptop of Ivy"), ("", "laptop")])
-async def test_a_device_keeps_its_group_and_key_and_says_so(office, who, whom):
+async def test_a_device_keeps_its_group_and_if_asked_its_key_and_says_so(office, who, whom):
     key = await with_laptop(office)
     await office.ask("person_suspend", who="Lea")
 
-    given = await give(office, who)
+    given = await give(office, who, keep_key=True)
 
     assert access(office)[key][0] == {"10.99.0.0/24", "10.99.0.20/32"}
     assert given["handover"] == {

@@ -1,0 +1,130 @@
+"""A laptop leaves somebody who has no access. Their copy of its file must not work again."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from nefia.base.errors import InvalidArgument
+from nefia.hub.actions.grants import GrantActions
+from nefia.hub.peers.lost_keys import is_ended_key
+from nefia.node.replication.replica import Replica
+from nefia.state.commands import AssignDevice, ChangePerson
+from nefia.state.records import Identity
+from tests.hub.actions.office import new_key
+from tests.hub.actions.restoring import access
+
+pytestmark = pytest.mark.slow
+
+
+async def with_laptop(office) -> str:
+    """Return the key of Lea's laptop."""
+    await office.tunnel("add", name="laptop", public_key=(key := new_key()))
+    for name in ("Lea", "Ivy"):
+        await office.ask("person_add", name=name)
+    await assign(office, who="Lea")
+    return key
+
+
+async def assign(office, who="Ivy", **options):
+    return await office.ask("person_assign", service="wg0", name="laptop", who=who, **options)
+
+
+async def unassign(office, **options):
+    await assign(office, who="", **options)
+
+
+async def assign_many(office, **options):
+    listed = [{"device": "laptop", "person": "Ivy", **options}]
+    await office.ask("person_assign_many", service="wg0", assignments=listed)
+
+
+async def assign_in_portal(office, **options):
+    await (await office.admin())("assign", name="laptop", who="Ivy", **options)
+
+
+async def assign_many_in_portal(office, **options):
+    listed = [{"device": "laptop", "person": "Ivy", **options}]
+    await (await office.admin())("assign_many", assignments=listed)
+
+
+every_door = pytest.mark.parametrize(
+    "door", [assign, unassign, assign_many, assign_in_portal, assign_many_in_portal]
+)
+
+
+@every_door
+@pytest.mark.parametrize("level", [10, 11])
+async def test_a_suspended_persons_key_ends(office, monkeypatch, door, level):
+    monkeypatch.setattr(Replica, "feature_level", level)
+    key = await with_laptop(office)
+    await office.ask("person_suspend", who="Lea")
+
+    await door(office)
+
+    assert key not in access(office)
+    assert is_ended_key((await office.peer("laptop"))["public_key"])
+
+
+@every_door
+async def test_an_active_persons_key_stays(office, door):
+    key = await with_laptop(office)
+    await door(office)
+    assert key in access(office)
+
+
+@every_door
+async def test_a_leavers_key_stays_if_that_is_asked(office, door):
+    key = await with_laptop(office)
+    await office.ask("person_suspend", who="Lea")
+    await door(office, keep_key=True)
+    assert key in access(office)
+
+
+async def test_an_expired_persons_key_ends(office):
+    key = await with_laptop(office)
+    await office.ask("person_set", who="Lea", expires="3s")
+    await trio.sleep(4)
+    await assign(office)
+    assert key not in access(office)
+
+
+async def test_a_key_ends_if_the_provider_has_refused_its_person(office):
+    await (await office.sign_in("bob"))("add_device", name="a", public_key=(key := new_key()))
+    await office.recheck("bob")
+    await office.ask("person_assign", service="wg0", name=key, who="")
+    assert key not in access(office)
+
+
+async def test_a_suspension_just_before_the_commit_counts(office, monkeypatch):
+    key = await with_laptop(office)
+    commit = GrantActions.commit
+
+    async def after_suspension(self, command, *more):
+        if isinstance(command, AssignDevice):
+            await commit(self, ChangePerson(Identity.local("Lea"), "Lea", is_suspended=True))
+        return await commit(self, command, *more)
+
+    monkeypatch.setattr(GrantActions, "commit", after_suspension)
+    await assign(office)
+    assert key not in access(office)
+
+
+async def test_a_dry_run_and_its_retried_change_agree(office):
+    key = await with_laptop(office)
+    await office.ask("person_suspend", who="Lea")
+
+    preview = await assign(office, dry_run=True)
+    assert (await office.peer("laptop"))["public_key"] == key
+    first = await assign(office, request_id="once")
+    again = await assign(office, request_id="once")
+
+    assert not preview["handover"]["keeps_key"]
+    assert first["handover"] == preview["handover"]
+    assert again["peer"]["public_key"] == first["peer"]["public_key"]
+
+
+async def test_a_key_cannot_be_kept_and_ended(office):
+    await with_laptop(office)
+    with pytest.raises(InvalidArgument, match="both kept and ended"):
+        await assign(office, keep_key=True, end_key=True)
