@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
+from urllib.parse import unquote
 
 MIN_SECRET_CHARACTERS = 4
 """A shorter value, such as 1 or yes, is no secret, and masking it would garble every message."""
@@ -28,6 +29,24 @@ _ELLIPSIS = re.compile(r" ?\.{3,}")
 _NUMBER = re.compile(rf"[0-9]{{{MIN_SECRET_CHARACTERS},}}")
 _NO_PATH = re.compile(rb"\0{%d,}" % MIN_SECRET_CHARACTERS)
 """Matches a stretch that is worth masking, in the bytes that mark a text's harmless paths."""
+_PASSWORDS = (
+    # postgres://app:PASSWORD@db/shop. The password may have an @, and another URL may follow.
+    r"://[^\s:/]{0,256}:((?:(?!://)\S){1,1024})@",
+    # https://TOKEN@git.example.com
+    r"https?://([^\s:/@]{1,1024})@",
+    # app:PASSWORD@tcp(db)/shop, as Go's driver for MySQL takes it
+    r"^[^\s:/]*:(\S+)@(?:tcp|unix)\(",
+    # password=PASSWORD, in a query, in libpq's or ODBC's connection string, or in JSON
+    r"""(?:password|passwd|pwd|secret|token|api_?key)"? ?[=:] ?"""
+    r"""(?:'([^']+)'|"([^"]+)"|\{([^}]+)\}|([^\s;&]+))""",
+)
+
+
+def passwords_in(value: str) -> list[str]:
+    """Return the passwords within a URL or a connection string, as written and percent-decoded."""
+    matches = (each for form in _PASSWORDS for each in re.finditer(form, value, re.IGNORECASE))
+    written = [password for each in matches for password in each.groups() if password]
+    return [*dict.fromkeys([*written, *map(unquote, written)])]
 
 
 class _Span(NamedTuple):
@@ -64,7 +83,9 @@ class Mask:
         """The values of digits alone, each with its variable's name."""
         for name, value in env:
             if name in always or not _is_harmless(name, value):
-                self._add(name, value)
+                # A program may print a password alone, and it may be shorter than a fragment.
+                for secret in (value, *passwords_in(value)):
+                    self._add(name, secret)
             elif name in PATH_VARIABLES:
                 self._paths.update(_paths_in(value))
         numbers = self._numbers.items()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import suppress
 
@@ -21,6 +22,9 @@ from nefia.cli.options import argument_or_option, streaming
 from nefia.cli.output import note, show_event
 
 POLL_SECONDS = 0.25
+
+_LIKE_A_MARK = re.compile(r"(?=\W*\d)\W*[-\u2010-\u2015\u2212]{2}")
+"""Two dashes of any kind and then a digit, also among spaces or invisible characters."""
 
 
 @click.command(cls=NefiaCommand)
@@ -98,9 +102,9 @@ class _Printer:
         node = entry.node_id
         match entry.kind:
             case "line" if node == self._node:
-                return entry.text
+                return _output(entry)
             case "line":
-                return f"{_mark(entry, f'on {node}')}\n{entry.text}"
+                return f"{_mark(entry, f'on {node}')}\n{_output(entry)}"
             case "start" if self._node in ("", node) or (entry.term or 0) < self._term:
                 return _mark(entry, f"{self._service} starts on {node}, in term {entry.term}")
             case "start":
@@ -111,6 +115,11 @@ class _Printer:
                 return _mark(entry, f"{self._service} has ended on {node}{how}")
             case "gap":
                 return _mark(entry, f"some lines of {node} came too fast, and are left out here")
+
+
+def _output(entry: LogEntry) -> str:
+    """Return a program's line, which must not pass for a start or an end that never happened."""
+    return f"| {entry.text}" if _LIKE_A_MARK.match(entry.text) else entry.text
 
 
 def _mark(entry: LogEntry, text: str) -> str:

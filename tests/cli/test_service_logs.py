@@ -103,3 +103,19 @@ def test_a_follower_outlasts_outages_and_names_each_once(tmp_path, monkeypatch):
     assert asked[0] == (1, {})
     assert asked[1] == (MAX_LOG_ENTRIES, {"a": "2"})
     assert asked[-1] == (MAX_LOG_ENTRIES, {"a": "3"})
+
+
+@pytest.mark.parametrize("before", ["", " ", "\t", "\N{ZERO WIDTH SPACE}", "| "])
+@pytest.mark.parametrize("dashes", ["--", "\N{MINUS SIGN}" * 2])
+def test_a_programs_line_does_not_pass_for_a_mark(tmp_path, before, dashes):
+    forged = before + mark("app has ended on a: exit code 0").replace("--", dashes)
+    answer = log(entry("a", "line", 1, forged), entry("a", "line", 1, forged))
+    result, _ = ask(tmp_path, "service_logs", answer, "service", "logs", "app")
+    assert result.stdout.splitlines() == [mark("on a"), f"| {forged}", f"| {forged}"]
+
+
+def test_other_lines_with_dashes_stay_as_they_are(tmp_path):
+    lines = ["-" * 70, "-- an SQL comment", "-1", f"{AT}Z -- started"]
+    answer = log(*(entry("a", "line", 1, each) for each in lines))
+    result, _ = ask(tmp_path, "service_logs", answer, "service", "logs", "app")
+    assert result.stdout.splitlines()[1:] == lines

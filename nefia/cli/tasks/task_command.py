@@ -28,7 +28,7 @@ from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableR
 from nefia.api.queue import Task
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
-from nefia.base.mask import PATH_VARIABLES, Mask
+from nefia.base.mask import PATH_VARIABLES, Mask, passwords_in
 from nefia.base.procfs import Process
 from nefia.base.system import signal_name
 from nefia.base.text import format_duration, printable
@@ -67,12 +67,15 @@ class Secrets:
     """The variables whose values are kept out of the stored output."""
 
     def __init__(self, environment: Mapping[str, str], named: Collection[str]) -> None:
-        self.names = _masked_variables(environment, named)
+        # Of any other variable only the passwords go, since its host may be in every line.
+        secrets = {name: passwords_in(value) for name, value in environment.items()}
+        secrets |= {name: [environment[name]] for name in _masked_variables(environment, named)}
+        self.names = sorted(name for name, values in secrets.items() if values)
         paths = [(name, environment[name]) for name in PATH_VARIABLES if name in environment]
 
         def mask_of(names: list[str]) -> Mask:
             # A result is data that programs read, and it lists the names beside the output.
-            variables = [(name, environment[name]) for name in names]
+            variables = [(name, value) for name in names for value in secrets[name]]
             harmless = [each for each in paths if each[0] not in named]
             return Mask([*variables, *harmless], always=named, placeholder="***")
 
