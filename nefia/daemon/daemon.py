@@ -277,9 +277,9 @@ class Daemon:
     def _make_http_listener(self, address: str | None) -> HttpListener | None:
         if address is None:
             return None
-        from nefia.daemon.http.server import HttpListener  # Imported late, as for TLS.
+        from nefia.daemon.http.server import HttpListener, names_of_page  # Late, as for TLS.
 
-        return HttpListener(address, self.answer, self._config.http.hosts)
+        return HttpListener(address, self.answer, names_of_page(self._config))
 
     async def main(self) -> None:
         async with self.opened() as nursery:

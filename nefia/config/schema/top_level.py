@@ -263,8 +263,9 @@ class HttpConfig:
         metadata=described(
             Texts(Kind("host name", _host_name), MAX_HOST_NAMES),
             "",
-            "The names that a request's `Host` header may have, which keeps other web sites from "
-            "reading the page by DNS rebinding. IP addresses are always accepted. Empty: any name.",
+            "More [names under which the status page answers]"
+            "(../operate/monitoring.md#http-endpoints), besides IP addresses and this machine's "
+            "own. Empty: `/metrics` answers under any name, as the probes always do.",
         ),
     )
 

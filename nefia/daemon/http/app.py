@@ -8,15 +8,15 @@ import re
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from importlib.resources import files
+from typing import NamedTuple
 
 from msgspec import to_builtins
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
-from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp
 
 from nefia.api.cluster import GetMembers, GetStatus
 from nefia.api.status import Status
@@ -30,36 +30,48 @@ from nefia.daemon.http.source import QUEUES, Source
 MISDIRECTED = 421
 UNAVAILABLE = 503
 UNCACHED = {"Cache-Control": "no-store"}
+UNKNOWN_NAME = (
+    "This host name is not in http.hosts. Use the node's IP address, or add the name there and "
+    "restart nefia.\n"
+)
 
 Endpoint = Callable[[Request], Awaitable[Response]]
 
 
-def make_app(source: Source, meters: Meters, hosts: Collection[str]) -> ASGIApp:
-    app = Starlette(
+class Names(NamedTuple):
+    """The host names under which the listener shows more than its probes."""
+
+    own: Collection[str] = ()
+    listed: Collection[str] = ()
+    """The names in `http.hosts`."""
+
+
+def make_app(source: Source, meters: Meters, names: Names) -> ASGIApp:
+    known = {"localhost", *names.own, *names.listed}
+    metrics = _metrics(source, meters)
+    return Starlette(
         routes=[
-            Route("/", _page()),
+            Route("/", _only_for(known, _page())),
             Route("/livez", livez),
             Route("/readyz", _probe(source, probes.not_ready)),
             Route("/leader", _probe(source, probes.not_serving)),
             Route("/leading", _probe(source, probes.not_leading)),
             Route("/replica", _probe(source, probes.not_following)),
-            Route("/metrics", _metrics(source, meters)),
-            Route("/api/overview", _overview(source)),
+            # A scraper knows this node by a name that nefia cannot guess.
+            Route("/metrics", _only_for(known, metrics) if names.listed else metrics),
+            Route("/api/overview", _only_for(known, _overview(source))),
         ]
     )
-    return _only_for(hosts, app) if hosts else app
 
 
-def _only_for(hosts: Collection[str], app: ASGIApp) -> ASGIApp:
+def _only_for(known: Collection[str], endpoint: Endpoint) -> Endpoint:
     """Refuse requests for other names, which a browser sends after DNS rebinding."""
-    refusal = PlainTextResponse("This host name is not in http.hosts.\n", MISDIRECTED, UNCACHED)
 
-    async def checked(scope: Scope, receive: Receive, send: Send) -> None:
-        name = _name_in(Headers(scope=scope).get("host", ""))
-        if name and name not in hosts:
-            await refusal(scope, receive, send)
-        else:
-            await app(scope, receive, send)
+    async def checked(request: Request) -> Response:
+        name = _name_in(request.headers.get("host", ""))
+        if name and name not in known:
+            return PlainTextResponse(UNKNOWN_NAME, MISDIRECTED, UNCACHED)
+        return await endpoint(request)
 
     return checked
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import socket
+from collections.abc import Callable
 
 import structlog
 import trio
@@ -11,10 +12,12 @@ from nefia.admin.protocol import AnswerLine
 from nefia.base.errors import NefiaError
 from nefia.base.http_server import STALLED_SECONDS, HttpServer
 from nefia.base.streams import TcpNetwork
+from nefia.config import Config
 from nefia.daemon import ports
-from nefia.daemon.http.app import make_app
+from nefia.daemon.http.app import Names, make_app
 from nefia.daemon.http.metrics import Meters
 from nefia.daemon.http.source import Source
+from nefia.net.resolver import hosts_of
 
 MAX_CONNECTIONS = 64
 IDLE_SECONDS = 15.0
@@ -22,13 +25,19 @@ IDLE_SECONDS = 15.0
 _log = structlog.get_logger("nefia.http")
 
 
-class HttpListener:
-    """Serves HTTP while `run` runs. `answer` performs admin requests; `hosts` is `http.hosts`."""
+def names_of_page(config: Config) -> Names:
+    addresses = (config.http.listen or "", config.cluster.advertise_addr)
+    own = (socket.gethostname(), *hosts_of(addresses))
+    return Names([name.lower().removesuffix(".") for name in own], config.http.hosts)
 
-    def __init__(self, address: str, answer: AnswerLine, hosts: Collection[str] = ()) -> None:
+
+class HttpListener:
+    """Serves HTTP while `run` runs. `answer` performs admin requests."""
+
+    def __init__(self, address: str, answer: AnswerLine, names: Names) -> None:
         self.meters = Meters()
         self._address = address
-        app = make_app(Source(answer), self.meters, hosts)
+        app = make_app(Source(answer), self.meters, names)
         self._server = HttpServer(app, max_connections=MAX_CONNECTIONS, idle_seconds=IDLE_SECONDS)
 
     async def run(

@@ -17,6 +17,7 @@ from nefia.api.conditions import Conditions
 from nefia.api.members import Members
 from nefia.api.queue import QueuePage
 from nefia.base.errors import NefiaError
+from nefia.daemon.http.app import Names
 from nefia.daemon.http.server import HttpListener
 from tests.admin.statuses import LEADING, QUEUE, RUNNING, member, peer, status
 from tests.processes import free_ports
@@ -59,6 +60,6 @@ async def listening(answer: Callable[[bytes], Awaitable[bytes]], *hosts: str) ->
     """Run a listener, and yield its port."""
     [port] = free_ports(1)
     async with trio.open_nursery() as nursery:
-        await nursery.start(HttpListener(f"127.0.0.1:{port}", answer, hosts).run)
+        await nursery.start(HttpListener(f"127.0.0.1:{port}", answer, Names(listed=hosts)).run)
         yield port
         nursery.cancel_scope.cancel()

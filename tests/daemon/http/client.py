@@ -14,7 +14,7 @@ class Answered:
 
 
 async def get(
-    port: int, path: str, method: str = "GET", extra: str = "", host: str = "x"
+    port: int, path: str, method: str = "GET", extra: str = "", host: str = "localhost"
 ) -> Answered:
     stream = await trio.open_tcp_stream("127.0.0.1", port)
     async with stream:

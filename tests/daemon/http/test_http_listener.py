@@ -14,6 +14,7 @@ from msgspec import to_builtins
 from nefia.base.errors import AddressUnavailable, NoLeader, ShuttingDown
 from nefia.daemon import ports
 from nefia.daemon.http import server, source
+from nefia.daemon.http.app import Names
 from nefia.daemon.http.server import HttpListener
 from tests.admin.statuses import BOTH, NONE, QUEUE, RUNNING, status
 from tests.daemon.http.canned import WELL, Canned, listening
@@ -221,6 +222,6 @@ async def connect(port: int) -> trio.SocketStream:
 async def test_an_address_that_stays_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "RETRY_FOR_SECONDS", 0)
     async with listening(Canned(WELL)) as port:
-        other = HttpListener(f"127.0.0.1:{port}", Canned(WELL))
+        other = HttpListener(f"127.0.0.1:{port}", Canned(WELL), Names())
         with pytest.raises(AddressUnavailable, match=r"http.listen: cannot listen on 127"):
             await other.run()

@@ -20,6 +20,8 @@ from nefia.api.remarks.hooks import DemotionFailed
 from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.api.remarks.virtual_ips import FlowsAtRisk
 from nefia.api.services import Flows, ServiceDetail
+from nefia.config.schema.top_level import ClusterConfig, Config, HttpConfig
+from nefia.daemon.http.server import names_of_page
 from tests.admin.statuses import (
     BOTH,
     LEADING,
@@ -132,7 +134,7 @@ def test_what_quotes_no_program_stays_as_it_is() -> None:
         ("127.0.0.1:9780", 200),
         ("[::1]:9780", 200),
         ("", 200),
-        ("localhost", 421),
+        ("localhost", 200),
         ("hub.example.org.rebound.example", 421),
         ("127.0.0.1.rebound.example:9780", 421),
         (".", 421),
@@ -141,3 +143,29 @@ def test_what_quotes_no_program_stays_as_it_is() -> None:
 async def test_with_hosts_only_those_names_are_served(host: str, code: int) -> None:
     async with listening(Canned(WELL), "hub.example.org") as port:
         assert {(await get(port, path, host=host)).code for path in ("/", "/metrics")} == {code}
+
+
+async def test_by_default_a_foreign_name_gets_neither_the_page_nor_its_data() -> None:
+    async with listening(Canned(WELL)) as port:
+        for path in ("/", "/api/overview"):
+            refused = await get(port, path, host="rebound.example")
+            assert refused.code == 421
+            assert b"http.hosts" in refused.body
+            assert (await get(port, path, host="localhost:9780")).code == 200
+        assert (await get(port, "/metrics", host="node-1.example.org")).code == 200
+
+
+@pytest.mark.parametrize("hosts", [(), ("hub.example.org",)])
+async def test_the_probes_answer_under_any_name(hosts) -> None:
+    async with listening(Canned(WELL), *hosts) as port:
+        for path in ("/livez", "/readyz", "/leader", "/leading", "/replica"):
+            usual = await get(port, path, host="127.0.0.1")
+            assert (await get(port, path, host="shop.example.com")).code == usual.code
+
+
+def test_the_page_knows_the_names_of_its_own_machine(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("socket.gethostname", lambda: "Rack-7")
+    cluster = ClusterConfig(data_dir=tmp_path, advertise_addr="Node-1.example.org:9700")
+    http = HttpConfig(listen="status.example.org:9780")
+    names = names_of_page(Config(path=None, state_dir=tmp_path, cluster=cluster, http=http))
+    assert set(names.own) == {"rack-7", "node-1.example.org", "status.example.org"}
