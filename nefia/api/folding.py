@@ -54,9 +54,10 @@ def _explains(cause: Condition, effect: Condition, *, has_leader: bool) -> bool:
         return False
     if effect.code == NoLeader.code():
         return True
-    is_own_fault = declaration_of(cause).scope == "node" and cause.is_seen_here is True
-    if is_own_fault and effect.code == MemberUnreachable.code() and not has_leader:
-        return True  # It has cut this node off, so the others only seem to be down.
+    if declaration_of(cause).scope == "node" and effect.code == MemberUnreachable.code():
+        # This node's own fault may have cut it off, so that the others only seem to be down. What
+        # a silent member has reported of itself is old, and must not hide that it may be dead.
+        return cause.is_seen_here is True and not has_leader
     return _is_same_service(cause, effect) and _is_same_member(cause, effect)
 
 

@@ -81,12 +81,17 @@ def test_conditions_of_one_code_are_one_line_with_all_names_and_figures():
 
 def test_the_fault_of_one_member_does_not_hide_that_of_another():
     starved = recorded(CpuStarved("node-2", 300))
-    assert folds(starved, recorded(MemberUnreachable("node-2"))) == [
-        (["cpu_starved"], ["member_unreachable"])
-    ]
     assert len(folds(starved, recorded(MemberUnreachable("node-3")))) == 2
     expired = recorded(example(CertificateExpired), "node-2")
     assert len(folds(expired, recorded(MemberUnreachable("node-3")))) == 2
+
+
+def test_an_earlier_warning_does_not_hide_that_its_member_is_down():
+    down = recorded(MemberUnreachable("node-2"))
+    own = [kind for kind in DECLARED.values() if kind.scope == "node"]
+    for remark in (CpuStarved("node-2", 300), *map(example, own)):
+        causes = [fold.causes for fold in folded([recorded(remark, "node-2"), down])]
+        assert [down] in causes, remark
 
 
 def test_what_is_wrong_here_does_not_hide_another_member():
@@ -135,7 +140,7 @@ def test_the_notices_of_the_first_seconds_fold_too():
 
 def test_an_ignored_warning_hides_nothing():
     ignored = replace(recorded(CpuStarved("node-2", 300)), level="ignored")
-    assert len(folds(ignored, recorded(MemberUnreachable("node-2")))) == 2
+    assert len(folds(ignored, recorded(NodeUnfit("node-2", causes.DiskStalled().coded())))) == 2
 
 
 def test_no_pair_of_conditions_loses_a_code():

@@ -11,6 +11,7 @@ from attrs import evolve
 from nefia.api.history import Failover
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.causes import IsDrained, Requested
+from nefia.api.remarks.node import CpuStarved
 from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.config.alert_channels import Channels
 from nefia.hub.actions import machines
@@ -50,6 +51,26 @@ async def test_a_dead_machine_is_shown_with_its_remedy_and_its_failover(three):
     assert "n1" in warnings
     assert "has been unreachable" in warnings
     assert "unreachable for" not in warnings
+
+
+async def test_an_old_warning_about_the_processor_does_not_hide_a_dead_machine(three):
+    admin, cluster = await three.admin(), three.office.cluster
+    cluster.up["n1"].node.conditions.add_source(lambda: [CpuStarved("n3", 300)])
+    await trio.sleep(40)
+    cluster.crash("n3")
+    await trio.sleep(40)
+    warnings = (await admin.open("/machines")).one(id="warnings").text
+    assert warnings.index("n3 is down, or cut off") < warnings.index("too little CPU time")
+
+
+async def test_no_machine_runs_a_vpn_that_is_stopped(three):
+    admin = await three.admin()
+    assert "It runs the VPN." in (await admin.open("/machines")).text
+    three.office.is_up = False
+    text = (await admin.open("/machines")).text
+    assert "The VPN is down, so nobody can connect." in text
+    assert "runs the VPN" not in text
+    assert "survives" not in text
 
 
 async def test_two_forgotten_drains_survive_nothing(three):

@@ -47,6 +47,10 @@ class Machines(Struct, kw_only=True):
     """False below feature level 7, where most warnings are not recorded."""
     service_tolerance: int
     """How many machines may fail while the hub goes on."""
+    is_up: bool = True
+    """The tunnel runs on the leader."""
+    are_clients_affected: bool = False
+    """The verdict says so, if only because an operator has stopped a service."""
     summary: str
     """Who is affected, according to the verdict."""
     conditions: list[Condition]

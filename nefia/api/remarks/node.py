@@ -173,13 +173,8 @@ class CpuStarved(StatusWarning, tag="cpu_starved"):
     )
     advice = "look for a CPU limit or an overloaded machine"
     scope = "cluster"
-    explains = (
-        "node_unfit",
-        "member_unreachable",
-        "slow_voters",
-        "leader_stuck",
-        "no_standby_ready",
-    )
+    # It does not explain `member_unreachable`, since a starved member can die like any other.
+    explains = ("node_unfit", "slow_voters", "leader_stuck", "no_standby_ready")
     node: Public[str]
     late_ms: int
     """A typical wait when the warning began."""

@@ -54,7 +54,7 @@ class MachineActions:
             node = self._node
             alert_channels = await node.alert_channels()
             members = (await node.list_members()).members
-            portal, _ = self._gate.grants.portal()
+            portal, service = self._gate.grants.portal()
             obstacles = node.takeover.obstacles()
             events = node.machine.history_after(0)
             verdict = public_verdict(node)
@@ -64,6 +64,8 @@ class MachineActions:
                 allows_maintenance=portal.maintenance,
                 are_conditions_complete=node.replica.feature_level >= CONDITIONS_LEVEL,
                 service_tolerance=node.takeover.tolerance(),
+                is_up=self._gate.hubs.tunnel(service).is_up,
+                are_clients_affected=verdict.affected == "clients",
                 summary=verdict.summary,
                 conditions=[each for each in conditions if each.level != "ignored"],
                 failovers=_last_failovers(events),
