@@ -68,7 +68,7 @@ class ListedContainer(Struct, rename="pascal"):
 
 def get(kind: type[T], path: str, **query: str) -> T | None:
     """Return the answer, or None if there is no such object. Raises DockerFailed."""
-    answer = _request("GET", quote(path) + (f"?{urlencode(query)}" if query else ""))
+    answer = _request("GET", _url(path, query))
     try:
         return None if answer is None else convert(answer, kind)
     except ValidationError as error:
@@ -85,9 +85,18 @@ def ping() -> None:
     _request("HEAD", "/_ping")
 
 
-def post(path: str, body: object = None, seconds: float = ANSWER_SECONDS) -> None:
+def post(path: str, body: object = None, seconds: float = ANSWER_SECONDS, **query: str) -> None:
     """Raises DockerFailed. An object that is gone is no error."""
-    _request("POST", quote(path), body, seconds)
+    _request("POST", _url(path, query), body, seconds)
+
+
+def delete(path: str, seconds: float) -> None:
+    """Raises DockerFailed. An object that is gone is no error."""
+    _request("DELETE", quote(path), None, seconds)
+
+
+def _url(path: str, query: dict[str, str]) -> str:
+    return quote(path) + (f"?{urlencode(query)}" if query else "")
 
 
 def _request(method: str, url: str, body: object = None, seconds: float = ANSWER_SECONDS) -> Any:

@@ -61,6 +61,7 @@ class Part(Struct):
 
     image: str = ""
     build: object = None
+    container_name: str = ""
     environment: dict[str, str | None] = msgspec.field(default_factory=dict)
     depends_on: dict[str, Dependency] = msgspec.field(default_factory=dict)
     volumes: tuple[Mount, ...] = ()

@@ -12,11 +12,13 @@ from attrs import frozen
 from nefia.config.compose import engine
 from nefia.config.compose.engine import ListedContainer
 from nefia.config.compose.project import Project
-from nefia.guard.kinds.compose import START_LABEL
+from nefia.guard.kinds.compose import SLICE_LABEL, START_LABEL
 
 PROJECT_LABEL = "com.docker.compose.project"
+MADE_BY_COMPOSE = "com.docker.compose.config-hash"
+"""The project's label is not enough, since a plain `docker run` gets that from a built image."""
 STOP_SECONDS = 30.0
-"""How long Docker gets to stop a stray container, which has its own grace period."""
+"""How long Docker gets to stop a container, which has its own grace period, or to remove one."""
 
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _EXIT_CODE = re.compile(r"(?:Exited|Restarting) \((\d+)\)")
@@ -37,15 +39,24 @@ class Container:
     """The start by nefia that has made it, or "" if somebody else has."""
     is_one_off: bool = False
     """It comes from `docker compose run`."""
+    project: str = ""
+    number: str = ""
+    """Which replica of its part it is."""
 
     @property
     def is_alive(self) -> bool:
         return self.state in ("running", "restarting", "paused")
 
 
+def containers_of(project: str, slice_name: str) -> list[Container]:
+    """Return a service's containers, also those of a former project name. Raises DockerFailed."""
+    found = [*containers_with(PROJECT_LABEL, project), *containers_with(SLICE_LABEL, slice_name)]
+    return [*{each.id: each for each in found}.values()]
+
+
 def containers_with(label: str, value: str) -> list[Container]:
-    """Return the containers that have a label, whether they run or not. Raises DockerFailed."""
-    filters = json.dumps({"label": [f"{label}={value}"]})
+    """Return Compose's containers with a label, whether they run or not. Raises DockerFailed."""
+    filters = json.dumps({"label": [f"{label}={value}", MADE_BY_COMPOSE]})
     found = []
     listed = engine.get(list[ListedContainer], "/containers/json", all="true", filters=filters)
     for each in listed or ():
@@ -62,6 +73,8 @@ def containers_with(label: str, value: str) -> list[Container]:
             exit_code=int(exit_code[1]) if exit_code else None,
             start=labels.get(START_LABEL, ""),
             is_one_off=labels.get("com.docker.compose.oneoff") == "True",
+            project=labels.get(PROJECT_LABEL, ""),
+            number=labels.get("com.docker.compose.container-number", ""),
         )
         found.append(container)
     return found
@@ -75,6 +88,18 @@ def forbid_restarts(container: Container) -> None:
 def stop(container: Container) -> None:
     """Raises DockerFailed."""
     engine.post(f"/containers/{container.id}/stop", seconds=STOP_SECONDS)
+
+
+def remove(container: Container) -> None:
+    """Remove a container, and none of its volumes. Raises DockerFailed."""
+    if container.is_alive:
+        stop(container)
+    engine.delete(f"/containers/{container.id}", seconds=STOP_SECONDS)
+
+
+def rename(container: Container, name: str) -> None:
+    """Raises DockerFailed."""
+    engine.post(f"/containers/{container.id}/rename", name=name)
 
 
 class Severity(Enum):

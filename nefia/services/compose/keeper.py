@@ -27,7 +27,7 @@ from nefia.config.compose.project import ProjectInvalid, recent_project
 from nefia.config.schema.compose import ComposeConfig
 from nefia.services import systemd_units
 from nefia.services.compose import containers, gates
-from nefia.services.compose.containers import PROJECT_LABEL, Container
+from nefia.services.compose.containers import Container
 
 T = TypeVar("T")
 
@@ -129,7 +129,7 @@ class ProjectKeeper:
                     nursery.start_soon(self._put_to_rest, service, container)
 
     async def _foreign_containers(self, service: ComposeConfig) -> list[Container]:
-        """Return the project's containers that no current start has made. Raises DockerFailed."""
+        """Return the service's containers that no current start has made. Raises DockerFailed."""
         with suppress(ProjectInvalid):
             self._projects[service.name] = (await self.in_thread(recent_project, service)).name
         path = systemd_units.DROP_INS / service.slice
@@ -138,7 +138,7 @@ class ProjectKeeper:
             return []
         own_starts = self._current_starts()
         project = self._projects[service.name]
-        found = await self.in_thread(containers.containers_with, PROJECT_LABEL, project)
+        found = await self.in_thread(containers.containers_of, project, service.slice)
         own_starts |= self._current_starts()  # A start may have come while Docker answered.
         return [each for each in found if each.start not in own_starts]
 

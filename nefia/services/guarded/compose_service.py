@@ -23,6 +23,7 @@ from nefia.guard.commands import find_account
 from nefia.guard.ipc import ProjectFacts, Start
 from nefia.guard.kinds.compose import START_LABEL
 from nefia.guard.kinds.systemd import GatedSlice
+from nefia.services.compose import leftovers
 from nefia.services.compose.containers import (
     Container,
     Patience,
@@ -62,6 +63,10 @@ class ComposeService(ExternalService[ComposeConfig]):
         deadline = keeper.clock.now() + self.config.start_timeout
         self._project = project = await keeper.in_thread(_runnable_project, self.config)
         await keeper.require_gate(self.config)
+        try:
+            await keeper.in_thread(leftovers.clear, project, self.config.slice)
+        except DockerFailed as error:
+            raise ServiceFailed(f"cannot remove the leftovers of earlier starts: {error}") from None
         label = keeper.starts[self.config.name] = secrets.token_hex(8)
         facts = ProjectFacts(
             project.name, project.files, tuple(project.parts), label, tuple(project.secrets)
