@@ -26,8 +26,8 @@ def show_left_behind(setup: Setup, config: Config, bundle: bytes) -> None:
     if not new:
         return
     old = _installed_openid(config)
-    if not old or _preview_of(new) != _preview_of(old):
-        _show_people(setup, _preview_of(new))
+    if not old or _preview_of(new, config) != _preview_of(old, config):
+        _show_people(setup, _preview_of(new, config))
     if not old or _lifetime_of(new).ms != _lifetime_of(old).ms:
         _show_devices(setup, _lifetime_of(new))
 
@@ -70,9 +70,12 @@ def _show_devices(setup: Setup, lifetime: Duration) -> None:
         )
 
 
-def _preview_of(openid: dict[str, Any]) -> ProviderPreview:
+def _preview_of(openid: dict[str, Any], config: Config) -> ProviderPreview:
     """Return the settings that decide who is left behind."""
-    return ProviderPreview(openid["issuer"], openid["client_id"], bool(openid.get("recheck")))
+    from nefia.config.kinds import rechecks_by_default
+
+    rechecks = bool(openid.get("recheck", rechecks_by_default(config)))
+    return ProviderPreview(openid["issuer"], openid["client_id"], rechecks)
 
 
 def _lifetime_of(openid: dict[str, Any]) -> Duration:

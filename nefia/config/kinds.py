@@ -19,7 +19,7 @@ from nefia.config.queue_worker import undeclared_workers, wrong_stop_signals
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.service_base import Origin, ServiceBase
 from nefia.config.schema.services import (
     CONNTRACK_PROGRAMS,
     AddressConfig,
@@ -52,6 +52,9 @@ class ConfigKind:
     missing_keys: Callable[[], Iterable[KeyMissing]] = tuple
     """Yields a fault for each key that it needs and lacks. Only a service that lacks one at the
     upgrade is carried over (`config.carried_over`)."""
+    compared_as: Mapping[str, object] = field(factory=dict)
+    """Values that replace or join its own in the search for drift, by key. A changed default must
+    compare equal to the former one, or a rolling upgrade would show drift."""
     command_lines: Callable[[], Iterable[tuple[str, Sequence[str]]]] = tuple
     """Yields each command that the service may run indirectly, after the key that leads to it."""
     start_scripts: Callable[[], Iterable[tuple[str, str]]] = tuple
@@ -138,6 +141,8 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             return ConfigKind(
                 checks=(portal.check_portal,),
                 advice=portal.advice,
+                missing_keys=partial(portal.undecided_recheck, service),
+                compared_as=portal.compared_recheck(service),
                 problems=partial(portal.problems, service),
             )
         case _:
@@ -172,6 +177,11 @@ def advice(config: Config) -> Iterator[str]:
     yield from (f"{each}." for each in missing_keys(config.services))
     yield from wrong_stop_signals(config.services)
     yield from workers_behind_shells(config.services)
+
+
+def rechecks_by_default(config: Config) -> bool:
+    """Tell whether the provider would be asked again if the `openid` block lacked `recheck`."""
+    return all(it.origin is Origin.NEW for it in config.services if isinstance(it, PortalConfig))
 
 
 def portal_hosts(config: Config) -> list[str]:

@@ -175,6 +175,7 @@ def config_digests(config: Config) -> dict[str, str]:
         values[f"{prefix}on_failure is auto"] = is_auto
         if is_auto:
             values[f"{prefix}on_failure"] = RETRY
+        values |= {prefix + key: value for key, value in kind_of(service).compared_as.items()}
     digests = {
         key: SecretDigest(digest_of(value)) if _may_be_secret(value) else digest_of(value)
         for key, value in values.items()

@@ -74,7 +74,7 @@ def main(argument: str) -> int:
     try:
         account = portal_files.find_account(config)
         tls = server_context(config)
-        openid = _openid_settings(config.openid) if config.openid else None
+        openid = _openid_settings(config.openid, config.recheck) if config.openid else None
         try:
             daemon = hold_socket(launch.socket, account)
         except OSError as error:
@@ -174,7 +174,7 @@ def _rechecks(settings: OpenIdSettings, daemon: Path) -> Callable[[], Awaitable[
     return partial(rechecks.run, asked, settings, provider.refresh, provider.is_down)
 
 
-def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
+def _openid_settings(config: OpenIdConfig, recheck: float | None) -> OpenIdSettings:
     portal_files.require_extra()
     secret_file = config.client_secret_file
     ca_file = config.ca_file
@@ -186,7 +186,7 @@ def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
         scopes=tuple(dict.fromkeys(("openid", "profile", "email", *config.scopes))),
         claim=config.claim,
         admins_claim=config.admins_claim,
-        recheck=config.recheck,
+        recheck=recheck,
     )
 
 

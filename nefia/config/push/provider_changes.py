@@ -44,5 +44,5 @@ def provider_warnings(old_services: Iterable[Any], new_services: Iterable[Any]) 
     for key, effect in _EFFECTS.items():
         if not same(old.get(key) or None, new.get(key) or None, key):
             yield f"warning: openid.{key} changes; {effect}"
-    if old.get("recheck") and not new.get("recheck"):
-        yield "warning: openid.recheck is removed; all refresh tokens are deleted for good"
+    if new.get("recheck") == "" and old.get("recheck") != "":
+        yield "warning: openid.recheck is turned off; all refresh tokens are deleted for good"

@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Final, Literal
 from urllib.parse import SplitResult, urlsplit
 
 from attrs import field, frozen
 
 from nefia.base.feature_levels import PORTAL_LEVEL
-from nefia.base.text import PEER_NAME, InvalidValue, format_address, ip_of, is_loopback
+from nefia.base.text import (
+    PEER_NAME,
+    InvalidValue,
+    format_address,
+    ip_of,
+    is_loopback,
+    parse_duration,
+)
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     BOOLEAN,
@@ -28,13 +36,16 @@ from nefia.config.schema.keys import (
     shown,
     whole_number,
 )
-from nefia.config.schema.service_base import LONGEST, SHORTEST, ServiceBase, kind_of
+from nefia.config.schema.service_base import LONGEST, SHORTEST, Origin, ServiceBase, kind_of
 
 ACCOUNT = "nefia-portal"
 """The account that the package creates for the portal."""
 EVERYBODY = "*"
 """In `staff`, it stands for everybody whom the provider signs in."""
 DEFAULT_LIFETIME_HOURS = 90 * 24
+DEFAULT_RECHECK = "1h"
+UNNAMED: Final = "unnamed"
+"""The `recheck` of a block that lacks the key. `PortalConfig.recheck` says what then applies."""
 UNMATCHED = "unmatched"
 """The group of a person who matches no entry of `groups`. Without rules, it reaches nothing."""
 SOCKET_NAME = "portal.sock"
@@ -218,11 +229,15 @@ class OpenIdConfig:
         "administrator has set its expiry. A shorter lifetime also binds the existing devices, "
         "from the push on.",
     )
-    recheck: float | None = setting(
-        optional(duration("10s", "168h"), absent=None),
-        "",
-        "[Ask the provider again](../guides/portal-recheck.md), so that a blocked account or a "
-        "lost group takes effect within this time. Empty: only a sign-in asks.",
+    recheck: float | Literal["unnamed"] | None = field(
+        default=UNNAMED,
+        metadata=described(
+            optional(duration("10s", "168h"), absent=None),
+            DEFAULT_RECHECK,
+            "[Ask the provider again](../guides/portal-recheck.md), so that a blocked account or a "
+            'lost group takes effect within this time. With `""`, only a sign-in asks. The default '
+            "does not apply to a block that ran without this key before 0.10.0.",
+        ),
     )
     recheck_grace: float = setting(
         duration("1m", "720h"),
@@ -339,6 +354,19 @@ class PortalConfig(ServiceBase):
         "Lets the portal's administrators "
         "[change the access rules](../guides/access-policy.md#in-the-portal).",
     )
+
+    @property
+    def recheck(self) -> float | None:
+        """The seconds within which the provider is asked again, or None if only sign-ins ask.
+
+        The default would lock the people of an older portal out: they have no refresh tokens, and
+        the provider may refuse a sign-in that asks for one.
+        """
+        if self.openid is None:
+            return None
+        if self.openid.recheck != UNNAMED:
+            return self.openid.recheck
+        return parse_duration(DEFAULT_RECHECK) if self.origin is Origin.NEW else None
 
     @property
     def has_tls(self) -> bool:

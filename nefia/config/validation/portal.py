@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nefia.api.remarks.rechecks import RecheckUndecided
 from nefia.base.text import ip_of, is_loopback, parse_address
 from nefia.config.schema.keys import shown
-from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, PortalConfig
+from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, UNNAMED, PortalConfig
 from nefia.config.schema.service_base import YIELD, ServiceBase
 from nefia.config.schema.top_level import Config
 from nefia.config.tunnel.references import tunnel_names
@@ -107,6 +108,20 @@ def advice(config: Config) -> Iterator[str]:
                 f"{portal.listen}, and would get the visitors' cookies after a failover; write "
                 f'listen: "{PROXY_SOCKET}", and point the proxy there'
             )
+
+
+def undecided_recheck(portal: PortalConfig) -> Iterator[RecheckUndecided]:
+    if portal.openid and portal.openid.recheck == UNNAMED and portal.recheck is None:
+        yield RecheckUndecided(portal.name)
+
+
+def compared_recheck(portal: PortalConfig) -> dict[str, object]:
+    """The default was empty until 0.9.0, so whether it applies is compared under another key."""
+    if portal.openid is None:
+        return {}
+    if portal.openid.recheck != UNNAMED:
+        return {"openid.recheck by default": None}
+    return {"openid.recheck": None, "openid.recheck by default": portal.recheck}
 
 
 def problems(portal: PortalConfig) -> Iterator[str]:

@@ -95,11 +95,11 @@ class RecheckAdmin:
         )
 
     def _remarks(self) -> Iterator[Remark]:
-        openid = self._rechecks.openid if self._hubs.node.leads else None
-        if openid is None or openid.recheck is None:
+        portal = self._gate.grants.configured() if self._hubs.node.leads else None
+        if portal is None or portal.recheck is None:
             return
         found = self._rechecks.found
-        if (seconds := (self._hubs.now() - found.finished_ms) // 1000) > openid.recheck:
+        if (seconds := (self._hubs.now() - found.finished_ms) // 1000) > portal.recheck:
             yield remarks.RecheckOverdue(format_duration(seconds))
         if people := self._active(found.of_kind(NoToken)):
             yield remarks.RecheckNoToken(*self._named(people))

@@ -126,7 +126,7 @@ class Rechecks:
     def openid(self) -> OpenIdConfig | None:
         """The portal's provider, if it is asked again."""
         portal = self._gate.grants.configured()
-        return portal.openid if portal and portal.openid and portal.openid.recheck else None
+        return portal.openid if portal and portal.recheck else None
 
     async def tokens(self, issuer: str, client_id: str) -> Tokens:
         vault = await Vault.open(self._hubs, self._gate.grants.portal()[1])
@@ -204,7 +204,7 @@ class Rechecks:
                 raise refusal("not_allowed")
             set_caller("the provider")
             tokens = await self.tokens(openid.issuer, openid.client_id)
-            if found.round is None or not openid.recheck:
+            if found.round is None or not self.openid:
                 found.round = await self._begin(tokens, openid)
             round_ = found.round
             if request.answer and request.answer.number == self._questions:
@@ -226,7 +226,7 @@ class Rechecks:
     async def _begin(self, tokens: Tokens, openid: OpenIdConfig) -> _Round:
         """Return a new round, after dropping the tokens and deadlines that nobody needs."""
         await start_lifetimes(self._gate, openid)
-        people = await self.holders() if openid.recheck else []
+        people = await self.holders() if self.openid else []
         found = self.found
         for who in set(found.by_person).difference(people):
             found.forget(who)

@@ -42,6 +42,7 @@ OPENID = OpenIdConfig(
     groups=(("contractor", "contractors"), ("staff", "office")),
     devices=2,
     lifetime=float(24 * HOUR),
+    recheck=None,
 )
 PORTAL = PortalConfig(name="portal", url="https://vpn.example.com", tunnel="wg0", openid=OPENID)
 HUB_KEY, PRINTER, BRANCH, ELSEWHERE = map(key, ("hub", "printer", "branch", "elsewhere"))
