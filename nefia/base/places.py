@@ -14,6 +14,9 @@ from nefia.base.errors import InvalidConfiguration
 
 SYSTEM_CONFIG = Path("/etc/nefia/nefia.yaml")
 SYSTEM_STATE_DIR = Path("/var/lib/nefia")
+MEMBERS_FILE = "members.json"
+"""The other members' addresses, in the state directory. The name is the format's version: another
+format needs another name, such as `members.2.json`."""
 
 Environment: TypeAlias = Mapping[str, str]
 

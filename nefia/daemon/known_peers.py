@@ -14,14 +14,13 @@ import structlog
 import trio
 
 from nefia.base.errors import Permission
+from nefia.base.places import MEMBERS_FILE
 from nefia.config import Config, PeerConfig
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import REMOVED
 from nefia.raft.effects import ConfigurationChanged, Notice
 from nefia.tls.keystore import write_file
 
-FILE_NAME = "members.json"
-"""The name is the format's version. Another format needs another name, such as `members.2.json`."""
 FILE_MODE = 0o600
 MAX_KNOWN_PEERS = 16
 
@@ -39,7 +38,7 @@ class KnownPeers:
     """Keeps the file up to date while `run` runs. `known` is from `read_members`."""
 
     def __init__(self, state_dir: Path, replica: Replica, known: dict[str, str]) -> None:
-        self._path = state_dir / FILE_NAME
+        self._path = state_dir / MEMBERS_FILE
         self._own_id = replica.raft.node_id
         self._known = known
         self._changed = trio.Event()
@@ -74,7 +73,7 @@ class KnownPeers:
 
 def read_members(state_dir: Path) -> dict[str, str]:
     """Return the addresses by node id. A missing or invalid file counts as empty."""
-    path = state_dir / FILE_NAME
+    path = state_dir / MEMBERS_FILE
     try:
         known = json.loads(path.read_bytes())
         return {str(node_id): str(address) for node_id, address in known.items()}

@@ -137,7 +137,7 @@ def test_a_copy_keeps_its_group(open_directory):
 
 def test_a_witness_needs_no_files_or_programs_of_services(tmp_path):
     tunnel = {"name": "wg0", "kind": "wireguard", "config": "wg0.conf"}
-    assert node(tmp_path, tunnel, cluster={"may_lead": False}).services
+    assert node(tmp_path, tunnel, cluster={"enabled": False, "may_lead": False}).services
     with pytest.raises(InvalidConfiguration, match="cannot be used"):
         node(tmp_path, tunnel)
 

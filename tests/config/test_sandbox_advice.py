@@ -20,7 +20,8 @@ def notes(*argv):
         ('/bin/umount "$DIRECTORY"', "docs/guides/volumes.md"),
         ("timeout 5 mount.nfs server:/ /srv", "docs/guides/volumes.md"),
         ("drbdadm primary data", "docs/guides/volumes.md"),
-        ("ip netns add blue", "systemd-run"),
+        ("ip netns add blue", "kind: systemd"),
+        ("chroot /srv/jail /bin/server", "kind: systemd"),
         ("touch /srv/primary", "ReadWritePaths="),
     ],
 )
@@ -31,6 +32,7 @@ def test_it_is_found_as_arguments_inline_and_in_a_script(line, remedy, tmp_path)
         found = notes(*argv)
         assert [each.split()[0] for each in found] == ["on_promote", "on_demote", "run"]
         assert all(remedy in each for each in found)
+        assert not any("systemd-run" in each for each in found), "that would remove the fence"
 
 
 @pytest.mark.parametrize(

@@ -30,6 +30,7 @@ from tests.tls.certificates import bake, write
 
 CLEAN = """\
 cluster:
+  enabled: false
   node_id: node-1 # München
 services:
   - name: one
@@ -40,7 +41,7 @@ services:
     run: ["sleep", "60"]
 """
 MERGED = """\
-cluster: {node_id: node-1}
+cluster: {enabled: false, node_id: node-1}
 services:
   - &base {name: one, kind: command, run: ["sleep", "60"]}
   - <<: [*base, {kind: hook}]

@@ -162,7 +162,8 @@ def test_a_push_is_checked_against_the_timeouts_in_force(tmp_path):
 
     def loaded(raft, *services):
         path = tmp_path / "nefia.yaml"
-        path.write_text(json.dumps({"cluster": {"raft": raft}, "services": services}))
+        cluster = {"enabled": False, "raft": raft}
+        path.write_text(json.dumps({"cluster": cluster, "services": services}))
         return load(path, state_dir="/var/lib/nefia", environ={}, is_root=False)
 
     pushed = loaded({}, address, command)

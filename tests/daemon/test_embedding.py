@@ -304,7 +304,11 @@ def test_serve_is_refused_under_the_short_stop_budget_of_virtual_ips(workdir: Pa
     raft = {"leader_lease": "200ms", "heartbeat_timeout": "250ms", "election_timeout": "250ms"}
     address = {"name": "ip", "kind": "address", "address": "192.0.2.10/24", "interface": "lo"}
     path = workdir / "nefia.yaml"
-    settings = {"state_dir": str(workdir), "cluster": {"raft": raft}, "services": [address]}
+    settings = {
+        "state_dir": str(workdir),
+        "cluster": {"enabled": False, "raft": raft},
+        "services": [address],
+    }
     path.write_text(json.dumps(settings))
 
     async def main() -> None:

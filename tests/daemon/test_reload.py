@@ -24,7 +24,8 @@ async def test_services_apply_at_once_and_other_keys_wait_for_a_restart(tmp_path
 
 async def test_a_service_that_needs_longer_timeouts_waits_for_the_restart(tmp_path: Path) -> None:
     path = tmp_path / "nefia.yaml"
-    path.write_text("cluster: {raft: {leader_lease: 200ms, heartbeat_timeout: 250ms}}")
+    raft = "{leader_lease: 200ms, heartbeat_timeout: 250ms}"
+    path.write_text(f"cluster: {{enabled: false, raft: {raft}}}")
     running = load(path, state_dir=str(tmp_path), environ={}, is_root=False)
     path.write_text("services: [{name: app, kind: command, run: [sleep]}]")
     reloading = Reloader()

@@ -159,7 +159,7 @@ async def test_an_embedded_machine_counts_with_its_last_snapshot(nursery: trio.N
 )
 def test_the_threshold_is_set_only_by_a_file_that_has_it(tmp_path, raft, threshold) -> None:
     path = tmp_path / "nefia.yaml"
-    path.write_text(f"cluster: {{raft: {raft}}}")
+    path.write_text(f"cluster: {{enabled: false, raft: {raft}}}")
     loaded = load(path, state_dir=str(tmp_path), environ={}, is_root=True).cluster.raft
     assert loaded.snapshot_threshold == (threshold or 8192)
     assert SnapshotSettings.of(loaded).threshold == threshold

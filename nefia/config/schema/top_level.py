@@ -140,7 +140,8 @@ class ClusterConfig:
         BOOLEAN,
         False,
         "Run this node in a cluster. If false, the daemon runs the services alone, without "
-        "failover.",
+        "failover. Required if the section has any other key, or if the machine has a member's "
+        "data.",
     )
     node_id: str = setting(
         optional(NODE_ID, absent=""),

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from nefia.config.kinds import checks_of
 from nefia.config.report import Report
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.cluster import (
+    check_enabled,
     check_peers,
     check_required_keys,
     check_stop_budget,
@@ -21,6 +23,7 @@ from nefia.config.validation.cluster import (
     check_tls,
 )
 from nefia.config.validation.findings import Check, Finding
+from nefia.config.validation.programs import programs_run_by
 from nefia.config.validation.services import (
     check_accounts,
     check_eligibility,
@@ -37,7 +40,8 @@ def check(config: Config, report: Report, *, is_root: bool) -> None:
     of_user: tuple[Check, ...] = (check_ownership,) if is_root else ()
     if config.cluster.may_lead:  # A witness runs nothing.
         of_user = (check_accounts if is_root else check_no_accounts, *of_user)
-    for find in (*CHECKS, *checks_of(config), *of_user):
+    of_keys: Check = partial(check_enabled, report.lines)
+    for find in (of_keys, *CHECKS, *checks_of(config), *of_user):
         # Filter before adding, since one check may have several findings for one key.
         known = [f for f in find(config) if not any(report.is_faulty(key) for key in f.keys)]
         for finding in known:
@@ -69,6 +73,18 @@ def check_worker_directory(config: Config) -> Iterator[Finding]:
             f"a container that mounts {socket.directory} would get the admin socket and the whole "
             "state; choose a directory for the workers' socket alone",
         )
+
+
+def check_systemd_run(config: Config) -> Iterator[Finding]:
+    """Refuse a command whose program would be systemd's child, and so outside the fence."""
+    for number, service in enumerate(config.services if config.cluster.may_lead else ()):
+        programs = [each.word for each in programs_run_by(service) if each.key == "run"]
+        if "systemd-run" in map(os.path.basename, programs):
+            yield Finding(
+                (f"services[{number}].run",),
+                "runs systemd-run, whose program nefia cannot stop, so it would run on two nodes "
+                "after a switchover; write a unit for that program, and use kind: systemd",
+            )
 
 
 def check_ownership(config: Config) -> Iterator[Finding]:
@@ -103,4 +119,5 @@ CHECKS: tuple[Check, ...] = (
     check_role,
     check_environments,
     check_validators,
+    check_systemd_run,
 )

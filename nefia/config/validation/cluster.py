@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from nefia.base.errors import TLSFailed
+from nefia.base.places import MEMBERS_FILE
 from nefia.base.text import format_duration, is_loopback, parse_address
 from nefia.config.kinds import kind_of
 from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
@@ -17,6 +18,30 @@ MIN_STOP_BUDGET = 0.2
 services must stop within it."""
 MIN_ADDRESS_BUDGET = 0.05
 """The same if all services are virtual IPs. The kernel silences those, and nothing has to run."""
+
+
+def check_enabled(written: Collection[str], config: Config) -> Iterator[Finding]:
+    """Refuse a member's file that has lost `enabled`. `written` are the keys in the file.
+
+    The node would run the services alone, while the rest of its cluster runs them too.
+    """
+    if "cluster.enabled" in written:
+        return
+    # The second file shows a member whose `data_dir` was lost with the whole section.
+    traces = (config.cluster.data_dir / "raft.db", config.state_dir / MEMBERS_FILE)
+    if any(key.startswith("cluster.") for key in written):
+        yield Finding(
+            ("cluster.enabled",),
+            "is missing; write enabled: true for a member of a cluster, or enabled: false to run "
+            "the services alone, without failover",
+        )
+    elif trace := next(filter(os.path.exists, traces), None):
+        yield Finding(
+            ("cluster",),
+            f"is missing, but {trace} shows that this machine has been a member of a cluster; put "
+            "the section back. Only if no other machine runs these services, write "
+            "cluster: {enabled: false} to run them alone",
+        )
 
 
 def check_required_keys(config: Config) -> Iterator[Finding]:

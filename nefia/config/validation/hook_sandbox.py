@@ -35,6 +35,7 @@ _PRIVILEGED = (
     rf"|bpftool|tc(?=\s{_ARGUMENTS}\bbpf)|ip(?=\s{_ARGUMENTS}\bxdp)|podman|gpg|pass|tpm2_\w+"
 )
 """These need a capability, a namespace, a device or a writable home directory."""
+_RUNS_PRIVILEGED = rf"{_BEFORE_COMMAND}({_PRIVILEGED})(?![^\s;&|)])"
 _OF_VOLUMES = (
     r"""u?mount(?:\.\w+)?(?=[ \t]+[-/\w"'$])|sshfs|fusermount3?|losetup|cryptsetup|drbdadm|mdadm"""
     r"|lvchange|vgchange|zpool|zfs"
@@ -43,23 +44,25 @@ _WRITES = (
     "writes {}, which is read-only in the sandbox of nefia-guard.service; write below /etc, /var "
     "or /run, or add ReadWritePaths= with systemctl edit nefia-guard"
 )
-_RUNS = (
-    "runs {}, which does not work in the sandbox of nefia-guard.service; put systemd-run "
-    "--wait --pipe --collect before that command"
+_RUNS = "runs {}, which does not work in the sandbox of nefia-guard.service; "
+_NEEDS_UNIT = f"{_RUNS}write a unit for it, and use kind: systemd"
+_LEAVES_SANDBOX = (
+    f"{_NEEDS_UNIT}. If the command ends at once and leaves nothing running, you can put "
+    "systemd-run --wait --pipe --collect before it instead"
 )
+"""nefia cannot stop what systemd-run starts, so this suits only a step in a tunnel's hook."""
 _READS_UNSET = "reads ${}, which only wg-quick sets; use the output of wg-quick strip"
 """This is the only obstacle that does not come from the sandbox."""
 _SIGNS = {
     rf">\s*{_READ_ONLY}": _WRITES,
     rf"{_BEFORE_COMMAND}(?:tee|touch|mkdir|rm|sed\s+-i)\b{_ARGUMENTS}\s{_READ_ONLY}": _WRITES,
     rf"{_BEFORE_COMMAND}(?:cp|mv|ln|install)\b{_ARGUMENTS}\s{_READ_ONLY}\s*(?:$|[;&|)])": _WRITES,
-    rf"{_BEFORE_COMMAND}({_PRIVILEGED})(?![^\s;&|)])": _RUNS,
-    rf"{_BEFORE_COMMAND}({_OF_VOLUMES})(?![^\s;&|)])": (
-        f"{_RUNS}. For a volume that only the leader may have, follow docs/guides/volumes.md"
-    ),
+    _RUNS_PRIVILEGED: _NEEDS_UNIT,
+    rf"{_BEFORE_COMMAND}({_OF_VOLUMES})(?![^\s;&|)])": f"{_RUNS}follow docs/guides/volumes.md",
 }
 """Each sign with its message. What the sign captures takes the place of `{}`."""
 _SIGNS_IN_TUNNELS = _SIGNS | {
+    _RUNS_PRIVILEGED: _LEAVES_SANDBOX,
     rf"(?<![\w/.])((?:/var)?/tmp/{_PATH})": (
         "uses {}, which other programs do not see, since nefia-guard.service has a private /tmp; "
         "to share a file, put it below /run"
