@@ -262,8 +262,6 @@ MESSAGES = {
     "flows_not_taken_over": "Could not take over the previous leader's tracked connections.",
     "flows_purged": "Purged the tracked connections of the last tenure.",
     # The Reactor.
-    "reactor_without_token": "The Reactor accepts events without a token.",
-    "token_line_unclear": "A line of the Reactor's token file looks like a mistake.",
     "reactor_without_tls": "The Reactor accepts events without TLS.",
     "beacon_lost": "The connection of a Reactor client ended.",
     "beacon_refused": "Refused a Reactor client that has no valid token.",

@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from nefia.cli.root import root
+from tests.lab.reactors import write_token
 
 
 def test_interfaces_that_the_machine_lacks_are_named(tmp_path: Path) -> None:
@@ -46,15 +47,6 @@ def test_a_raft_port_without_tls_is_named(tmp_path, host, is_open):
     assert (f"anybody who can reach {host}:9700 can take part" in said) == is_open
 
 
-@pytest.mark.parametrize(("host", "is_open"), HOSTS.items())
-def test_a_reactor_without_a_token_is_named(tmp_path, host, is_open):
-    reactor = f"services:\n- name: events\n  kind: reactor\n  listen: '{host}:9800'\n"
-    assert ("The Reactor events has no token" in check(tmp_path, reactor).stderr) == is_open
-    (tmp_path / "token").touch(mode=0o600)
-    (tmp_path / "token").write_text("0123456789abcdef0123\n")
-    assert "no token" not in check(tmp_path, f"{reactor}  token_file: token\n").stderr
-
-
 @pytest.fixture
 def debian(monkeypatch):
     """The machine's own name is 127.0.1.1."""
@@ -72,7 +64,10 @@ def debian(monkeypatch):
         (cluster("own", advertised="own"), "cluster.bind_addr"),
         (cluster("own", advertised="own", peer="other"), "cluster.bind_addr"),
         ("http: {listen: 'own:9700'}", "http.listen"),
-        ("services: [{name: a, kind: reactor, listen: 'own:9700'}]", "services[0].listen"),
+        (
+            "services: [{name: a, kind: reactor, listen: 'own:9700', token_file: token}]",
+            "services[0].listen",
+        ),
         (cluster("own", advertised="own", peer="own"), None),
         (cluster("0.0.0.0", advertised="own"), None),
         (cluster("localhost", advertised="localhost"), None),
@@ -80,6 +75,7 @@ def debian(monkeypatch):
     ],
 )
 def test_a_name_that_stands_for_loopback_is_named(tmp_path, debian, text, key):
+    write_token(tmp_path / "token")
     result = check(tmp_path, text)
     assert ("is correct" in result.stdout) == (key is None)
     assert (f"own in {key} is 127.0.1.1 on this machine" in result.stderr) == (key is not None)

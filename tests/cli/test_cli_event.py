@@ -133,8 +133,8 @@ def test_the_reactors_of_the_members(tmp_path: Path, token_file: Path) -> None:
     assert len(node.tasks("events")) == 1
 
 
-def test_without_a_cluster_it_is_this_nodes(tmp_path: Path) -> None:
-    config = reactor_config()
+def test_without_a_cluster_it_is_this_nodes(tmp_path: Path, token_file: Path) -> None:
+    config = reactor_config(token_file=token_file)
     with serving(config) as node:
         result = run(*SEND, "--config", written(tmp_path, config, enabled=False))
     assert result.exit_code == 0, result.stderr

@@ -78,7 +78,6 @@ DEFAULTS = Config(
 HOST = Template((("host",),))
 REACTOR = ReactorConfig(
     name="reactor",
-    listen="[::]:9500",
     start_timeout=5.0,
     urls=(("node-1", "wss://one.example.org:9500"), ("node-2", "ws://[fd00::2]/events?x=1")),
     max_connections=5,
@@ -264,7 +263,7 @@ def test_a_faulty_value_is_not_compared_with_others(
     tmp_path: Path, wrong_line: str, key: str
 ) -> None:
     other = "heartbeat_timeout: 20ms" if key == "leader_lease" else "leader_lease: 50s"
-    text = f"cluster: {{raft: {{{wrong_line}, {other}}}}}"
+    text = f"cluster: {{enabled: false, raft: {{{wrong_line}, {other}}}}}"
     [message] = mistakes(written(tmp_path, text))
     assert f"cluster.raft.{key}: " in message
 
@@ -282,7 +281,7 @@ def test_too_many_mistakes_are_truncated_with_a_note(tmp_path: Path) -> None:
 
 def test_too_many_peers_are_one_mistake(tmp_path: Path) -> None:
     peers = "".join(f"    - {{id: n{n}, address: 'h{n}:1'}}\n" for n in range(101))
-    [message] = mistakes(written(tmp_path, f"cluster:\n  peers:\n{peers}"))
+    [message] = mistakes(written(tmp_path, f"cluster:\n  peers:\n{peers}  enabled: false\n"))
     assert message.endswith(":2: cluster.peers: has 101 items; write at most 100")
 
 
@@ -301,7 +300,7 @@ def test_brackets_nested_too_deeply_are_a_mistake(tmp_path: Path, levels: int) -
 
 
 def test_an_alias_within_its_own_anchor_ends(tmp_path: Path) -> None:
-    [message] = mistakes(written(tmp_path, "cluster: &c\n  raft: *c\n"))
+    message, _ = mistakes(written(tmp_path, "cluster: &c\n  raft: *c\n  enabled: false\n"))
     assert "cluster.raft.raft: unknown key" in message
 
 
@@ -337,7 +336,7 @@ def test_an_unreadable_key_is_a_mistake(others_directory: Path) -> None:
     path = written(
         others_directory,
         "cluster:\n  tls_cert_file: cert\n  tls_key_file: key\n  tls_ca_file: ca\n"
-        "  tls_enabled: true\n",
+        "  tls_enabled: true\n  enabled: false\n",
     )
     os.seteuid(NOBODY)
     [unreadable] = mistakes(path)
@@ -360,7 +359,8 @@ def test_an_address_is_a_host_and_a_port(text: str, host: str, port: int) -> Non
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "[0:0::0]", "[::ffff:0.0.0.0]"])
 def test_no_form_of_the_unspecified_address_can_be_advertised(tmp_path: Path, host: str) -> None:
-    [message] = mistakes(written(tmp_path, f'cluster:\n  advertise_addr: "{host}:9700"\n'))
+    text = f'cluster:\n  enabled: false\n  advertise_addr: "{host}:9700"\n'
+    [message] = mistakes(written(tmp_path, text))
     assert "is a wildcard address" in message
 
 
@@ -388,8 +388,9 @@ def test_the_example_of_the_reference_is_right(tmp_path: Path) -> None:
     ],
 )
 def test_the_urls_of_a_reactor(node_id: str, address: str, url: str) -> None:
-    assert REACTOR.url_of(node_id, address) == url
-    with_tls = evolve(REACTOR, tls_cert_file=Path("cert.pem"))
+    listening = evolve(REACTOR, listen="[::]:9500")
+    assert listening.url_of(node_id, address) == url
+    with_tls = evolve(listening, tls_cert_file=Path("cert.pem"))
     assert with_tls.url_of(node_id, address) == url.replace("ws://", "wss://")
 
 
@@ -405,7 +406,7 @@ def test_the_example_of_the_reactor_is_right(tmp_path: Path) -> None:
     _, _, rest = REACTOR_DOCUMENT.read_text(encoding="utf-8").partition("```yaml\n")
     example, fence, _ = rest.partition("```")
     assert fence
-    files = ("reactor-token", "reactor-cert.pem", "reactor-key.pem")
+    files = ('9500"', "reactor-token", "reactor-cert.pem", "reactor-key.pem")
     kept = [line for line in example.splitlines() if not line.endswith(files)]
     [reactor] = load(written(tmp_path, "\n".join(kept))).services
     assert isinstance(reactor, ReactorConfig)

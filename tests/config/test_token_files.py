@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
 from base64 import b64encode, urlsafe_b64encode
 from random import Random
 
 import pytest
-from structlog.testing import capture_logs
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.parsing.reactor_files import read_headers, read_secret, read_tokens
-from nefia.config.parsing.token_shapes import doubt_about, has_host_first, is_comment
-from nefia.config.schema.reactor import ReactorConfig
-from nefia.services.reactor.auth import load_authenticator
+from nefia.config.parsing.token_shapes import has_host_first, is_comment, why_unclear
 from tests.cli.fake_daemon import run
 
 TOKEN = "6f1c0e5ab2d94c7788e3a1f09b5d2c44"
@@ -60,14 +59,9 @@ def test_a_decoration_is_no_secret(saved, line):
         read_tokens(saved(line))
 
 
-async def test_a_comment_that_could_be_a_token_is_reported(saved):
+def test_a_comment_is_a_token_only_if_it_is_marked(saved):
     line = "//my-own-long-token"
-    with pytest.raises(InvalidConfiguration, match=r"line 2 .* taken for a comment"):
-        read_tokens(saved(f"{'-' * 20}\n{line}\n"))
-    with capture_logs() as logs:
-        await load_authenticator(ReactorConfig(name="r", token_file=saved(f"{TOKEN}\n{line}")))
-    assert [each["event"] for each in logs] == ["token_line_unclear"]
-    assert line not in str(logs)
+    assert read_tokens(saved(f"{TOKEN}\n{line}")) == {TOKEN.encode(): ("*",)}
     assert read_tokens(saved(f"{line} *")) == {line.encode(): ("*",)}
     assert read_secret(saved(line)) == line.encode()
 
@@ -81,7 +75,7 @@ def test_random_tokens_may_begin_like_a_comment(size):
             assert token[:2] in (b"//", b"--")
             assert not is_comment(token.decode())
             assert not has_host_first(token.decode(), [TOKEN])
-            assert not doubt_about(token.decode(), [])
+            assert not why_unclear(token.decode(), [])
 
 
 @pytest.mark.parametrize(
@@ -120,25 +114,23 @@ def test_a_domain_name_is_no_token_even_before_a_passphrase(saved):
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
-        ("//my-own-long-token", "is taken for a comment"),
-        ("Production-Tokens:", "looks like ordinary words, but is used as a token for every host"),
+        ("Production-Tokens:", "looks like ordinary words, but would be a token for every host"),
         ("production-web-01 k3j4h5g6f7d8s9a0", "may have the host before the token"),
-        (f"{TOKEN},web-1", "has a comma or semicolon, so all of it is one token for every host"),
+        (f"{TOKEN},web-1", "has quotes or a separator"),
         (f"{TOKEN}:web-1", "has quotes or a separator"),
-        (f"{TOKEN}: web-1", "has quotes or a separator"),
         (f'"{TOKEN}"', "has quotes or a separator"),
         (f"TOKEN={TOKEN}", "has quotes or a separator"),
     ],
 )
-def test_config_check_names_an_unclear_line(saved, tmp_path, line, cause):
+def test_config_check_refuses_an_unclear_line(saved, tmp_path, line, cause):
     path, config = saved(f"q8Zr0Lw+3vKxT1bYh5Nd9A==\n{line}\n"), tmp_path / "nefia.yaml"
     config.write_text(f"services: [{{name: r, kind: reactor, token_file: {path}}}]")
     checked = run("config", "check", str(config))
-    assert (checked.exit_code, checked.stderr.count(str(path))) == (0, 1)
-    assert f"Line 2 of {path} {cause}" in checked.stderr
+    assert (checked.exit_code, checked.stderr.count(str(path))) == (2, 1)
+    assert f"line 2 of {path} {cause}" in checked.stderr
     assert line not in checked.stderr
     saved(f"{line.split()[0]} *")
-    assert str(path) not in run("config", "check", str(config)).stderr
+    assert run("config", "check", str(config)).exit_code == 0
 
 
 @pytest.mark.parametrize("sign", ["//", "/*", "--", "<!--"])
@@ -167,12 +159,30 @@ def test_a_private_key_is_no_list_of_tokens(saved):
         read_tokens(saved(f"-----BEGIN PRIVATE KEY-----\n{TOKEN}\n-----END PRIVATE KEY-----\n"))
 
 
-def test_a_host_after_a_comma_is_a_warning_whatever_the_token(saved):
+def test_a_host_after_a_comma_is_refused_whatever_the_token(saved):
     random = Random(1)
     for _ in range(200):
         alphabet = random.choice(("0123456789abcdef", "abcxyz019-_", "abcXYZ019+", "abcdefg."))
         token = "k" + "".join(random.choices(alphabet, k=random.randint(15, 40)))
-        line, warnings = token + random.choice((",web-1", ";web-1", ",db-*,web-1")), []
-        assert read_tokens(saved(line), warnings.append) == {line.encode(): ("*",)}
-        assert "one token for every host" in "".join(warnings), line
-        assert token not in "".join(warnings)
+        line = token + random.choice((",web-1", ";web-1", ",db-*,web-1"))
+        with pytest.raises(InvalidConfiguration, match="one token for every host") as raised:
+            read_tokens(saved(line))
+        assert token not in raised.value.message
+
+
+@pytest.mark.parametrize("listen", ["127.0.0.1:9500", "[::1]:9500", "0.0.0.0:9500"])
+@pytest.mark.parametrize("name", ["plain", "it's a $HOME; really"])
+def test_a_listener_needs_tokens_and_the_printed_command_makes_them(tmp_path, listen, name):
+    config = tmp_path / name / "nefia.yaml"
+    config.parent.mkdir()
+    config.write_text(f"services:\n- name: r\n  kind: reactor\n  listen: '{listen}'\n")
+    refused = run("config", "check", str(config))
+    assert refused.exit_code == 2
+
+    key, command = re.search(r"write (token_file: \S+),.*: (sh -c .*)", refused.stderr).groups()
+    subprocess.run(["sh", "-c", command], check=True)
+    config.write_text(f"{config.read_text()}  {key}\n")
+    assert run("config", "check", str(config)).exit_code == 0
+
+    again = subprocess.run(["sh", "-c", command], check=False, capture_output=True)
+    assert again.returncode, "it must not replace the tokens that are in use"

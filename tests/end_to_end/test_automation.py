@@ -15,6 +15,7 @@ from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.cli.command_tree import leaves
 from tests.lab.hosts import TOOLS, needs
+from tests.lab.reactors import TOKEN
 from tests.lab.site import Site
 from tests.lab.tcp import connects
 from tests.manual.machines import CLUSTER, ManualMachine, manual_site
@@ -27,7 +28,7 @@ pytestmark = [
 ]
 
 SERVICES = """services:
-  - {name: reactor, kind: reactor, listen: "0.0.0.0:9500"}
+  - {name: reactor, kind: reactor, listen: "0.0.0.0:9500", token_file: reactor-token}
 """
 TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve", "write-files"}
 """These take long, do not end, or are only for systemd."""
@@ -71,6 +72,7 @@ def files_in(machine: ManualMachine, directory: str):
 
 def set_up(script: Script, site: Site) -> None:
     first, second = site.machines
+    first.install("/etc/nefia/reactor-token", TOKEN, 0o600)
     first.adopt(CLUSTER + SERVICES)
     script.run(first, "tunnel init --virtual-ip 192.0.2.10/24")
     cluster_id = script.run(first, "cluster init --tls --if-needed")["cluster_id"]

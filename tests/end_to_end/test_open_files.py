@@ -14,16 +14,12 @@ from nefia.base.text import parse_address
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import needs
-from tests.lab.reactors import with_reactors
+from tests.lab.reactors import UPGRADE, with_reactors
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
 
 SOFT, HARD = 64, 200
-UPGRADE = (
-    b"GET / HTTP/1.1\r\nHost: nefia\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-)
 
 
 def is_admitted(stack: ExitStack, url: str) -> bool:

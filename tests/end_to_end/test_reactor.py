@@ -26,7 +26,7 @@ from tests.lab.beacons import Beacons, check, send_through_failovers
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.crashes import recorded_leader
 from tests.lab.daemon import PATIENT, Daemon, certified
-from tests.lab.reactors import UPGRADE, with_reactors
+from tests.lab.reactors import TOKEN, UPGRADE, with_reactors
 from tests.lab.webhook import Receiver, assert_no_secret_is_kept
 from tests.manual.pages import program
 from tests.tls.certificates import Recipe
@@ -34,7 +34,6 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
 
-TOKEN = "0123456789abcdef0123456789abcdef"
 STOP_BUDGET_SECONDS = 0.5
 """`heartbeat_timeout - leader_lease` of the default settings."""
 

@@ -11,7 +11,6 @@ import pytest
 
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT
-from tests.processes import free_ports
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -172,8 +171,7 @@ def test_a_node_that_was_reloaded_alone_is_warned_of(workdir: Path) -> None:
         cluster.form()
         second = cluster.daemons[1]
         equal = json.loads(second.config.read_text())
-        [port] = free_ports(1)
-        reactor = {"name": "reactor", "kind": "reactor", "listen": f"127.0.0.1:{port}"}
+        reactor = {"name": "reactor", "kind": "reactor"}
 
         def reload(services: list[dict[str, str]]) -> None:
             second.config.write_text(json.dumps(equal | {"services": services}))

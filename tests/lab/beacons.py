@@ -18,7 +18,7 @@ from nefia.services.reactor.sender import open_beacon
 from tests.lab.cluster import Cluster, all_tasks
 from tests.lab.crashes import crash_leader, switch_over
 from tests.lab.daemon import Daemon
-from tests.lab.reactors import with_reactors
+from tests.lab.reactors import TOKEN, with_reactors
 from tests.waiting import until
 
 WINDOW = 8
@@ -53,7 +53,7 @@ class Beacon:
                 return
             pending: set[str] = set()
             with suppress(*CONNECTION_ERRORS):
-                async with open_beacon(url, clock) as socket:
+                async with open_beacon(url, clock, token=TOKEN) as socket:
                     await self._exchange(socket, unsent, pending)
             unsent.extendleft(sorted(pending))
             await trio.sleep(PAUSE_SECONDS)

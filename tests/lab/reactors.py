@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -16,10 +17,19 @@ from tests.processes import free_ports
 from tests.waiting import LIMIT_SECONDS
 
 EVENTS_PER_SECOND = 100_000
+TOKEN = "0123456789abcdef0123456789abcdef"
 UPGRADE = (
     b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Authorization: Bearer " + TOKEN.encode() + b"\r\n"
     b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
+
+
+def write_token(path: Path) -> str:
+    """Write a token file with `TOKEN`, and return its path."""
+    path.touch(0o600)
+    path.write_text(TOKEN)
+    return str(path)
 
 
 def with_reactors(cluster: Cluster, **fields: Any) -> list[str]:
@@ -31,11 +41,13 @@ def with_reactors(cluster: Cluster, **fields: Any) -> list[str]:
         "match": {"type": "[!n]*"},  # Match the beacons' events, but not "nefia.*".
         "do": [{"action": "enqueue", "queue": "events"}],
     }
+    token_file = write_token(cluster.daemons[0].config.with_name("reactor-token"))
     for daemon, url in zip(cluster.daemons, urls.values(), strict=True):
         reactor = {
             "name": "reactor",
             "kind": "reactor",
             "listen": url.removeprefix("ws://"),
+            "token_file": token_file,
             "urls": urls,
             "events_per_second": EVENTS_PER_SECOND,
             "rules": [rule],
@@ -51,4 +63,5 @@ def running_reactor(leader: Daemon) -> dict[str, Any] | None:
 
 def send_event(urls: Sequence[str], **event: str) -> None:
     """Return once a Reactor has acknowledged it."""
-    trio.run(Sender(urls, TrioNodeClock()).send, json.dumps(event).encode(), LIMIT_SECONDS)
+    sender = Sender(urls, TrioNodeClock(), token=TOKEN)
+    trio.run(sender.send, json.dumps(event).encode(), LIMIT_SECONDS)

@@ -439,6 +439,7 @@ def witness(reader: Reader, site: Site) -> None:
 
 @scenario
 def backup(reader: Reader, site: Site) -> None:
+    reader.replacements = {"snapshot restore": "snapshot restore --yes"}
     leader = site.serving()
     leader.install("/run/home/backup.pub", str(Identity.generate().to_public()), 0o644)
     reader.follow(2, on=leader)
@@ -510,9 +511,8 @@ def reactor(reader: Reader, site: Site) -> None:
     until(lambda: "nefia.leader_changed" in alerts.read_text(), "the webhook hears of it")
     event, _, _ = map(json.loads, reader.take().text.splitlines())
     options = [f"--{key}={v if key != 'data' else json.dumps(v)}" for key, v in event.items()]
-    leader = reader.serve(
-        {"services": [{"name": "r", "kind": "reactor", "listen": "0.0.0.0:9500"}]}
-    )
+    listener = {"listen": "0.0.0.0:9500", "token_file": "/etc/nefia/reactor-token"}
+    leader = reader.serve({"services": [{"name": "r", "kind": "reactor"} | listener]})
     assert leader.type(shlex.join(["nefia", "event", "send", *options])).strip() == event["id"]
 
 

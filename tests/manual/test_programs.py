@@ -15,7 +15,7 @@ from tests import ROOT
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.observer import Check
-from tests.lab.reactors import with_reactors
+from tests.lab.reactors import TOKEN, with_reactors
 from tests.manual.contents import PAGES
 from tests.manual.machines import parse
 from tests.manual.pages import blocks, commands, program
@@ -120,7 +120,8 @@ def test_the_beacon(pair, workdir):
     events.write_text("".join(f'{{"number": {number}}}\n' for number in range(count)))
     text = program("docs/guides/reactor.md", "beacon.py")
     argv = [sys.executable, "-c", text, "load", "ws://127.0.0.1:1", *urls]
-    with events.open() as stdin, subprocess.Popen(argv, stdin=stdin) as beacon:
+    env = os.environ | {"REACTOR_TOKEN": TOKEN}
+    with events.open() as stdin, subprocess.Popen(argv, stdin=stdin, env=env) as beacon:
         try:
             until(lambda: all_tasks(old, queue="events"), "the first event has come")
             pair.lead_with(new)

@@ -26,7 +26,7 @@ from tests.lab import faults
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.crashes import recorded_leader
 from tests.lab.daemon import PATIENT
-from tests.lab.reactors import send_event, with_reactors
+from tests.lab.reactors import TOKEN, send_event, with_reactors
 from tests.lab.webhook import Receiver
 from tests.waiting import until
 
@@ -67,7 +67,7 @@ class Flood:
             await trio.sleep(RECONNECT_SECONDS)
 
     async def _send_to(self, url: str) -> None:
-        async with open_beacon(url, TrioNodeClock()) as socket:
+        async with open_beacon(url, TrioNodeClock(), token=TOKEN) as socket:
             while not self._stopping.is_set():
                 due = trio.current_time() + 1 / EVENTS_PER_SECOND
                 name = f"{self.host}-{next(self._numbers)}"

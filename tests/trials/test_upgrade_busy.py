@@ -25,6 +25,7 @@ from tests.lab.machines.namespace import NamespaceMachine
 from tests.lab.moves import Moves
 from tests.lab.network import DUAL_STACK, VIRTUAL_IP
 from tests.lab.office_hub import OfficeHub
+from tests.lab.reactors import write_token
 from tests.lab.services import command
 from tests.lab.site import Site
 from tests.lab.tunnels import HUB_IN_TUNNEL, IPV4, needs_wireguard
@@ -188,6 +189,7 @@ def test_connections_survive_and_each_job_event_and_write_is_handled_once(workdi
         for machine in site.machines:
             install(site, machine, RELEASES[-1])
         reactor = {"name": "reactor", "kind": "reactor", "listen": "0.0.0.0:9500", "rules": [RULE]}
+        reactor["token_file"] = write_token(workdir / "reactor-token")
         hub = OfficeHub(site)
         hub.form(*hub.services(nat_source=VIRTUAL_IP), reactor, worker(workdir))
         add_access_rules(hub)

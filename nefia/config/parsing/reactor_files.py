@@ -6,6 +6,7 @@ No message quotes their content, because errors reach the log and the replicated
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from itertools import pairwise, takewhile
@@ -17,11 +18,11 @@ from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TLSF
 from nefia.base.secret_files import UnusableFile, clean_pem, read_file, text_lines, why_unusable
 from nefia.config.parsing.token_shapes import (
     MIN_SECRET_CHARACTERS,
-    doubt_about,
     has_host_first,
     is_comment,
     is_ruler,
     is_wrapped,
+    why_unclear,
 )
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.portal import PortalConfig
@@ -49,20 +50,31 @@ def matches_host(host: str, hosts: Hosts) -> bool:
     return any(fnmatchcase(host, pattern) for pattern in hosts)
 
 
-def read_tokens(path: Path, warn: Callable[[str], None] = lambda _: None) -> dict[bytes, Hosts]:
+def how_to_make_secret(path: Path) -> str:
+    """Return a command that writes a new private file with a random secret.
+
+    It is one program, so that `sudo` or `docker exec` can stand before it.
+    """
+    script = f"umask 077; set -C; head -c 32 /dev/urandom | base64 > {shlex.quote(str(path))}"
+    return shlex.join(["sh", "-c", script])
+
+
+def read_tokens(path: Path) -> dict[bytes, Hosts]:
     """Read lines of the form `TOKEN [HOST ...]`, in order. Raises InvalidConfiguration.
 
-    `warn` gets a sentence for each line that may have been meant otherwise. The host `*` settles
-    that a line is a token.
+    A line that may have been meant otherwise is refused. The host `*` settles that it is a token.
     """
-    lines, doubts = _token_lines(path)
+    lines = [
+        (where, line)
+        for where, line in _lines(path)
+        if _is_marked_as_token(line) or not is_comment(line)
+    ]
     if len(lines) > MAX_TOKENS:
         raise InvalidConfiguration(
             f"{path} has more than {MAX_TOKENS} tokens; is it the right file?"
         )
     if not lines:
-        why = f": {doubts[0]}" if doubts else "; write one of random characters"
-        raise InvalidConfiguration(f"{path} has no token{why}")
+        raise InvalidConfiguration(f"{path} has no token; write one of random characters")
     for (where, line), (_, following) in pairwise(lines):
         if is_wrapped(line, following.split()[0]):
             raise InvalidConfiguration(
@@ -74,30 +86,15 @@ def read_tokens(path: Path, warn: Callable[[str], None] = lambda _: None) -> dic
         token, hosts = _token_and_hosts(line, where)
         if token in tokens:
             raise InvalidConfiguration(f"{where} repeats a token; write all its hosts on one line")
-        tokens[token] = hosts
         first, *rest = line.split()
-        if rest != ["*"] and (why := doubt_about(first, rest)):
-            doubts.append(f"{where} {why}")
-    for doubt in doubts:
-        warn(doubt)
+        if not _is_marked_as_token(line) and (why := why_unclear(first, rest)):
+            raise InvalidConfiguration(f"{where} {why}")
+        tokens[token] = hosts
     return tokens
 
 
-def _token_lines(path: Path) -> tuple[list[tuple[str, str]], list[str]]:
-    """Return `_lines` without the comments, and a warning for each comment that may be a token."""
-    lines = []
-    doubts = []
-    for where, line in _lines(path):
-        first, *rest = line.split()
-        is_marked_as_token = rest == ["*"]
-        if is_marked_as_token or not is_comment(line):
-            lines.append((where, line))
-        elif len(first) >= MIN_SECRET_CHARACTERS and not is_ruler(first):
-            doubts.append(
-                f"{where} is taken for a comment; begin it with # if it is one, or put only the "
-                "host * after it if it is a token"
-            )
-    return lines, doubts
+def _is_marked_as_token(line: str) -> bool:
+    return line.split()[1:] == ["*"]
 
 
 def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:

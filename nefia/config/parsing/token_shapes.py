@@ -62,26 +62,27 @@ def has_host_first(first: str, others: list[str]) -> bool:
     return any(_is_random(each) or (is_domain and _could_be_token(each)) for each in others)
 
 
-def doubt_about(token: str, others: list[str]) -> str:
-    """Return why a valid token may be a mistake, or "". The text follows "line 3 of FILE".
+def why_unclear(token: str, others: list[str]) -> str:
+    """Return how a line may give more than was meant, or "". The text follows "line 3 of FILE".
 
     `others` are the remaining words of the line.
     """
-    if not others and re.search("[,;]", token):
+    if others:
+        second = others[0]
+        if _reads_as_words(token) and _could_be_token(second) and not _reads_as_words(second):
+            return "may have the host before the token; write `TOKEN HOST`, with a random token"
+        return ""
+    has_separator = any(each != token and _is_random(each) for each in _BESIDE_TOKEN.split(token))
+    if has_separator or re.search("[,;]", token):
         return (
-            "has a comma or semicolon, so all of it is one token for every host; put a space "
-            "before the hosts, or add the host * if that is intended"
+            "has quotes or a separator such as a comma, so all of it would be one token for every "
+            "host; write `TOKEN HOST` with a space, or add the host * if that is intended"
         )
-    if any(piece != token and _is_random(piece) for piece in _BESIDE_TOKEN.split(token)):
-        scope = "" if others else ", and is a token for every host"
-        return f"has quotes or a separator in its token, which count as a part of it{scope}"
-    if _reads_as_words(token) and not others:
+    if _reads_as_words(token):
         return (
-            "looks like ordinary words, but is used as a token for every host; begin it with # if "
-            "it is a title"
+            "looks like ordinary words, but would be a token for every host; begin it with # if "
+            "it is a title, or add the host * if it is a token"
         )
-    if _reads_as_words(token) and not all(map(_reads_as_words, filter(_could_be_token, others))):
-        return "may have the host before the token; the order is `TOKEN HOST`"
     return ""
 
 

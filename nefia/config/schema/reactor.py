@@ -442,8 +442,8 @@ class ReactorConfig(ServiceBase):
         optional(PATH, absent=None),
         "",
         "A file with the tokens that beacons must send, one a line. A token may be followed by "
-        "the hosts for which it is valid; otherwise it is valid for all. Empty: no "
-        "authentication.",
+        "the hosts for which it is valid; otherwise it is valid for all. Required with "
+        "`listen`.",
     )
     tls_cert_file: Path | None = setting(
         optional(PATH, absent=None),

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
+from nefia.base.places import SYSTEM_CONFIG
 from nefia.base.text import quoted
-from nefia.config.parsing.reactor_files import file_errors, read_tokens
+from nefia.config.parsing.reactor_files import file_errors, how_to_make_secret
 from nefia.config.schema.reactor import (
     AlertConfig,
     ExecConfig,
@@ -47,15 +48,6 @@ def advice(config: Config) -> Messages:
                 f"The Reactor {reactor.name} cannot report cluster events while {before} fails to "
                 "start. Put it first in services:, unless it depends on an earlier service."
             )
-        if reactor.is_beyond_loopback and not reactor.token_file:
-            yield (
-                f"The Reactor {reactor.name} has no token, so anybody who can reach "
-                f"{reactor.listen} can send it events. Give it a token_file."
-            )
-        doubts: list[str] = []
-        if reactor.token_file and config.cluster.may_lead:
-            read_tokens(reactor.token_file, doubts.append)
-        yield from (f"{doubt[0].upper()}{doubt[1:]}." for doubt in doubts)
 
 
 def check_single_reactor(config: Config) -> Iterator[Finding]:
@@ -69,6 +61,14 @@ def check_single_reactor(config: Config) -> Iterator[Finding]:
 
 def check_reactor_files(config: Config) -> Iterator[Finding]:
     for number, reactor in services_of_kind(config, ReactorConfig):
+        if reactor.listen and reactor.token_file is None:
+            path = (config.path or SYSTEM_CONFIG).absolute().with_name("reactor-token")
+            yield Finding(
+                (f"services[{number}].token_file",),
+                f"is missing, so any user who can reach {reactor.listen} could set off the rules; "
+                f"write token_file: {path.name}, and give the beacons the token that this makes: "
+                f"{how_to_make_secret(path)}",
+            )
         for name, message in file_errors(reactor):
             yield Finding((f"services[{number}].{name}",), message)
 

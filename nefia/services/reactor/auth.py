@@ -7,7 +7,6 @@ from contextlib import suppress
 from hashlib import sha256
 from ssl import SSLContext
 
-import structlog
 import trio
 from attrs import evolve, field, frozen
 from trio.abc import Stream
@@ -22,8 +21,6 @@ from nefia.services.certificate_expiry import ends_soon
 
 AUTHORIZATION = b"authorization"
 BEARER = b"bearer"
-
-_log = structlog.get_logger()
 
 
 @frozen
@@ -79,10 +76,7 @@ async def load_authenticator(config: ReactorConfig) -> Authenticator:
 
 
 def _read(config: ReactorConfig) -> Authenticator:
-    def warn(reason: str) -> None:
-        _log.warning("token_line_unclear", service=config.name, reason=reason)
-
-    tokens = {} if config.token_file is None else read_tokens(config.token_file, warn)
+    tokens = {} if config.token_file is None else read_tokens(config.token_file)
     authenticator = Authenticator.of(tokens, server_context(config))
     if config.tls_cert_file is not None:
         with suppress(NefiaError):  # OpenSSL serves some certificates that this parser refuses.

@@ -182,16 +182,8 @@ class Reactor:
 
 
 def _warn(config: ReactorConfig) -> None:
-    """Warn if other machines can reach the listener without a token or without TLS."""
-    if not config.is_beyond_loopback:
-        return
-    if config.token_file is None:
-        _log.warning(
-            "reactor_without_token",
-            listen=config.listen,
-            meaning="anybody who can reach this address can send events",
-        )
-    if config.tls_cert_file is None:
+    """Warn if other machines can reach the listener without TLS."""
+    if config.is_beyond_loopback and config.tls_cert_file is None:
         _log.warning(
             "reactor_without_tls",
             listen=config.listen,

@@ -15,6 +15,7 @@ from tests.daemon.http.browser import BROWSER, browse
 from tests.lab import faults
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
+from tests.lab.reactors import write_token
 from tests.processes import free_ports
 from tests.waiting import until
 
@@ -27,6 +28,7 @@ def observable(daemon: Daemon, events_port: int) -> str:
     config = json.loads(daemon.config.read_text())
     config["http"] = {"listen": f"127.0.0.1:{port}"}
     events = {"name": "events", "kind": "reactor", "listen": f"127.0.0.1:{events_port}"}
+    events["token_file"] = write_token(daemon.config.with_name("reactor-token"))
     config["services"] = [events]
     daemon.config.write_text(json.dumps(config))
     return f"http://127.0.0.1:{port}"

@@ -295,12 +295,10 @@ class RedirectingNetwork(RecordingNetwork):
         ("127.0.0.1:1", []),
         ("[::1]:1", []),
         ("localhost:1", []),
-        ("0.0.0.0:1", ["reactor_without_token", "reactor_without_tls"]),
+        ("0.0.0.0:1", ["reactor_without_tls"]),
     ],
 )
-async def test_a_listener_without_authentication_is_warned_of(
-    listen: str, warnings: list[str]
-) -> None:
+async def test_a_listener_without_tls_is_warned_of(listen: str, warnings: list[str]) -> None:
     async with trio.open_nursery() as nursery:
         reactor = make_reactor(
             reactor_config(listen=listen), FakeNode(), nursery, RedirectingNetwork(1.0)

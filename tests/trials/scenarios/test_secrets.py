@@ -4,7 +4,9 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterable
+from pathlib import Path
 
+from nefia.config.parsing.reactor_files import how_to_make_secret
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import SERVICES, TUNNEL, ManualHub
@@ -20,6 +22,7 @@ TALKATIVE = f"""\
   - name: reactor
     kind: reactor
     listen: "0.0.0.0:9500"
+    token_file: reactor-token
 {ENV}    rules:
       - name: who
         match: {{type: who}}
@@ -57,6 +60,7 @@ def fetched(hub: ManualHub, machine: NspawnMachine, path: str, *options: str) ->
 
 def test_a_printed_secret_is_masked_everywhere(site: Site, hub: ManualHub):
     """A hook and an `exec` print their token. A witness stores the history too."""
+    site.machines[0].type(how_to_make_secret(Path("/etc/nefia/reactor-token")))
     first, second = hub.form(PATIENT, SERVICES + TALKATIVE, count=2)
     join(first, witness := site.add_machine(), "--witness")
     lead_with(site, first)
