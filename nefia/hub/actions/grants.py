@@ -176,30 +176,29 @@ class GrantActions:
         await self._node.replica.read()
         grant, warnings = await self.prepare_invitation(request, secret)
         grant = await self._with_invitee(grant, request.person)
-        warnings += await self._warn_of_ended_link(grant)
+        self._require_no_link_of_another(grant)
         return await self.store_invitation(grant, secret, request.valid, by, warnings)
 
-    async def _warn_of_ended_link(self, new: Grant) -> tuple[str, ...]:
-        """Return a warning if this invitation replaces another person's open one.
-
-        It is no refusal, since scripts correct an invitation's person by inviting again.
-        """
+    def _require_no_link_of_another(self, new: Grant) -> None:
+        """Refuse an invitation that would end somebody else's open one of the same name."""
         tunnels = self._node.machine.tunnels
-        opened = {it.name: it for it in tunnels.grants.invitations(new.service, self._hubs.now())}
-        old = opened.get(new.name)
-        if old is None or old.invitee in (None, new.holder):
-            return ()
-        person = tunnels.person(old.holder)
-        _, directory = await self._hubs.find(new.service)
-        names = (each for each in other_names(new.name, person) if each not in opened)
-        free = await self._hubs.in_thread(
-            lambda: next((each for each in names if not directory.has_name(each)), "NAME")
+        opened = tunnels.grants.invitations(new.service, self._hubs.now())
+        old = next((each for each in opened if each.name == new.name), None)
+        if old is None:
+            return
+        owners = {old.owner.casefold(), new.owner.casefold()} - {""}
+        if old.holder != new.holder:
+            person = tunnels.person(old.holder)
+            whose = person.name or old.owner or person.subject
+        elif not new.invitee and len(owners) > 1:
+            whose = old.owner  # Both name a guest after the device, and only the owners differ.
+        else:
+            return
+        raise Conflict(
+            f"{whose} has an open invitation of the name {new.name}",
+            hint=f"choose another name, or first end that link: nefia tunnel uninvite {new.name}",
+            reason="name_invited",
         )
-        warning = (
-            f"the earlier link for {new.name} was for {person.name or person.subject}; to invite "
-            f"them again under a free name, run nefia tunnel invite {free} --person {person.id}"
-        )
-        return (warning,)
 
     async def prepare_invitation(
         self, request: api.TunnelInvite, secret: str

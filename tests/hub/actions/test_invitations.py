@@ -217,13 +217,22 @@ async def test_a_new_link_tells_whether_the_portal_runs(office, monkeypatch, sta
         assert (await office.ask(action, name="anna"))["portal_runs"] == (state == "running")
 
 
-async def test_ending_another_persons_link_names_them_and_a_free_name(office):
-    for name in ("Anna", "Bob"):
+@pytest.mark.parametrize(
+    ("alices", "bobs"),
+    [
+        ({"person": "Alice"}, {"person": "Bob"}),
+        ({"person": "Alice"}, {}),
+        ({"owner": "Alice"}, {"person": "Bob"}),
+        ({"owner": "Alice"}, {"owner": "Bob"}),
+    ],
+)
+async def test_an_invitation_does_not_end_another_persons_link(office, alices, bobs):
+    for name in ("Alice", "Bob"):
         await office.ask("person_add", name=name)
-    first = await office.tunnel("invite", name="phone", person="Anna")
-    again = await office.tunnel("invite", name="phone", person="Anna")
-    assert again["warnings"] == first["warnings"]
-    await office.tunnel("invite", name="phone-Anna", person="Anna")
-    warning = (await office.tunnel("invite", name="phone", person="Bob"))["warnings"][-1]
-    assert "the earlier link for phone was for Anna" in warning
-    assert warning.endswith(f"invite phone-2 --person {first['invitation']['person']}")
+    await office.invite("laptop", **alices)
+    link = await office.invite("laptop", **alices)  # Her own may be made again.
+
+    with refused("name_invited"):
+        await office.invite("laptop", **bobs)
+
+    await link.use()

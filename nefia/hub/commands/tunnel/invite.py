@@ -35,8 +35,8 @@ from nefia.hub.commands.tunnel.requests import PORTAL_DOWN, send
 def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     """Print a link with which one person adds the peer NAME in the portal.
 
-    The link works once, and replaces an open invitation of this name. --expires counts from its
-    use.
+    The link works once, and replaces the same person's open invitation of this name. --expires
+    counts from its use.
     """
     answer = send(
         setup, api.TunnelInvite(unset=("expires",) if "expires" in unset else (), **asked)
