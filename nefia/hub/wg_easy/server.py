@@ -28,6 +28,12 @@ _USUAL_HOOK = re.compile(
     r"|-[AD] (INPUT -p udp -m udp --dport \S+|FORWARD -[io] wg0) -j ACCEPT)"
 )
 """The commands of wg-easy's own hooks, which a gateway replaces."""
+_BLOCKING = re.compile(r"\b(drop|reject|deny|blackhole|unreachable|prohibit)\b", re.IGNORECASE)
+"""The words with which iptables, nft, ufw and ip block packets."""
+_PLAIN_COMMAND = re.compile(
+    r"(/\S+/)?(ip6?tables(-legacy|-nft)?|nft add|ip|tc|wg|sysctl|modprobe|echo|logger|true)( .*)?"
+)
+"""A command whose whole effect is in its words. A script or a loaded ruleset may block anything."""
 
 
 @define
@@ -109,7 +115,18 @@ def settings(
 
 def hook_notes(hooks: Mapping[str, str]) -> Iterator[str]:
     for name, text in hooks.items():
-        commands = filter(None, (" ".join(each.split()) for each in re.split("[;\n]", text)))
-        if own := "; ".join(each for each in commands if not _USUAL_HOOK.fullmatch(each)):
-            shown = printable(without_keys(own), 1000)
-            yield f"The hook {name} is not run, so whatever it blocks is open: {shown}"
+        if own := "; ".join(_own_commands(text)):
+            yield f"The hook {name} is not run: {printable(without_keys(own), 1000)}"
+
+
+def disable_if_blocking(clients: Iterable[Client], up_hooks: Iterable[str]) -> None:
+    """Disable the clients if a hook may have kept them from something, since nefia runs none."""
+    commands = [each for hook in up_hooks for each in _own_commands(hook)]
+    if any(_BLOCKING.search(each) or not _PLAIN_COMMAND.fullmatch(each) for each in commands):
+        for client in clients:
+            client.disable("a hook may block a network; write access rules, and then enable it")
+
+
+def _own_commands(hook: str) -> list[str]:
+    commands = (" ".join(each.split()) for each in re.split(r"[;\n]|&&|\|\|?", hook))
+    return [each for each in commands if each and not _USUAL_HOOK.fullmatch(each)]

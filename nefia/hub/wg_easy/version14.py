@@ -24,6 +24,7 @@ from nefia.hub.wg_easy.server import (
     Mtu,
     Port,
     Server,
+    disable_if_blocking,
     hook_notes,
     networks,
     settings,
@@ -94,6 +95,8 @@ def read(text: str, environment: Mapping[str, str]) -> Server:
         notes.append("Routes, DNS and hooks are unknown without the WG_ variables; see --env.")
     address = IPv4Interface(f"{file.server.address}/24")
     clients = [_client(id_, each, address, defaults) for id_, each in file.clients.items()]
+    up_hooks = hooks["WG_PRE_UP"], hooks["WG_POST_UP"]
+    disable_if_blocking(clients, up_hooks)
     if env.host and env.enable_expires_time != "true" and any(c.peer.expires_at for c in clients):
         notes.append("Expiries apply, though wg-easy ignored them without WG_ENABLE_EXPIRES_TIME.")
     return Server(
@@ -104,7 +107,7 @@ def read(text: str, environment: Mapping[str, str]) -> Server:
         port=env.config_port or env.port,
         defaults=defaults,
         # Without WG_POST_UP, wg-easy runs a hook of its own, which masquerades.
-        has_nat=not hooks["WG_POST_UP"] or translates((hooks["WG_PRE_UP"], hooks["WG_POST_UP"])),
+        has_nat=not hooks["WG_POST_UP"] or translates(up_hooks),
         clients=clients,
         notes=notes,
     )

@@ -100,6 +100,8 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
         notes.append("If the clients use AmneziaWG, they cannot connect without new files.")
     routes = _list(usual.default_allowed_ips)
     dns = _list(usual.default_dns)
+    clients = [_client(row, hub, usual, families) for row in rows]
+    server.disable_if_blocking(clients, (hooks.pre_up, hooks.post_up))
     return Server(
         private_key=hub.private_key,
         public_key=hub.public_key,
@@ -111,7 +113,7 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
         defaults=server.settings(
             routes, dns, usual.default_mtu, usual.default_persistent_keepalive
         ),
-        clients=[_client(row, hub, usual, families) for row in rows],
+        clients=clients,
         notes=[*notes, "wg-easy's accounts and one-time links are not kept."],
         has_firewall=hub.firewall_enabled,
     )

@@ -59,12 +59,35 @@ def test_what_cannot_be_expressed_disables_the_client(tmp_path, client):
     assert "it arrives disabled, since" in read.notes[0]
 
 
+@pytest.mark.parametrize("version", [14, 15])
+@pytest.mark.parametrize(
+    ("hook", "may_block"),
+    [
+        ("iptables -I FORWARD -i wg0 -d 192.168.9.0/24 -j REJECT", True),
+        ("iptables -A FORWARD -d 10.1.0.5 -j ACCEPT && iptables -P FORWARD DROP", True),
+        ("nft add rule inet filter forward ip daddr 10.5.0.0/24 drop", True),
+        ("ip route add blackhole 10.5.0.0/24", True),
+        ("/etc/wireguard/firewall.sh", True),
+        ("iptables-restore < /etc/wireguard/rules", True),
+        ("iptables -t nat -A POSTROUTING -o eth1 -j MASQUERADE; ip link set wg0 mtu 1380", False),
+        ("", False),
+    ],
+)
+def test_a_hook_that_may_block_disables_the_clients(tmp_path, version, hook, may_block):
+    if version == 14:
+        server = wg_easy.read(write_14(tmp_path, [Client(2)]), variables=[f"WG_POST_UP={hook}"])
+    else:
+        server = wg_easy.read(write_15(tmp_path, [Client(2)], f" {hook}"))
+    [client] = server.clients
+    assert client.peer.disabled == may_block
+
+
 def test_whatever_is_not_kept_is_named(tmp_path):
     more = {"server_allowed_ips": '["192.168.7.1/24", "::/0"]', "server_endpoint": "a.example:1"}
     clients = [Client(2, limits=["10.1.0.1"], more=more | {"post_up": "true"})]
-    file = write_15(tmp_path, clients, " iptables -I FORWARD -j DROP", firewall_enabled=0)
+    file = write_15(tmp_path, clients, " sysctl -w net.ipv4.ip_forward=1", firewall_enabled=0)
     server = wg_easy.read(file, variables=["DISABLE_IPV6=true"])
-    assert server.notes[0].endswith("whatever it blocks is open: iptables -I FORWARD -j DROP")
+    assert server.notes[0].endswith("is not run: sysctl -w net.ipv4.ip_forward=1")
     [client] = server.clients
     assert (client.peer.allowed_ips, client.limits) == (("10.8.0.2/32", "192.168.7.0/24"), None)
     for word, note in zip(("route", "a.example", "hooks", "is off"), client.notes, strict=True):
