@@ -36,6 +36,7 @@ from nefia.state.records import (
     PeerSighting,
     Period,
     Person,
+    PolicyBase,
     Record,
     Refusal,
     Request,
@@ -176,4 +177,5 @@ RECORDS: tuple[Record, ...] = (
     KeyValue("a/b", "1042", 7),
     IssuedFile("wg1", "A" * 43 + "=", b"1234", "", ("10.77.0.1",)),
     Slot("5e", 2, Request("r-s", b"\x01" * 16, 3_680_000, KvOutcome(7))),
+    PolicyBase("wg0", POLICY, "7c"),
 )

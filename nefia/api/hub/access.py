@@ -30,6 +30,7 @@ MAX_NAMED_NETWORKS = 1_000
 MAX_INCLUSIONS = 200
 MAX_EXPECTATIONS = 200
 MAX_ONLY_GROUPS = 1_000
+MAX_FILE_ID_CHARACTERS = 40
 MAX_COMMENT_BYTES = 200
 ANY = "any"
 NONE = "none"
@@ -265,6 +266,8 @@ class AccessRules(ReadResult):
     """The names in the hub's DNS that follow a name of the policy, each with that name."""
     advice: tuple[Advice, ...] = ()
     """The `warnings` again, each with its remedy apart."""
+    version: str = ""
+    """Identifies the policy, for `based_on`. Empty from a leader before 0.10.0."""
 
 
 class AccessResult(Struct):
@@ -444,7 +447,8 @@ class AccessUninclude(_OnInclusions):
 
 class AccessApply(Change[AccessResult]):
     """Replace a tunnel's whole policy in one commit, with its expectations. If one part of it is
-    refused, the error has that part in words as `entry`."""
+    refused, the error has that part in words as `entry`. A policy that would undo a change which it
+    has not seen is refused with `conflict`."""
 
     action = "tunnel_access_apply"
 
@@ -455,6 +459,13 @@ class AccessApply(Change[AccessResult]):
     keep_guarded_names: bool = False
     """Refuse a policy that deletes or moves a name that an exception or an expectation guards, as
     an outdated file would."""
+    based_on: Annotated[str, Meta(max_length=MAX_FILE_ID_CHARACTERS)] = ""
+    """The `version` of the rules from which this policy was made."""
+    file_id: Annotated[str, Meta(max_length=MAX_FILE_ID_CHARACTERS)] = ""
+    """Identifies the policy's file through all its edits. Whichever file was applied last may be
+    applied again, as long as it has each change that was made in another way since."""
+    overwrite: bool = False
+    """Also undo the changes that the policy has not seen."""
 
 
 PolicyChange: TypeAlias = (

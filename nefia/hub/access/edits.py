@@ -31,11 +31,17 @@ def allow(
     After "office except payroll", allowing "office" again still leaves payroll out, unless
     `resets_exceptions` is set. So a playbook that repeats an old rule opens nothing, and neither
     does adding a second exception. The old comment stays too, unless the new rule has one.
+
+    "office except payroll" also replaces a plain rule for the office's network, such as a new hub
+    has. That rule would keep payroll open.
     """
     rules = set(policy.rules)
     for rule in new:
         same = variants_of(rule, rules)
         rules -= same
+        if rule.excluded:
+            plain = {(rule.group, to, rule.ports, ()) for to in policy.resolved(rule.to)}
+            rules = {it for it in rules if (it.group, it.to, it.ports, it.excluded) not in plain}
         for old in same or [rule]:
             kept = () if resets_exceptions else old.excluded
             excluded = _sorted((*kept, *rule.excluded))

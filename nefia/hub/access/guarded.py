@@ -83,16 +83,12 @@ def guarded_gains(
             waiting.append(gains)
 
 
-def require_unmoved(before: AccessPolicy, after: AccessPolicy) -> None:
+def require_unmoved(before: AccessPolicy, after: AccessPolicy, hint: str) -> None:
     """Raise Conflict if a name that either policy guards is deleted, or loses an address."""
     guarded = {each.place for policy in (before, after) for each in _guards(policy)}
     old = before.networks_by_name
     if deleted := sorted(guarded & (old.keys() - after.networks_by_name.keys())):
-        raise Conflict(
-            f"this would delete the guarded name {deleted[0]}",
-            hint="if the file is out of date, correct it; if the name is to go, apply the file "
-            "once without --keep-guarded-names",
-        )
+        raise Conflict(f"this would delete the guarded name {deleted[0]}", hint=hint)
     for each in after.names:
         left = Spans.of_networks(old.get(each.name, ())) - Spans.of_networks(each.networks)
         if each.name in guarded and left:
@@ -100,8 +96,7 @@ def require_unmoved(before: AccessPolicy, after: AccessPolicy) -> None:
             then = listed([*map(api.in_short, each.networks)])
             raise Conflict(
                 f"this would move the guarded name {each.name} from {now} to {then}",
-                hint="if the file is out of date, correct it; if the server has moved, apply the "
-                "file once without --keep-guarded-names",
+                hint=hint,
                 entry=str(each),
             )
 

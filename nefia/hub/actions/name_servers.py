@@ -78,15 +78,17 @@ async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str,
         return tuple(map(str, found))
     if invitation.service in hubs.node.machine.tunnels.access.table.records:
         with suppress(NefiaError):
-            reach = await reach_of(hubs, invitation.service)
-            return await hubs.in_thread(
-                lambda: tuple(
-                    reach.dropped_for_new_device(
-                        group, ClientFile.of(reach.hub, invitation.client, group=group)
-                    )
-                )
-            )
+            survey = await survey_of(hubs, invitation.service)
+            return await hubs.in_thread(lambda: _of_new_device(survey, invitation, group))
     return ()
+
+
+def _of_new_device(survey: Survey, invitation: Grant, group: str) -> tuple[str, ...]:
+    file = ClientFile.of(survey.hub, invitation.client, group=group)
+    dropped = Reach(survey.directory, survey.hub).dropped_for_new_device(group, file)
+    routes = invitation.client.routes
+    closed = survey.closed_own_routes(survey.directory.policy, group, routes, [invitation.name])
+    return *dropped, *closed
 
 
 async def of_tunnel(hubs: Hubs, service: str) -> tuple[Advice, ...]:

@@ -44,6 +44,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub.actions.regrouping import GroupChange, peer_in
+from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
@@ -92,6 +93,7 @@ class PeerAdmin:
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
                 return found
             command = await self._addition(tunnel, directory, asked)
+            await RuleAdmin(self._hubs).restrict_new_hub(directory, asked.client)
             return await self._add(tunnel, directory, asked, command, request.request_id)
 
     @performs(TunnelSet)

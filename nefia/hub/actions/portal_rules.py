@@ -39,7 +39,8 @@ async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) ->
             if request.confirmed != preview.digest or plan.after == plan.before:
                 return preview
             command = SetAccess(plan.service, plan.after, plan.before.digest, by=visit.grant.hash)
-            return replace(preview, changed=True, in_effect=await rules.commit(plan, command))
+            in_effect = await rules.commit(plan, rules.with_source(command))
+            return replace(preview, changed=True, in_effect=in_effect)
 
 
 @contextmanager

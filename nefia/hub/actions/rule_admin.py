@@ -21,11 +21,12 @@ from nefia.api.hub import access as api
 from nefia.api.hub.access_answers import Effect, Openings, Reachers
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.portal import refusal
-from nefia.api.hub.tunnels import needs_upgrade
+from nefia.api.hub.tunnels import ClientParams, needs_upgrade
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NewerFormat, ServiceFailed
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.access import edits, published_names, safeguards, tables
+from nefia.hub.access import edits, first_rules, published_names, safeguards, tables, unseen
 from nefia.hub.access.events import events_of, opened_by_policy
 from nefia.hub.access.guarded import require_unmoved
 from nefia.hub.access.layout import layout_of
@@ -34,6 +35,7 @@ from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.dns.resolvers import resolver_of
 from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import Hubs
+from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.survey import Survey
 from nefia.services.interface import ServiceState
 from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess, SetAccess
@@ -164,10 +166,37 @@ class RuleAdmin:
         def edit(before: AccessPolicy) -> AccessPolicy:
             after = edits.stored(request.policy)
             if request.keep_guarded_names:
-                require_unmoved(before, after)
+                hint = "if the file is right, apply it once without --keep-guarded-names"
+                require_unmoved(before, after, hint)
+            if not request.overwrite:
+                bases = self._node.machine.tunnels.access.bases.records
+                base = bases.get(self._hubs.tunnel(request.service).config.name)
+                unseen.require_seen(request, base, before, after)
             return after
 
         return await self._change(request, edit)
+
+    async def restrict_new_hub(self, directory: PeerDirectory, own: ClientParams | None) -> None:
+        """Give a hub its first rules before its first peer, whose file has the settings `own`.
+
+        A hub that has had a peer, or whose rules somebody has decided on, stays as it is.
+        """
+        service = directory.service
+        has_had_peers = directory.records or directory.file.by_key
+        is_decided = service in self._node.machine.tunnels.access.bases.records
+        if has_had_peers or is_decided or self._stored(service) != AccessPolicy():
+            return
+        if self._node.replica.feature_level < SetAccess.level:
+            return
+        usual = directory.defaults.client
+        own = own or ClientParams()
+        rules = first_rules.rules_for(
+            tunnel_networks=[str(each.network) for each in directory.hub.addresses],
+            routes=own.routes if usual.routes is None else usual.routes,
+            dns=own.dns if usual.dns is None else usual.dns,
+        )
+        if policy := first_rules.first_policy(rules):
+            await self.apply(api.AccessApply(policy, service))
 
     @performs(api.AccessOff)
     async def end(self, request: api.AccessOff) -> api.AccessResult:
@@ -289,7 +318,16 @@ class RuleAdmin:
     ) -> Command:
         if self._node.replica.feature_level < SetAccess.level:
             return _for_older_members(request, service)
-        return SetAccess(service, after, replaces=before.digest, asked=_digest_of(request))
+        command = SetAccess(service, after, replaces=before.digest, asked=_digest_of(request))
+        return self.with_source(command, request if isinstance(request, api.AccessApply) else None)
+
+    def with_source(self, command: SetAccess, file: api.AccessApply | None = None) -> SetAccess:
+        """Let the state note whether a file has made the change, once all members can."""
+        if self._node.replica.feature_level < SAFE_DEFAULTS_LEVEL:
+            return command
+        if file is None:
+            return replace(command, source="edit")
+        return replace(command, source="file", file_id=file.file_id)
 
 
 def _for_older_members(request: api.PolicyChange, service: str) -> Command:
@@ -330,7 +368,8 @@ def needs_policies() -> NewerFormat:
 
 
 def _digest_of(request: api.PolicyChange) -> str:
-    ignored = {"seq", "service", "keep_guarded_names", *request.options.__struct_fields__}
+    conditions = ("keep_guarded_names", "based_on", "file_id", "overwrite")
+    ignored = {"seq", "service", *conditions, *request.options.__struct_fields__}
     if isinstance(request, api.AccessAllow) and not request.comment:
         ignored.add("comment")  # A retry may have begun at a leader that does not know it.
     given = {name: value for name, value in asdict(request).items() if name not in ignored}

@@ -24,7 +24,7 @@ from nefia.api.hub.tunnels import Hub
 from nefia.base.errors import NotFound
 from nefia.base.text import listed
 from nefia.config.tunnel.client_routes import EVERYTHING
-from nefia.hub.access import advice, edits, ip_versions, published_names, questions
+from nefia.hub.access import advice, edits, ip_versions, published_names, questions, unseen
 from nefia.hub.access.blocks import ALL_PORTS, Block, ports_of
 from nefia.hub.access.guarded import moved_into_reach
 from nefia.hub.access.member_ports import MemberPorts
@@ -89,6 +89,7 @@ class Survey:
             groups=groups,
             policy=edits.shown(policy),
             published=published_names.published(self.directory.dns),
+            version=unseen.version_of(policy),
         )
 
     def who(
@@ -232,25 +233,31 @@ class Survey:
         """
         if not policy.is_restricted:
             return
-        flat = flatten(policy)
-
-        def is_open(route: str, group: str) -> bool:
-            wanted = Block(Spans.of_networks([route]), ALL_PORTS)
-            return bool(self.terrain.leading_to(wanted, flat.rules_of(group)))
-
-        usual = _to_networks(self.directory.defaults.client.routes)
+        usual = _targets(self.directory.defaults.client.routes)
         for route in usual:
-            if not any(is_open(route, group) for group in flat.by_group):
+            if not any(self._is_open(policy, route, group) for group in flatten(policy).by_group):
                 yield f"The devices' files have a route to {route}, which no rule opens."
         own: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         for peer in peers:
             if peer.client.routes and peer.state is PeerState.ACTIVE:
-                for route in _to_networks(peer.client.routes):
+                for route in _targets(peer.client.routes):
                     own[peer.group, route].append(peer.name)
         for (group, route), names in sorted(own.items()):
-            if route not in usual and not is_open(route, group):
-                whom = f"the group {group}" if group else "devices without a group"
+            if route not in usual:
+                yield from self.closed_own_routes(policy, group, (route,), names)
+
+    def closed_own_routes(
+        self, policy: AccessPolicy, group: str, routes: tuple[str, ...] | None, names: list[str]
+    ) -> Iterator[str]:
+        """Like `closed_routes`, for the routes that these devices of one group have been given."""
+        whom = f"the group {group}" if group else "devices without a group"
+        for route in _targets(routes):
+            if not self._is_open(policy, route, group):
                 yield f"No rule opens {route} to {whom}, but it is a route of {listed(names)}."
+
+    def _is_open(self, policy: AccessPolicy, route: str, group: str) -> bool:
+        wanted = Block(self.terrain.addresses(route), ALL_PORTS)
+        return bool(self.terrain.leading_to(wanted, flatten(policy).rules_of(group)))
 
 
 def _with_exceptions(policy: AccessPolicy) -> list[str]:
@@ -261,9 +268,9 @@ def _first_of_each(kinds: Iterable[Iterable[answers.Advice]]) -> list[answers.Ad
     return [each for kind in kinds for each in islice(kind, MAX_WARNINGS)]
 
 
-def _to_networks(routes: tuple[str, ...] | None) -> list[str]:
-    """A full tunnel has the default routes of both IP versions, whichever the hub serves."""
-    return [each for each in routes or () if each not in EVERYTHING]
+def _targets(routes: tuple[str, ...] | None) -> list[str]:
+    """A full tunnel is for the internet, in whichever IP version the hub serves."""
+    return [*dict.fromkeys(api.INTERNET if each in EVERYTHING else each for each in routes or ())]
 
 
 def _fitting(peers: Iterable[KnownPeer]) -> Iterator[KnownPeer]:

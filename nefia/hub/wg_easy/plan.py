@@ -14,10 +14,11 @@ from attrs import Factory, define
 from msgspec.structs import asdict
 
 from nefia.api.hub import tunnels as api
-from nefia.api.hub.access import ANY, MAX_GROUP_RULES, MAX_RULES, AccessRules, Rule, described
+from nefia.api.hub.access import ANY, MAX_GROUP_RULES, MAX_RULES, NONE, AccessRules, Rule, described
 from nefia.base.errors import Conflict
 from nefia.base.text import format_second, listed, quoted
 from nefia.config.tunnel.peer_names import as_name, numbered
+from nefia.hub.access import first_rules
 from nefia.hub.wg_easy.server import Client, Server
 from nefia.state.limits import MAX_LIFETIME_MS
 
@@ -35,8 +36,8 @@ class Plan:
     """The peers to add."""
     groups: dict[str, tuple[Rule, ...]] = Factory(dict)
     """The new groups. Their rules have to be in force before the peers arrive."""
-    restricts: bool = False
-    """The tunnel gets its first access rules, with the default `none`."""
+    default: str = ""
+    """If the tunnel gets its first access rules, what they give the peers without a group."""
 
 
 def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: float) -> Plan:
@@ -56,25 +57,28 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
     plan = Plan(
         defaults=api.ClientParams(**added_defaults),
         notes=[*server.notes, *_differences(server, hub)],
-        restricts=server.has_firewall and not _has_rules(access),
     )
 
     known = {peer.public_key: peer for peer in page.peers if peer.source == "cluster"}
     new_clients = [client for client in server.clients if client.peer.public_key not in known]
     other_peers = _other_peers(page, new_clients)
     _give_names(new_clients, other_peers)
+    if server.has_firewall and not _has_rules(access):
+        _require_nobody_cut_off(other_peers)
+        plan.default = NONE
+        plan.notes.append("A peer that is added later reaches nothing until it has a group.")
+    elif not (_has_rules(access) or other_peers):
+        _plan_first_rules(plan, hub, api.ClientParams(**hub_defaults | added_defaults))
     for client in new_clients:
+        rules = _rules_of(client, server, hub)
         _limit_expiry(client, now)
         _drop_default_settings(client.peer, hub_defaults | added_defaults)
-        client.peer.group = _plan_group(client, plan, access)
+        client.peer.group = _plan_group(client, rules, plan, access)
         plan.peers.append(client.peer)
         plan.notes += [f"{client.peer.name}: {note}." for note in client.notes]
     plan.notes += _notes_on_known_peers(server, known, access)
 
-    if plan.restricts:
-        _require_nobody_cut_off(other_peers)
-        plan.notes.append("A peer that is added later reaches nothing until it has a group.")
-    elif server.has_firewall and access.default == ANY:
+    if server.has_firewall and access.default == ANY:
         plan.notes.append(
             "Unlike in wg-easy, a peer that is added later reaches everything until it has a "
             "group. To change that, run nefia tunnel access default none."
@@ -144,14 +148,30 @@ def _require_nobody_cut_off(peers: list[api.Peer]) -> None:
         )
 
 
-def _plan_group(client: Client, plan: Plan, access: AccessRules) -> str:
-    """Return the client's group, or "" if it needs no group. A new group is added to the plan."""
+def _plan_first_rules(plan: Plan, hub: api.Hub, usual: api.ClientParams) -> None:
+    """Keep the devices of a new hub to its usual routes, if those are known."""
+    rules = first_rules.rules_for(hub.networks, usual.routes, usual.dns)
+    if usual.routes is not None and rules != first_rules.ANYTHING:
+        plan.default = first_rules.DEFAULT
+        plan.groups[first_rules.GROUP] = rules
+
+
+def _rules_of(client: Client, server: Server, hub: api.Hub) -> tuple[Rule, ...]:
+    """Return what wg-easy's firewall lets a client reach, or else what its file routes to."""
     if client.limits is not None:
-        rules = client.limits
-    elif _ungrouped_reach_everything(plan, access):
+        return client.limits
+    file = client.peer.client
+    if server.has_firewall or file is None or file.routes is None:
+        return first_rules.ANYTHING
+    return first_rules.rules_for(hub.networks, file.routes, file.dns)
+
+
+def _plan_group(client: Client, rules: tuple[Rule, ...], plan: Plan, access: AccessRules) -> str:
+    """Return the client's group, or "" if it needs no group. A new group is added to the plan."""
+    if client.limits is None and _ungrouped_reach_everything(plan, access):
         return ""
-    else:
-        rules = (Rule(ANY),)
+    if rules == plan.groups.get(first_rules.GROUP):
+        return ""
     name = _group_name(rules)
     if name in plan.groups:
         return name
@@ -167,7 +187,7 @@ def _plan_group(client: Client, plan: Plan, access: AccessRules) -> str:
 
 def _ungrouped_reach_everything(plan: Plan, access: AccessRules) -> bool:
     """Tell whether a peer without a group will reach everything after the import."""
-    if plan.restricts:
+    if plan.default:
         return False
     return not _has_rules(access) or access.default == ANY
 

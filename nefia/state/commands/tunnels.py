@@ -8,7 +8,7 @@ leader, which the state machine cannot read.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -34,7 +34,7 @@ from nefia.state.records import (
     TunnelRecord,
 )
 from nefia.state.tunnels import validation
-from nefia.state.validation import at_most, between, lasts, not_empty
+from nefia.state.validation import at_most, between, lasts, not_empty, printable
 
 _CLIENT_FIELDS = ClientSettings.__struct_fields__
 
@@ -422,7 +422,7 @@ class SetAccess(Command, frozen=True, tag=83):
     action = "tunnel_access_set"
     level = 8
     may_take_rights = True
-    may_differ = frozenset({"policy", "replaces"})
+    may_differ = frozenset({"policy", "replaces", "source", "file_id"})
 
     service: str
     policy: AccessPolicy
@@ -432,9 +432,13 @@ class SetAccess(Command, frozen=True, tag=83):
     """A digest of the request, which tells a retry from another request with the same id."""
     by: str = ""
     """The hash of the sign-in, if an administrator asks in the portal."""
+    source: Annotated[Literal["", "file", "edit"], Since(11)] = ""
+    """Whether `policy` is a whole file, or an edit of the one before. See `PolicyBase`."""
+    file_id: Annotated[str, Since(11)] = ""
 
     def check(self) -> None:
         not_empty("service", self.service)
+        printable("file_id", self.file_id)
         for digest in filter(None, (self.replaces, self.asked, self.by)):
             not_empty("a digest", digest)
         self.policy.check()

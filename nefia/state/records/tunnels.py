@@ -302,3 +302,24 @@ class UnusedNames(TunnelRecord, frozen=True):
     def check(self) -> None:
         validation.not_empty("service", self.service)
         self.policy.check()
+
+
+class PolicyBase(TunnelRecord, frozen=True):
+    """The access policy that a file has last given the tunnel `service`.
+
+    Whatever differs from it now was changed in another way, so the file has not seen it. A restore
+    keeps the record, and is such a change.
+    """
+
+    stored = Stored("policy_base", type_byte=19, level=11, key=TUNNEL, restore=Restore.KEEP)
+
+    service: str
+    policy: AccessPolicy
+    file_id: str | None = None
+    """The id in that file, or "" if it has none. None if no file is known to have been applied:
+    `policy` is then the one that the first recorded change has found."""
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        validation.printable("file_id", self.file_id or "")
+        self.policy.check()

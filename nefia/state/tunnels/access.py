@@ -17,6 +17,7 @@ from nefia.state.records import (
     AccessRule,
     Denial,
     Outcome,
+    PolicyBase,
     Refusal,
     TimeOutcome,
     TunnelAccess,
@@ -34,6 +35,7 @@ class Access:
         self._grants = grants
         self.table = KeyedTable(TunnelAccess)
         self.unused_names = KeyedTable(UnusedNames)
+        self.bases = KeyedTable(PolicyBase)
 
     def policy_of(self, service: str) -> AccessPolicy:
         record = self.table.records.get(service) or self.unused_names.records.get(service)
@@ -42,14 +44,25 @@ class Access:
     def set(self, command: SetAccess, now: int) -> Outcome:
         if self._grants.is_signed_out(command.by, now):
             return Denial("signed_out")
+        before = self.policy_of(command.service)
         try:
             command.check()
-            if command.replaces != self.policy_of(command.service).digest:
+            if command.replaces != before.digest:
                 raise Conflict("The access rules were changed meanwhile. Try again.")
             self._store(command.service, command.policy)
         except (Conflict, InvalidArgument, TooLarge) as error:
             return Refusal(error.code, error.message)
+        self._store_base(command, before)
         return TimeOutcome()
+
+    def _store_base(self, command: SetAccess, before: AccessPolicy) -> None:
+        is_new = command.service not in self.bases.records
+        if is_new and len(self.bases.records) >= MAX_RESTRICTED_TUNNELS:
+            return
+        if command.source == "file":
+            self.bases.store(PolicyBase(command.service, command.policy, command.file_id))
+        elif command.source == "edit" and is_new:
+            self.bases.store(PolicyBase(command.service, before))
 
     def _store(self, service: str, policy: AccessPolicy) -> None:
         """Raises TooLarge."""

@@ -149,6 +149,7 @@ class Tunnels:
             self.connection_log.retentions,
             self.connection_log.table,
             self.access.unused_names,
+            self.access.bases,
         ]
         self._tables = {each.kind: each for each in named}
         """A table for each class of `TunnelRecord`, in the order of a snapshot."""

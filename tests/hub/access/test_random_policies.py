@@ -241,7 +241,7 @@ def test_an_exported_policy_is_read_as_it_was(tmp_path, seeds):
         record = stored(policy if seed else OFF | {"names": policy["names"]})
         file = tmp_path / "access.yaml"
         file.write_text(to_yaml(document(edits.shown(record)), random.choice(["utf-8", "ascii"])))
-        assert edits.stored(PolicyFile(file).read()) == record, seed
+        assert edits.stored(PolicyFile(file).read().policy) == record, seed
 
 
 @seeded(landing=20, release=500)

@@ -183,7 +183,8 @@ async def test_an_expectation_also_holds_once_a_standby_is_the_hub(office):
 async def test_many_gains_hide_no_loss(office):
     await office.tunnel("access_allow", group="staff", to=["hub"])
     rules = [{"group": "guests", "to": f"10.2.{number}.1"} for number in range(200)]
-    result = await office.tunnel("access_apply", policy={"default": "none", "rules": rules})
+    policy = {"default": "none", "rules": rules}
+    result = await office.tunnel("access_apply", policy=policy, overwrite=True)
     assert told(result)[-1] == "staff loses hub"
     assert result["effect"]["more_differences"] == 1
 

@@ -19,10 +19,10 @@ OPEN = AccessRules("wg0", None, 0, [])
 EVERYTHING = ["0.0.0.0/0", "::/0"]
 
 
-async def planned(office, file, access=OPEN, key=HUB_KEY):
+async def planned(office, file, access=OPEN, key=HUB_KEY, variables=()):
     office.files["wg0"] = parse_tunnel_file(f"[Interface]\nPrivateKey={key}\nAddress=10.8.0.1/24")
     page = msgspec.convert(await office.tunnel("list", removed=True, limit=1000), PeerPage)
-    return plan_import(wg_easy.read(file), page, access, NOW)
+    return plan_import(wg_easy.read(file, variables=variables), page, access, NOW)
 
 
 async def send(office, plan):
@@ -103,10 +103,18 @@ async def test_a_first_rule_cuts_off_no_present_group(office, tmp_path):
 @pytest.mark.parametrize("limits", [EVERYTHING, ["10.1.0.1"]])
 async def test_a_firewall_leaves_no_later_device_unrestricted(office, tmp_path, limits):
     plan = await planned(office, write_15(tmp_path, [Client(2, limits=limits)]))
-    assert plan.restricts
+    assert plan.default == "none"
     assert plan.groups[plan.peers[0].group]
 
 
-async def test_without_a_firewall_no_rule_is_made(office, tmp_path):
+async def test_a_new_hub_keeps_the_clients_to_their_routes(office, tmp_path):
+    file = write_14(tmp_path, [Client(2)])
+    plan = await planned(office, file, variables=["WG_ALLOWED_IPS=10.1.0.0/24"])
+    assert plan.default == "group:staff"
+    assert plan.groups == {"staff": (Rule("10.1.0.0/24"), Rule("10.8.0.0/24"))}
+    assert not plan.peers[0].group
+
+
+async def test_without_a_firewall_and_routes_no_rule_is_made(office, tmp_path):
     plan = await planned(office, write_14(tmp_path, [Client(2)]))
-    assert (plan.restricts, plan.groups) == (False, {})
+    assert (plan.default, plan.groups) == ("", {})

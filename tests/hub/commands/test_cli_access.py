@@ -156,7 +156,7 @@ def test_apply_gives_a_missing_rule_as_lines_for_the_file(tmp_path, options):
     assert "warning: No DNS.\n" in said
     assert "access allow" not in said
     file.write_text("default: none\n" + said.partition("add this to the file:\n")[2])
-    assert {each.ports for each in PolicyFile(file).read().rules} == {"53/udp", "53/tcp"}
+    assert {each.ports for each in PolicyFile(file).read().policy.rules} == {"53/udp", "53/tcp"}
 
 
 GAIN = {"text": "10.1.0.21 (payroll)", "to": [], "excluded": [], "ports": []}

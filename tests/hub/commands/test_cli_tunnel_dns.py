@@ -39,7 +39,7 @@ def test_on_adds_only_the_rules_that_were_accepted(tmp_path: Path, monkeypatch) 
     lines = result.stderr.partition("add this to it:\n")[2].partition("nefia tunnel list")[0]
     file = tmp_path / "access.yaml"
     file.write_text(f"default: none\n{lines}")
-    written = {(it.group, it.to, it.ports) for it in PolicyFile(file).read().rules}
+    written = {(it.group, it.to, it.ports) for it in PolicyFile(file).read().policy.rules}
     assert written == {("staff", "10.77.0.1/32", each) for each in rule.ports}
 
 

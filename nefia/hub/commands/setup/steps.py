@@ -16,8 +16,9 @@ import click
 
 from nefia.admin.why import services_down
 from nefia.api.cluster import GetMembers
+from nefia.api.hub.access import AccessApply, AccessShow, described
 from nefia.api.hub.dns import DnsShow
-from nefia.api.hub.tunnels import needs_upgrade
+from nefia.api.hub.tunnels import TunnelList, needs_upgrade
 from nefia.api.status import Status
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
 from nefia.base.text import parse_address
@@ -35,9 +36,10 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_routes import EVERYTHING, is_within
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.config.validation.programs import lacking
+from nefia.hub.access import first_rules
 from nefia.hub.commands.setup.questions import Answers
 from nefia.hub.commands.setup.summary import show_summary
-from nefia.hub.commands.tunnel.requests import describe_hub
+from nefia.hub.commands.tunnel.requests import describe_hub, send
 from nefia.tls.keystore import replace_file, write_file
 
 USUAL_NODES = ("node-1", "node-2", "node-3")
@@ -194,6 +196,8 @@ def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> 
             _run(setup, "tunnel defaults", service, f"{flag}={','.join(given)}")
         elif given not in (None, present):
             note(f"warning: {flag} is set already, and stays. nefia tunnel defaults changes it.")
+    if not is_settled:
+        _restrict(setup, tunnel)
     if answers.source:
         options = [service, *answers.wg_easy_options()]
         if not answers.may_ask:
@@ -203,6 +207,19 @@ def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> 
         if failed:
             hint = "correct what is named above, or leave out --from to go on without them"
             raise Conflict("not all of wg-easy's clients were imported", hint=hint)
+
+
+def _restrict(setup: Setup, tunnel: WireguardConfig) -> None:
+    """Keep the devices of a new hub to the networks that were named for them."""
+    page = setup.call(TunnelList(service=tunnel.name, limit=1))
+    if page.peers or setup.call(AccessShow(service=tunnel.name)).default is not None:
+        return
+    assert page.hub.defaults is not None
+    client = page.hub.defaults.client
+    rules = first_rules.rules_for(page.hub.networks, client.routes, client.dns)
+    if policy := first_rules.first_policy(rules):
+        send(setup, AccessApply(policy, tunnel.name))
+        note(f"Devices may reach {described(rules)}. nefia tunnel access allow opens more.")
 
 
 def _set_up_dns(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> None:

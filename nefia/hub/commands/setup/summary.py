@@ -29,10 +29,6 @@ ROUTES_ARE_IN_FILES = (
     "A network that you add later needs a new file on each device, unless its routes cover that "
     "network already. To plan for that, see docs/guides/tunnel-peers.md before you invite anybody."
 )
-ROUTES_ARE_NO_LIMIT = (
-    "Without access rules, a device that edits its file reaches all that the leader does, even its "
-    "containers. To limit that, see docs/guides/access-rules.md."
-)
 
 
 def show_summary(
@@ -84,8 +80,6 @@ def show_summary(
     for node_id, command in commands.items():
         lines += [f"\n{where} that will be {node_id}, within an hour:", f"  {command}"]
     lines += ["\nSign in within an hour, and invite the first device:", f"  {link}"]
-    if tunnel.gateway:
-        lines.append(f"\n{ROUTES_ARE_NO_LIMIT}")
     if not ClientFile.of(hub).is_full_tunnel:
         lines.append(f"\n{ROUTES_ARE_IN_FILES}")
     lines.append("\nKeep these lines secret. Back up the keys with nefia backup FILE.")

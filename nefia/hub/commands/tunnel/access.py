@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import sys
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,8 @@ from nefia.hub.commands.tunnel import access_output
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import require_in_effect
+
+FILE_ID_BYTES = 6
 
 port_option = list_option(
     "--port", "PORTS", str, "Only these, such as 443/tcp, 8000-8100/udp, tcp or icmp."
@@ -216,15 +219,19 @@ def export(setup: Setup, service: str) -> None:
     from nefia.cli.formats import to_yaml
     from nefia.hub.commands.tunnel.policy_file import document
 
-    policy = setup.call(api.AccessShow(service=service)).policy
-    if policy is None:
+    rules = setup.call(api.AccessShow(service=service))
+    if rules.policy is None:
         raise NewerFormat("the leader runs nefia 0.6 or older", hint="upgrade all members first")
-    if not show_data(document(policy)):
-        write_data(to_yaml(document(policy), sys.stdout.encoding))
+    values = document(rules.policy)
+    if rules.version:
+        values = {"based_on": rules.version, "file_id": secrets.token_hex(FILE_ID_BYTES), **values}
+    if not show_data(values):
+        write_data(to_yaml(values, sys.stdout.encoding))
 
 
 @access.command()
 @click.argument("file", type=click.Path(path_type=Path))
+@click.option("--overwrite", is_flag=True, help="Also undo the changes that FILE has not seen.")
 @click.option(
     "--keep-guarded-names",
     is_flag=True,
@@ -234,15 +241,16 @@ def export(setup: Setup, service: str) -> None:
 @dry_run_option
 @changing
 @pass_setup
-def apply(setup: Setup, file: Path, keep_guarded_names: bool, service: str, dry_run: bool) -> None:
+def apply(setup: Setup, /, file: Path, **options: Any) -> None:
     """Replace the whole policy with FILE, in one commit.
 
     What the file lacks is deleted, expectations too. `nefia tunnel access export` shows its form.
+    A file that would undo a later change, by a command, the portal or another file, is refused.
     """
     from nefia.hub.commands.tunnel.policy_file import PolicyFile
 
     source = PolicyFile(file)
-    request = api.AccessApply(source.read(), service, dry_run, keep_guarded_names)
+    request = replace(source.read(), **options)
     try:
         _change(setup, request)
     except NefiaError as error:

@@ -131,8 +131,8 @@ def _prepare(setup: Setup, plan: Plan, present: access.AccessRules) -> None:
     """Set the defaults and the access rules."""
     service = present.service
     send(setup, api.TunnelSetDefaults(service=service, client=plan.defaults))
-    if plan.restricts:
-        send(setup, access.AccessSetDefault(access.NONE, service=service))
+    if plan.default:
+        send(setup, access.AccessSetDefault(plan.default, service=service))
     for group, rules in plan.groups.items():
         for ports in dict.fromkeys(rule.ports for rule in rules):
             to = tuple(rule.to for rule in rules if rule.ports == ports)

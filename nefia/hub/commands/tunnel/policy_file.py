@@ -61,6 +61,7 @@ def _key(kind: AnyKind, *, is_required: bool = False) -> Any:
 
 
 _TARGETS = _kind("target", api.checked_target)
+_MARK = _kind("text from nefia tunnel access export", str, most=1)
 _PORTS = _kind("ports, such as 443/tcp", api.checked_ports)
 
 
@@ -84,6 +85,8 @@ class _ExpectationKeys:
 
 @frozen
 class _FileKeys:
+    based_on: object = _key(_MARK)
+    file_id: object = _key(_MARK)
     default: object = _key(
         _kind("value any, none or group:NAME", _default, most=1), is_required=True
     )
@@ -101,8 +104,8 @@ class PolicyFile:
         self._keys: dict[str, str] = {}
         """For each entry of the policy in words, as an error has it, its key in the file."""
 
-    def read(self) -> Policy:
-        """Raises InvalidConfiguration and Permission."""
+    def read(self) -> api.AccessApply:
+        """Return the request that applies the file. Raises InvalidConfiguration and Permission."""
         values = read_other(_FileKeys, self._report, MAX_FILE_BYTES)
         self._require_no_mistake()
         expectations = self._expectations(values)
@@ -120,7 +123,8 @@ class PolicyFile:
         except NefiaError as error:
             self._report.add(self._key_of(error), _in_one_line(error))
         self._require_no_mistake()
-        return policy
+        based_on = values.get("based_on", "")
+        return api.AccessApply(policy, based_on=based_on, file_id=values.get("file_id", ""))
 
     def place_of(self, error: NefiaError) -> str:
         """Return the file and line of the entry that the daemon has refused, or ""."""

@@ -1,0 +1,62 @@
+"""Refuses a policy file that would undo a change which it has not seen.
+
+Payroll moves today, by a command. Yesterday's file would move it back, and so open its new address
+to all who reach the office. A file has seen the policy in force in two cases:
+
+* It was exported from that policy, and says so in `based_on`.
+* It is the file that was applied last, and has kept up with each other change since. A file in git
+  that is the only source of changes is such a file, whatever its `based_on` says.
+
+Two exports of one policy differ in their `file_id`, so neither passes for the other.
+"""
+
+from __future__ import annotations
+
+from nefia.api.hub.access import AccessApply
+from nefia.base.errors import Conflict
+from nefia.hub.access import edits
+from nefia.hub.access.guarded import require_unmoved
+from nefia.state.records import AccessPolicy, PolicyBase
+
+VERSION_DIGITS = 12
+HOW_TO_GO_ON = (
+    "start again from nefia tunnel access export; or, if the file is right, apply it once with "
+    "--overwrite"
+)
+
+
+def version_of(policy: AccessPolicy) -> str:
+    return policy.digest[:VERSION_DIGITS]
+
+
+def require_seen(
+    file: AccessApply, base: PolicyBase | None, present: AccessPolicy, new: AccessPolicy
+) -> None:
+    """Raises Conflict. `new` is the file's policy."""
+    if file.based_on == version_of(present) or new == present:
+        return
+    if base is None or base.file_id is None:
+        # Nothing is known of the changes under older versions, so a guarded name has to stay.
+        require_unmoved(present, new, HOW_TO_GO_ON)
+    if base is None:
+        return
+    knows_base = base.file_id in (None, file.file_id) or file.based_on == version_of(base.policy)
+    if not knows_base:
+        raise Conflict(
+            "another file has been applied since this one was made, and this one would change "
+            f"what that has set: {next(edits.changes(present, new))}",
+            hint=HOW_TO_GO_ON,
+        )
+    then = _entries(base.policy)
+    now = _entries(present)
+    wanted = _entries(new)
+    if deleted := sorted(now - then - wanted):
+        raise Conflict(f"the file lacks a later change: {deleted[0]}", hint=HOW_TO_GO_ON)
+    if revived := sorted((then - now) & wanted):
+        raise Conflict(f"the file has what was removed since: {revived[0]}", hint=HOW_TO_GO_ON)
+
+
+def _entries(policy: AccessPolicy) -> set[str]:
+    """Return each part of a policy in words. A rule's words leave out its comment."""
+    parts = (*policy.rules, *policy.names, *policy.inclusions, *policy.expectations)
+    return {f"the default is {policy.default}", *map(str, parts)}

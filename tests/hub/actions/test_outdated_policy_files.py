@@ -1,0 +1,116 @@
+"""Yesterday's policy file must not reopen payroll. A file in git needs no flag."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+from attrs import evolve
+
+from nefia.base.errors import Conflict
+from nefia.node.replication.replica import Replica
+from tests.hub.actions.payroll_policy import POLICY
+from tests.hub.actions.restoring import without_kernel  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+MOVED = POLICY | {"names": POLICY["names"] | {"payroll": ["10.99.0.21/32"]}}
+LAB = {"group": "staff", "to": "10.5.0.0/24"}
+_file_ids = count()
+
+
+def with_rule(policy, rule):
+    return policy | {"rules": [*policy["rules"], rule]}
+
+
+async def export(office):
+    shown = await office.tunnel("access")
+    file_id = f"file {next(_file_ids)}"
+    return {"policy": shown["policy"], "based_on": shown["version"], "file_id": file_id}
+
+
+async def move_payroll(office):
+    await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
+
+
+async def payroll_of(office):
+    return (await office.tunnel("access"))["policy"]["names"]["payroll"]
+
+
+@pytest.mark.parametrize("level", [10, 11])
+@pytest.mark.parametrize("dry_run", [False, True])
+async def test_yesterdays_file_does_not_undo_a_command(office, monkeypatch, level, dry_run):
+    monkeypatch.setattr(Replica, "feature_level", level)
+    await office.tunnel("access_apply", policy=POLICY)
+    await move_payroll(office)
+
+    with pytest.raises(Conflict, match=r"payroll .*10\.99\.0\.21") as raised:
+        await office.tunnel("access_apply", policy=POLICY, dry_run=dry_run)
+
+    assert "--overwrite" in raised.value.hint
+    assert await payroll_of(office) == ["10.99.0.21/32"]
+
+
+async def test_it_does_if_it_is_told_to_overwrite(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    await move_payroll(office)
+    await office.tunnel("access_apply", policy=POLICY, overwrite=True)
+    assert await payroll_of(office) == ["10.99.0.20/32"]
+
+
+async def test_one_export_does_not_undo_another_of_the_same_policy(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    anns = await export(office)
+    bobs = await export(office)
+    await office.tunnel("access_apply", **bobs | {"policy": MOVED})
+
+    with pytest.raises(Conflict, match="another file has been applied"):
+        await office.tunnel("access_apply", **anns | {"policy": with_rule(POLICY, LAB)})
+    with pytest.raises(Conflict, match="another file has been applied"):
+        await office.tunnel("access_apply", policy=POLICY)
+
+
+@pytest.mark.parametrize("is_exported", [False, True])
+async def test_a_file_in_git_needs_no_flag(three, is_exported):
+    await three.tunnel("access_apply", policy=POLICY)
+    file = await export(three) if is_exported else {}
+    for commit in (MOVED, with_rule(MOVED, LAB), POLICY):
+        assert (await three.tunnel("access_apply", **file | {"policy": commit}))["changed"]
+        await three.fail_over()
+
+
+async def test_a_file_that_has_taken_a_command_over_needs_no_flag(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    await office.tunnel("access_allow", group="staff", to=[LAB["to"]])
+    edited = with_rule(MOVED, LAB | {"comment": "The lab"})
+    assert (await office.tunnel("access_apply", policy=edited))["changed"]
+
+
+async def test_a_fresh_export_may_undo_anything(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    await move_payroll(office)
+    await office.tunnel("access_apply", **await export(office) | {"policy": POLICY})
+    assert await payroll_of(office) == ["10.99.0.20/32"]
+
+
+async def test_a_rule_that_the_portal_has_removed_does_not_come_back(office):
+    office.portal = evolve(office.portal, edit_access=True)
+    await office.tunnel("access_apply", policy=with_rule(POLICY, LAB))
+    admin = await office.admin()
+    preview = await admin("change_access", edit={"remove": [LAB]})
+    await admin("change_access", edit={"remove": [LAB]}, confirmed=preview["digest"])
+
+    with pytest.raises(Conflict, match=r"was removed since: staff may reach 10\.5\.0"):
+        await office.tunnel("access_apply", policy=with_rule(POLICY, LAB))
+
+
+async def test_after_an_upgrade_the_file_goes_on_but_undoes_no_earlier_move(office):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Replica, "feature_level", 10)
+        await office.tunnel("access_apply", policy=POLICY)
+        await move_payroll(office)
+    await office.tunnel("access_allow", group="staff", to=[LAB["to"]])
+
+    with pytest.raises(Conflict, match="move the guarded name payroll"):
+        await office.tunnel("access_apply", policy=with_rule(POLICY, LAB))
+    await office.tunnel("access_apply", policy=with_rule(MOVED, LAB) | {"default": "group:staff"})
