@@ -20,8 +20,8 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import NoReturn
 
-from nefia.base.shells import SIGNAL_EXIT_BASE
-
+SIGNAL_EXIT_BASE = 128
+"""A shell reports a process that a signal has ended as this plus the signal's number."""
 THREADS_SECONDS = 5
 """How long the program's other threads may delay its end, once the main thread has unwound."""
 

@@ -176,7 +176,7 @@ MESSAGES = {
     "output": "Output of a service.",
     "output_dropped": "Some lines of a service were not logged, since they came too fast.",
     "step_failed": "A step of starting or stopping a service failed.",
-    "stop_signal_passed_on": "Sent the stop signal to a process that a worker has left behind.",
+    "stop_signal_passed_on": "Sent a worker's stop signal to a process that has lost its parent.",
     "stop_took_too_long": "A service did not stop within its timeout.",
     "clean_up_took_too_long": "Cleaning up after a service timed out.",
     "program_failed": "The embedding program's service raised an exception.",

@@ -5,15 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from pathlib import Path
-from signal import SIGCHLD
 
 from attrs import frozen
 
 _MAX_STAT_BYTES = 4096
-_MAX_THREADS = 32
-"""No more threads of one process are looked at, since each costs a read."""
 _PROC = Path("/proc")
 _LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
 _PF_EXITING = 0x4  # linux/sched.h
@@ -37,25 +33,6 @@ class Process:
     """It is in uninterruptible sleep, where no signal reaches it."""
     exits: bool
     """It is exiting: it runs none of its own code any more, but may still hold its files."""
-    ignored_signals: int
-    """This and the next two are masks, whose lowest bit is signal 1."""
-    caught_signals: int
-    blocked_signals: int
-
-    @property
-    def start_seconds(self) -> float:
-        """The time from the boot to its start, as CLOCK_BOOTTIME counts it."""
-        return self.started / os.sysconf("SC_CLK_TCK")
-
-    def ignores(self, number: int) -> bool:
-        return bool(self.ignored_signals & 1 << (number - 1))
-
-    def catches(self, number: int) -> bool:
-        return bool(self.caught_signals & 1 << (number - 1))
-
-    def handles(self, number: int) -> bool:
-        """Return whether it catches the signal, or blocks it in order to wait for it."""
-        return self.catches(number) or bool(self.blocked_signals & 1 << (number - 1))
 
 
 def still_runs(pid: int) -> bool:
@@ -73,15 +50,6 @@ def living(pids: Iterable[int]) -> list[Process]:
     return [process for process in _read_processes(map(str, pids)) if not process.has_ended]
 
 
-def program(pid: int) -> str:
-    """Return the file name of a process's program, or "". `Process.name` can be its script's."""
-    try:
-        path = os.readlink(f"{_PROC}/{pid}/exe")
-    except OSError:
-        return ""
-    return os.path.basename(path).removesuffix(" (deleted)")
-
-
 def command_line(process: Process) -> list[str]:
     """Return a process's arguments, or none if it has ended or hangs.
 
@@ -94,43 +62,6 @@ def command_line(process: Process) -> list[str]:
     except OSError:
         return []
     return [os.fsdecode(word) for word in words]
-
-
-def naps(pid: int) -> int | None:
-    """Return how often a process's threads have gone to sleep, or None unless all are asleep.
-
-    A process with a pending signal does not count as asleep. So if two calls return the same
-    number, it has got no signal in between that it handles.
-    """
-    count = 0
-    try:
-        threads = [*(_PROC / str(pid) / "task").iterdir()]
-        if len(threads) > _MAX_THREADS:
-            return None
-        for thread in threads:
-            lines = (thread / "status").read_bytes().splitlines()
-            status = dict(line.split(b":", 1) for line in lines)
-            if not status[b"State"].strip().startswith(b"S") or int(status[b"ShdPnd"], 16):
-                return None
-            count += int(status[b"voluntary_ctxt_switches"])
-    except (OSError, KeyError, ValueError):  # An emulated /proc may lack these fields.
-        return None
-    return count
-
-
-def waits_for_child(process: Process) -> bool:
-    """Return whether a process catches SIGCHLD, as event loops do, or has a thread in wait(2).
-
-    An emulated /proc may not say where a thread sleeps. Then only the former is seen.
-    """
-    if process.catches(SIGCHLD):
-        return True
-    with suppress(OSError):
-        for thread in islice((_PROC / str(process.pid) / "task").iterdir(), _MAX_THREADS):
-            with suppress(OSError):  # The thread has ended.
-                if (thread / "wchan").read_bytes() == b"do_wait":
-                    return True
-    return False
 
 
 def exiting() -> list[int]:
@@ -234,9 +165,6 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
                     has_ended=state in b"ZX" and threads <= 1,
                     hangs=state == b"D",
                     exits=bool(int(fields[6]) & _PF_EXITING),
-                    ignored_signals=int(fields[30]),
-                    caught_signals=int(fields[31]),
-                    blocked_signals=int(fields[29]),
                 )
 
 

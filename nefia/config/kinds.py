@@ -30,7 +30,6 @@ from nefia.config.schema.services import (
 )
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.shell_wrappers import workers_behind_shells
 from nefia.config.validation import compose, portal, reactor, services, virtual_ips, wireguard
 from nefia.config.validation.containers import check_containers, unfenced_containers
 from nefia.config.validation.findings import Check
@@ -176,7 +175,6 @@ def advice(config: Config) -> Iterator[str]:
     yield from undeclared_workers(config.services)
     yield from (f"{each}." for each in missing_keys(config.services))
     yield from wrong_stop_signals(config.services)
-    yield from workers_behind_shells(config.services)
 
 
 def rechecks_by_default(config: Config) -> bool:

@@ -67,8 +67,6 @@ class Terminate:
     run: int
     spares_children: bool = False
     stop_signal: str = "TERM"
-    is_wrapper_script: bool = False
-    stop_timeout: float = 0.0
 
 
 @frozen

@@ -20,7 +20,7 @@ from msgspec import Struct
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
-VERSION = 11
+VERSION = 12
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
@@ -137,8 +137,6 @@ class Start(_Message, frozen=True, tag="start"):
     triggers: tuple[str, ...] = ()
     """The socket, path and timer units of a `systemd` service that have failed at its start gate.
     They are started with it."""
-    is_wrapper_script: bool = False
-    """A worker's command is a shell script that only starts the worker (`stop_relay`)."""
 
 
 class Finish(_Message, frozen=True, tag="finish"):

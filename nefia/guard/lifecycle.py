@@ -350,15 +350,7 @@ class Lifecycles:
             case Phase.STOPPING:
                 service.is_terminated = True
                 plan = service.plan
-                self._out.add(
-                    Terminate(
-                        service.run,
-                        plan.stops_its_children,
-                        plan.stop_signal,
-                        plan.is_wrapper_script,
-                        service.spec.stop_timeout,
-                    )
-                )
+                self._out.add(Terminate(service.run, plan.stops_its_children, plan.stop_signal))
                 self._out.census_soon()
             case Phase.FENCED | Phase.CLEANING:
                 self._out.census_soon()

@@ -192,6 +192,9 @@ class GuardLoop:
                 self._machine.reaped(boottime())
             else:
                 self._ended(child, code)
+        self._pass_on_stop_signals()
+
+    def _pass_on_stop_signals(self) -> None:
         for process in self._children.pass_on_stop_signals():
             self._log.info("stop_signal_passed_on", pid=process.pid, program=process.name)
 
@@ -401,14 +404,14 @@ class GuardLoop:
     def _terminate(self, effect: Terminate) -> None:
         number = signal.Signals[f"SIG{effect.stop_signal}"]
         if effect.spares_children:
-            self._children.send_to_worker(
-                number, effect.run, effect.is_wrapper_script, effect.stop_timeout
-            )
+            self._children.send_to_worker(number, effect.run)
         else:
             self._children.send(number, effect.run)
 
     def _census(self, plans: Mapping[int, Plan]) -> Census:
         running, has_unattributed = self._children.census()
+        # No SIGCHLD tells of an orphan whose parent was not the guard's own child.
+        self._pass_on_stop_signals()
         pending = self._calls.runs
         settled = plans.keys() - pending
         present = frozenset(run for run in settled if self._is_present(plans[run]))

@@ -94,8 +94,6 @@ class Plan:
     """The name of the signal that asks the processes to end, without SIG."""
     stops_its_children: bool = False
     """If true, only `main` gets that signal. SIGKILL still goes to all processes."""
-    is_wrapper_script: bool = False
-    """See `Start.is_wrapper_script`."""
     silence: Callable[[], None] = _nothing
     """Does the part of `fence` that needs no lock, and is called just before it."""
     fence: Callable[[], None] = _nothing

@@ -28,7 +28,6 @@ from nefia.base.mask import Mask
 from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.search_path import SearchPath
-from nefia.base.shells import inline_code, may_loop
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
@@ -185,11 +184,13 @@ class Children:
         for pid, code in _ended_children():
             self.invalidate_scan()
             for relay in self._relays.values():
-                relay.ended(pid, code)
+                relay.ended(pid)
             yield self.by_pid.pop(pid, None), code
 
     def pass_on_stop_signals(self) -> list[Process]:
         """Signal the processes that stopping workers have left behind, and return them."""
+        if self._relays:
+            self.invalidate_scan()
         return [process for relay in self._relays.values() for process in relay.pass_on()]
 
     def invalidate_scan(self) -> None:
@@ -206,13 +207,7 @@ class Children:
         for pid in outside.union(self._groups.members(run) if self._groups else ()):
             _signal(pid, number)
 
-    def send_to_worker(
-        self,
-        number: signal.Signals,
-        run: int,
-        is_wrapper_script: bool = False,
-        stop_timeout: float = 0.0,
-    ) -> None:
+    def send_to_worker(self, number: signal.Signals, run: int) -> None:
         """Send a signal to a worker, but not to its jobs (`stop_relay`).
 
         The first signal of a run is its stop signal. A later one hurries that stop.
@@ -221,17 +216,7 @@ class Children:
             self._relays[run].hurry(number)
             return
         commands = [pid for pid, child in self.by_pid.items() if child.spawn.run == run]
-        relay = StopRelay(
-            self._pid,
-            job_seconds=stop_timeout,
-            scan=partial(self._all_of_run, run),
-            program=procfs.program,
-            is_wrapper=partial(_is_wrapper, wrapper_scripts=commands if is_wrapper_script else ()),
-            naps=procfs.naps,
-            waits_for_child=procfs.waits_for_child,
-            send=_signal,
-            now=boottime,
-        )
+        relay = StopRelay(self._pid, scan=partial(self._all_of_run, run), send=_signal)
         relay.begin(number, commands)
         self._relays[run] = relay
 
@@ -319,16 +304,6 @@ class Children:
         # Reading the environment takes the process's memory lock, which a hung process may hold.
         guard, _, run = ("" if process.hangs else mark_of(process.pid)).rpartition("/")
         return int(run) if guard == self._mark and run.isdecimal() else None
-
-
-def _is_wrapper(shell: Process, *, wrapper_scripts: Collection[int]) -> bool:
-    """Return whether a worker's shell is known to have no loop, in which it could take jobs itself.
-
-    An `exec` may have replaced the command, so its arguments are read now. The guard reads no
-    files, so the daemon has looked at the command's script.
-    """
-    code = inline_code(procfs.command_line(shell))
-    return not may_loop(code) if code else shell.pid in wrapper_scripts
 
 
 def guard_mark(state_dir: Path) -> str:

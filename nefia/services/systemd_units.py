@@ -283,7 +283,7 @@ class Units:
             self._changed = sorted(u for u in wanted if shown[u]["NeedDaemonReload"] == "yes")
             with suppress(ServiceFailed):
                 listed = {unit: shown[unit] for unit in wanted}
-                self._mistakes = await _mistakes(listed, self._workers(), reads_scripts=False)
+                self._mistakes = await _mistakes(listed, self._workers())
 
     async def _poll(self, wanted: set[str]) -> dict[str, _Shown] | None:
         """Ask systemd about the units, report those that have ended, and stop the strays.
@@ -431,15 +431,12 @@ def _idle_timers(shown: _Shown) -> tuple[str, ...]:
     return tuple(sorted(unit for unit in _words(shown["TriggeredBy"]) if unit.endswith(".timer")))
 
 
-async def _mistakes(
-    listed: dict[str, _Shown], workers: Collection[str], *, reads_scripts: bool
-) -> list[_Mistake]:
-    """The daemon does not read the units' scripts, since their disk may hang."""
+async def _mistakes(listed: dict[str, _Shown], workers: Collection[str] = ()) -> list[_Mistake]:
     found: list[_Mistake] = []
     for unit, shown in sorted(listed.items()):
         if timers := _idle_timers(shown):
             found.append(UnitHasTimer(unit, timers))
-        if unit in workers and worker_units.has_shell_as_main(shown, reads_scripts=reads_scripts):
+        if unit in workers and worker_units.has_shell_as_main(shown):
             found.append(WorkerBehindShell(unit))
         parts = await show(sorted(_parts_of(shown) - listed.keys()), "Id", "LoadState")
         if installed := tuple(each["Id"] for each in parts if each["LoadState"] == "loaded"):
@@ -452,8 +449,7 @@ async def advice(services: Sequence[ServiceBase], clock: NodeClock) -> list[str]
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
         shown = await _show_by_unit(units, *_PARTS, *_SCHEDULE)
-        workers = worker_units.stop_seconds(services)
-        return [*map(str, await _mistakes(shown, workers, reads_scripts=True))]
+        return [*map(str, await _mistakes(shown))]
     return []  # This machine may not be the one that is to run them.
 
 

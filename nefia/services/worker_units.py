@@ -13,14 +13,15 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Mapping
+from pathlib import PurePath
 
-from nefia.base.search_path import SearchPath
+from nefia.base import procfs
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.service_base import ServiceBase
-from nefia.config.shell_wrappers import is_shell_without_exec
 
-POLLED = ("TimeoutStopUSec", "ExecMainCode")
+POLLED = ("TimeoutStopUSec", "ExecMainCode", "MainPID")
 """The properties that only this module reads."""
+SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 _SECONDS_PER = {
     "us": 1e-6,
@@ -87,10 +88,10 @@ def lingers_after_crash(shown: Mapping[str, str]) -> bool:
     return has_crashed and shown["SubState"] in ("stop-sigterm", "final-sigterm")
 
 
-def has_shell_as_main(shown: Mapping[str, str], *, reads_scripts: bool) -> bool:
-    """Return whether a unit's main process is a shell that does not `exec` its worker."""
-    found = re.search(r"\{ path=(\S+) ; argv\[\]=\S+(.*?) ; ignore_errors=", shown["ExecStart"])
-    if found is None or shown["Type"] in ("forking", "oneshot"):  # Their shell ends in the start.
+def has_shell_as_main(shown: Mapping[str, str]) -> bool:
+    """Return whether a unit has started, and its main process is still a shell."""
+    if shown["ActiveState"] != "active":
         return False
-    scripts = SearchPath(()) if reads_scripts else None  # systemd shows the program's whole path.
-    return is_shell_without_exec([found[1], *found[2].split()], scripts)
+    # A process has its script's name, but its first argument is the script's interpreter.
+    command_lines = map(procfs.command_line, procfs.living([int(shown["MainPID"] or 0)]))
+    return any(argv and PurePath(argv[0]).name in SHELLS for argv in command_lines)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -76,13 +75,3 @@ def test_one_scan_serves_the_signals_to_all_services(monkeypatch: pytest.MonkeyP
             below.send(signal.SIGTERM, run)
             below.kill(run)
     assert (last.returncode, look.call_count) == (-signal.SIGKILL, 1)
-
-
-def test_a_program_keeps_its_name_after_an_upgrade_has_replaced_it(tmp_path):
-    program = tmp_path / "sh"
-    shutil.copy("/bin/sh", program)
-    with subprocess.Popen([program], stdin=subprocess.PIPE) as process:
-        assert procfs.program(process.pid) == "sh"
-        program.unlink()
-        assert procfs.program(process.pid) == "sh"
-    assert procfs.program(process.pid) == ""

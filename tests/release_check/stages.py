@@ -163,6 +163,18 @@ DAEMONS = (
             library("python3-celery"),
         ),
     ),
+    trial(
+        "stop-rule",
+        "test_stop_rule.py",
+        (
+            debian("nodejs", "node"),
+            debian("npm"),
+            debian("golang-go", "go"),
+            debian("ruby"),
+            debian("gunicorn"),
+            library("python3-celery"),
+        ),
+    ),
     trial("kv", "test_kv.py test_kv_slots.py", NETWORK + HISTORY),
     trial("tunnels", "test_tunnel_peers.py", NETWORK),
     trial(

@@ -2,12 +2,12 @@
 
 import signal
 import subprocess
+import sys
 
 import pytest
 import trio.testing
 
 from nefia.api.remarks.workers import WorkerBehindShell
-from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.kinds.systemd import plan_of
 from nefia.services import systemd_units, worker_units
@@ -26,8 +26,6 @@ class Systemd:
 
     def __init__(self):
         self.own_timeout = "1min 30s"
-        self.type = "simple"
-        self.command = "/usr/bin/celery worker"
         self.drop_in = ""
         self.reloads = 0
         self.kills = 0
@@ -44,13 +42,11 @@ class Systemd:
             self.drop_in = (systemd_units.DROP_INS / f"{UNIT}.d/zz-nefia.conf").read_text()
         if verb == "kill":
             self.kills += 1
-        program = self.command.split()[0]
         shown = {
             "Id": UNIT,
             "LoadState": "loaded",
             **self.state,
-            "Type": self.type,
-            "ExecStart": f"{{ path={program} ; argv[]={self.command} ; ignore_errors=no ; pid=0 }}",
+            "Type": "simple",
             "ExecCondition": systemd_units.GATES if self.drop_in else "",
             "TimeoutStopUSec": self.timeout,
         }
@@ -133,22 +129,24 @@ async def test_what_a_crash_has_left_does_not_get_the_raised_timeout(
 
 
 @pytest.mark.parametrize(
-    ("kind", "command", "is_named"),
+    ("first_line", "state", "is_named"),
     [
-        ("simple", "/bin/sh -c cd /srv/shop && celery worker", True),
-        ("simple", "/bin/sh -c cd /srv/shop ; exec celery worker", False),
-        ("forking", "/bin/sh -c celery multi start w1 w2", False),
-        ("oneshot", "/bin/sh -c cd /srv/shop && celery multi start w1", False),
-        ("simple", "/usr/bin/celery worker -c 2", False),
+        ("#!/bin/sh", "active", True),
+        ("#!/bin/sh", "activating", False),
+        (f"#!{sys.executable}", "active", False),
     ],
 )
-async def test_a_shell_as_the_main_process_is_named(systemd, tmp_path, kind, command, is_named):
-    systemd.type = kind
-    systemd.command = command
-    expected = [WorkerBehindShell(UNIT)] if is_named else []
-    assert (await polled(tmp_path, worker())).remarks() == expected
-    assert await systemd_units.advice([worker()], TrioNodeClock()) == [*map(str, expected)]
-    assert (await polled(tmp_path)).remarks() == [], "any other unit is stopped by systemd"
+async def test_a_shell_as_the_main_process_is_named(systemd, tmp_path, first_line, state, is_named):
+    script = tmp_path / "start"
+    script.write_text(f"{first_line}\n{'echo; read line' if '/sh' in first_line else 'input(0)'}\n")
+    script.chmod(0o755)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+    with subprocess.Popen([script], **pipes) as main:  # noqa: ASYNC220
+        main.stdout.read(1)
+        systemd.state = {"ActiveState": state, "MainPID": main.pid}
+        expected = [WorkerBehindShell(UNIT)] if is_named else []
+        assert (await polled(tmp_path, worker())).remarks() == expected
+        assert (await polled(tmp_path)).remarks() == [], "any other unit is stopped by systemd"
 
 
 @pytest.mark.parametrize(

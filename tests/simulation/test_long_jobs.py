@@ -16,7 +16,7 @@ def test_a_stop_ends_any_tree_and_spares_its_job():
         tree = ProcessTree(Random(seed))
         drawn = str(tree)
         tree.terminate()
-        tree.end_job(is_long=seed % 2 == 0)
+        tree.end_job()
         assert not tree.is_job_harmed, drawn
         assert not tree.members, drawn
 

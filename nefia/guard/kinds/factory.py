@@ -102,7 +102,6 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
         account=start.account,
         # SIGTERM for a worker's children would make a switchover repeat each of its jobs.
         stops_its_children=config.is_worker,
-        is_wrapper_script=start.is_wrapper_script,
         stop_signal=config.stop_signal,
         directory=config.directory,
         environment=UNBUFFERED | _told_to_worker(config),
