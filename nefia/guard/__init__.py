@@ -8,7 +8,7 @@ it stays small and in memory, and it never blocks. See docs/design/guarantees.md
   `fence_proof` when to prove that a tenure is over. They are pure, and return `effects`.
 * `stop_budget` divides the time in which the services must end.
 * `loop` performs the effects, through the kernel interfaces in `nefia.linux`. It leaves the calls
-  that may wait for a lock to `workers`.
+  that may wait for a lock to `lock_threads`.
 * `processes` starts, finds and kills commands. `stop_relay` signals a worker, and spares its jobs.
 * `output` reads what they print.
 * `watchdog` is a second process, which fences if the guard is stuck.

@@ -22,7 +22,7 @@ from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
-from nefia.guard import sandbox, workers
+from nefia.guard import lock_threads, sandbox
 from nefia.guard.commands import describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
 from nefia.guard.effects import (
@@ -130,7 +130,7 @@ class GuardLoop:
         self._handlers: dict[int, Callable[[], None]] = {}
         self._timer = BootTimer()
         self._watch(self._timer.fd, self._timer.clear)
-        self._calls = workers.PendingCalls()
+        self._calls = lock_threads.PendingCalls()
         self._watch(self._calls.fd, self._calls.collect)
         self._output = output
         self._watch(output.fd, output.work)
@@ -172,7 +172,7 @@ class GuardLoop:
         for plan in plans:
             self._fence(FenceResources(0, plan))
         for lock in {plan.lock for plan in plans if plan.lock}:
-            workers.wait_for(lock)
+            lock_threads.wait_for(lock)
 
     # Events.
 
@@ -503,7 +503,7 @@ class GuardLoop:
         try:
             plan.renew(lease_end, extension)
             if plan.maintain and plan.lock:
-                workers.submit_once(plan.lock, plan.maintain)
+                lock_threads.submit_once(plan.lock, plan.maintain)
         except OSError as error:
             self._log.warning("renewal_failed", reason=str(error))
 

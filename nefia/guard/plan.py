@@ -17,7 +17,7 @@ from nefia.guard.ipc import PlanStatus
 
 
 class KernelLock(Enum):
-    """A lock in the kernel that other programs can hold for long; see `workers`."""
+    """A lock in the kernel that other programs can hold for long; see `lock_threads`."""
 
     NFTABLES = "nftables"
     """Each change of the ruleset takes it."""

@@ -24,7 +24,7 @@ from attrs import evolve
 from nefia.base.execute import execute
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
-from nefia.guard import workers
+from nefia.guard import lock_threads
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.kinds.virtual_ip import service as address
@@ -73,8 +73,8 @@ def _call(action, lock: KernelLock | None) -> None:
     if lock is None:
         return action()
     results = []
-    workers.submit(lock, lambda: results.append(outcome.capture(action)))
-    workers.wait_for(lock)
+    lock_threads.submit(lock, lambda: results.append(outcome.capture(action)))
+    lock_threads.wait_for(lock)
     return results[0].unwrap()
 
 
@@ -82,7 +82,7 @@ def _renew(plan: Plan, seconds: float) -> None:
     plan.renew(boottime() + seconds)
     if plan.maintain:
         _call(plan.maintain, plan.lock)
-    workers.wait_for(KernelLock.NFTABLES)
+    lock_threads.wait_for(KernelLock.NFTABLES)
     if seconds <= 0:
         time.sleep(LATE_MS / 1000)  # The kernel ends the lease with its shortest timeout.
 

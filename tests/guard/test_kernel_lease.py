@@ -17,7 +17,7 @@ pytestmark = pytest.mark.realtime
 PORT = 51820
 HEAD = f"""
 import os, re, socket, subprocess, time
-from nefia.guard import workers
+from nefia.guard import lock_threads
 from nefia.guard.kinds import kernel_lease
 from nefia.guard.kinds.wireguard_lease import TunnelLease
 from nefia.linux import nftables as nft
@@ -37,7 +37,7 @@ def passes():
 
 def renew(seconds):
     lease.renew(end := now() + seconds)
-    workers.wait_for(KernelLock.NFTABLES)
+    lock_threads.wait_for(KernelLock.NFTABLES)
     return end
 
 def silence():
@@ -310,7 +310,7 @@ def test_a_table_made_just_before_a_renewal_is_not_replaced(host: Host, seconds:
 kernel_lease.boottime = lambda: 0
 lease.renew(0.8 * {seconds}); lease.make()
 first = nft.generation()
-lease.renew({seconds}); workers.wait_for(KernelLock.NFTABLES)
+lease.renew({seconds}); lock_threads.wait_for(KernelLock.NFTABLES)
 print(nft.generation() - first)
 """
     assert perform(host, program) == "0"

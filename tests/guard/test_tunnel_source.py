@@ -17,7 +17,7 @@ import socket, subprocess, time
 from nefia.guard.kinds.wireguard_lease import TunnelLease
 from nefia.linux import nftables as nft
 from nefia.linux.syscalls import boottime as now
-from nefia.guard import workers
+from nefia.guard import lock_threads
 from nefia.guard.plan import KernelLock
 
 def sh(line):
@@ -96,7 +96,7 @@ begin(); hub_calls_from(10); client_calls(); hub_calls_from(10)
 """,
     "a flush": """
 lease = begin(); hub_calls_from(10); sh("nft flush ruleset"); hub_calls_from(1)
-lease.renew(now() + 61); workers.wait_for(KernelLock.NFTABLES); hub_calls_from(10)
+lease.renew(now() + 61); lock_threads.wait_for(KernelLock.NFTABLES); hub_calls_from(10)
 """,
     "the end of the lease": """
 lease = begin(); hub_calls_from(10); lease.silence()

@@ -50,7 +50,7 @@ from enum import Enum
 from functools import cache
 from itertools import count
 
-from nefia.guard import workers
+from nefia.guard import lock_threads
 from nefia.guard.ipc import PlanStatus
 from nefia.guard.plan import KernelLock
 from nefia.linux import nftables as nft
@@ -159,7 +159,7 @@ class Lease:
         if is_renewed and is_unchanged:
             self._unrenewed_since = math.inf
         else:
-            workers.submit_once(KernelLock.NFTABLES, self._repair)
+            lock_threads.submit_once(KernelLock.NFTABLES, self._repair)
 
     def silence(self) -> None:
         """End the lease within a tick. If that fails, it still ends on time."""
@@ -311,7 +311,7 @@ def prepare() -> None:
             _arp_socket()
 
     with suppress(OSError):
-        workers.submit(KernelLock.NFTABLES, work)
+        lock_threads.submit(KernelLock.NFTABLES, work)
 
 
 def _unrenewed() -> str:

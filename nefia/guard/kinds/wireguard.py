@@ -28,8 +28,8 @@ from nefia.guard.ipc import HubFacts, PlanStatus
 from nefia.guard.kinds import link_owner
 from nefia.guard.kinds.link_owner import IN_KERNEL, IN_USERSPACE, MARK
 from nefia.guard.kinds.wireguard_lease import TunnelLease, remove_lease
+from nefia.guard.lock_threads import start_thread
 from nefia.guard.plan import Do, KernelLock, Plan, Run, Step
-from nefia.guard.workers import start_thread
 from nefia.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link, set_alias
 from nefia.linux.syscalls import detach_thread_from_files, is_locked
 
