@@ -17,13 +17,14 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cache
+from functools import cache, partial
 from typing import NoReturn
 
 SIGNAL_EXIT_BASE = 128
 """A shell reports a process that a signal has ended as this plus the signal's number."""
 THREADS_SECONDS = 5
 """How long the program's other threads may delay its end, once the main thread has unwound."""
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
 _forking = threading.local()
 _exiting = threading.Event()
@@ -60,6 +61,36 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
         _remove_handler()
         if handler.was_called:
             _exit()
+
+
+@contextmanager
+def exits_noted(stop: Callable[[], None]) -> Iterator[None]:
+    """Call `stop` if the program's own handler of a stop signal exits, as by `sys.exit`.
+
+    That exit is raised in the middle of a task, where it would pass for the task's own.
+    """
+
+    def handle(handler: Callable[..., object], *arguments: object) -> None:
+        try:
+            handler(*arguments)
+        except SystemExit:
+            stop()
+            raise
+
+    wrapped = []
+    is_main = threading.current_thread() is threading.main_thread()
+    for number in STOP_SIGNALS if is_main else ():
+        handler = signal.getsignal(number)
+        if callable(handler) and handler is not signal.default_int_handler:
+            wrapper = partial(handle, handler)
+            signal.signal(number, wrapper)
+            wrapped.append((number, handler, wrapper))
+    try:
+        yield
+    finally:
+        for number, handler, wrapper in wrapped:
+            if signal.getsignal(number) is wrapper:
+                signal.signal(number, handler)
 
 
 def _remove_handler() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import math
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ from typing import Any, Literal, TypeVar
 from nefia.admin.attempts import TRANSIENT, UNAVAILABLE
 from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.task_text import error_text, result_text, shortened_error
-from nefia.admin.termination import sigterm_deferred
+from nefia.admin.termination import exits_noted, sigterm_deferred
 from nefia.admin.typed_client import Client, Task
 from nefia.base.errors import (
     Conflict,
@@ -100,8 +101,9 @@ class Lease:
 class Worker:
     """Works on the tasks of `queue`, or of all queues if it is empty, one task at a time.
 
-    `do(task, lease)` returns the task's result, and an exception fails the attempt. A thread
-    extends the lease meanwhile. The other arguments are those of `Client.claim`.
+    `do(task, lease)` returns the task's result, and whatever it raises fails the attempt, even
+    SystemExit. A thread extends the lease meanwhile. The other arguments are those of
+    `Client.claim`.
 
     `do` must have finished its work when it returns. An `async def` or a generator has not even
     begun by then, so it is refused with InvalidArgument.
@@ -156,9 +158,10 @@ class Worker:
         the program has its own handler. After the program's clean-up the process dies by that
         signal. Other threads may delay this by 5 seconds at most.
 
-        Raises permanent errors, such as InvalidArgument and Permission.
+        Raises permanent errors, such as InvalidArgument and Permission. A task's KeyboardInterrupt,
+        or its SystemExit while the worker is stopping, is raised again once the attempt has failed.
         """
-        with sigterm_deferred(self.stop):
+        with exits_noted(self.stop), sigterm_deferred(self.stop):
             while not self._stopping:
                 self._take_task()
 
@@ -189,12 +192,20 @@ class Worker:
         """Call `do`, and report its outcome unless the time limit has failed the attempt."""
         failure = None
         result = None
+        pid = os.getpid()
         try:
             with self._time_limited(task, lease, finished):
                 result = self._do(task, lease)
         except AttemptFailed as error:
             failure = error
-        except Exception as error:
+        except BaseException as error:
+            if os.getpid() != pid:
+                raise  # A child that the task has forked must end, and not become a second worker.
+            if self._ends_the_program(error):
+                self.stop()
+                with suppress(NefiaError):  # The task then returns when its lease expires.
+                    self._fail(task, AttemptFailed(error_text(error), retry_after=0), lease)
+                raise
             _log.warning("task %s failed", task.id, exc_info=True)
             failure = AttemptFailed(error_text(error))
         if lease._is_timed_out:
@@ -204,6 +215,13 @@ class Worker:
         else:
             self._refuse_deferred_work(task, result, lease)
             self._acknowledge(task, result, lease)
+
+    def _ends_the_program(self, error: BaseException) -> bool:
+        if isinstance(error, BaseExceptionGroup):  # Trio wraps the exceptions of its tasks.
+            return any(map(self._ends_the_program, error.exceptions))
+        if isinstance(error, SystemExit):
+            return self._stopping
+        return isinstance(error, KeyboardInterrupt)
 
     @contextmanager
     def _time_limited(self, task: Task, lease: Lease, finished: threading.Event) -> Iterator[None]:

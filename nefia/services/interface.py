@@ -23,6 +23,16 @@ from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 from nefia.guard.ipc import TailPart
 from nefia.node.outages.attendance import Attendance
 
+BATCH_SECONDS = 1.0
+"""A worker that exits with 0 sooner than this has failed, since it probably cannot work at all."""
+
+
+class BatchEnded(ServiceFailed):
+    """A worker has exited with 0 so that it is started afresh, as with `rq worker --max-jobs`.
+
+    `Service.failed` returns it, but it is no failure of a service that has become ready.
+    """
+
 
 class ServiceState(Enum):
     """The state of a service on this node, as `nefia service list` shows it."""

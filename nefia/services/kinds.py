@@ -142,7 +142,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.of_unit,
                 guarded=partial(_project, config),
-                slow_module="nefia.services.guarded.compose_service",
+                slow_module="nefia.services.guarded.worker_project",
                 can_run=("docker", _why_projects_cannot_run),
                 has_containers=True,
             )
@@ -173,7 +173,8 @@ def _reactor(config: ReactorConfig, parts: Parts) -> Service:
 
 
 def _project(config: ComposeConfig, guard: GuardLink) -> ExternalService[ServiceConfig]:
-    from nefia.services.guarded.compose_service import ComposeService, WorkerProject
+    from nefia.services.guarded.compose_service import ComposeService
+    from nefia.services.guarded.worker_project import WorkerProject
 
     return WorkerProject(config, guard) if config.is_worker else ComposeService(config, guard)
 

@@ -14,6 +14,10 @@ A *worker* is a service with `finishes_jobs`. It stops by a path of its own, whi
 
     RUNNING ─finish_jobs─► FINISHING_JOBS ─gone─► PAUSED
 
+A worker may also exit with 0 after a batch of jobs. Status shows it as `running` throughout:
+
+    RUNNING ─end_batch─► BETWEEN_BATCHES ─ready─► RUNNING
+
 The services leave one by one, and each stays in its phase until its own `leave`. So a service that
 crashes while another takes ten minutes to stop is reported and restarted as at any other time.
 """
@@ -48,6 +52,8 @@ class Phase(Enum):
     """It has `start_timeout` to start and to pass its check."""
     RUNNING = auto()
     """It is watched: its end is a failure, and so is a check that keeps failing."""
+    BETWEEN_BATCHES = auto()
+    """A worker has exited with 0. What is left of it is removed, and it is started again."""
     KEPT = auto()
     """A virtual IP or tunnel runs on although the lease has lapsed, in case that returns."""
 
@@ -82,6 +88,7 @@ class Event(Enum):
 
     READY = auto()
     FAIL = auto()
+    END_BATCH = auto()
     GONE = auto()
     """Its stop is over, or it was fenced because the stop took too long."""
     RETRY = auto()
@@ -137,6 +144,14 @@ TRANSITIONS = {
         Event.FINISH_JOBS: Phase.FINISHING_JOBS,
         Event.LEAVE: Phase.LEAVING,
         Event.KEEP: Phase.KEPT,
+        Event.END_BATCH: Phase.BETWEEN_BATCHES,
+    },
+    Phase.BETWEEN_BATCHES: {
+        Event.READY: Phase.RUNNING,
+        Event.FAIL: Phase.FAILED,
+        Event.GONE: Phase.QUEUED,  # It may not start now.
+        Event.FINISH_JOBS: Phase.FINISHING_JOBS,
+        Event.LEAVE: Phase.LEAVING,
     },
     Phase.KEPT: {
         Event.FAIL: Phase.LEAVING,  # Only the next tenure may start it again.
@@ -191,6 +206,7 @@ STATES = {
     Phase.PAUSED: ServiceState.STOPPED,
     Phase.STARTING: ServiceState.STARTING,
     Phase.RUNNING: ServiceState.RUNNING,
+    Phase.BETWEEN_BATCHES: ServiceState.RUNNING,
     Phase.KEPT: ServiceState.RUNNING,
     Phase.FAILED: ServiceState.STOPPING,
     Phase.BACKING_OFF: ServiceState.WAITING,
@@ -207,6 +223,7 @@ WAITING = (Phase.QUEUED, Phase.HELD_FOR_JOBS, Phase.BLOCKED, Phase.STOPPED, Phas
 STARTED = (
     Phase.STARTING,
     Phase.RUNNING,
+    Phase.BETWEEN_BATCHES,
     Phase.KEPT,
     Phase.FAILED,
     Phase.FINISHING_JOBS,
@@ -225,7 +242,7 @@ LET_LATER_ONES_START = (
 )
 """The service holds up the later ones in the list until it first reaches one of these phases."""
 
-MAY_HAVE_JOBS = (Phase.STARTING, Phase.RUNNING, Phase.FINISHING_JOBS)
+MAY_HAVE_JOBS = (Phase.STARTING, Phase.RUNNING, Phase.BETWEEN_BATCHES, Phase.FINISHING_JOBS)
 """A planned stop waits until no worker is in one of these phases (`node.job_wait`)."""
 
 AWAITING_JOBS = (Phase.FINISHING_JOBS, Phase.PAUSED, Phase.HELD_FOR_JOBS)

@@ -42,7 +42,14 @@ from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import job_seconds, planned_stop_seconds
 from nefia.services import phases
-from nefia.services.interface import HealthSource, Interruptible, Service, ServiceState, Tenure
+from nefia.services.interface import (
+    BatchEnded,
+    HealthSource,
+    Interruptible,
+    Service,
+    ServiceState,
+    Tenure,
+)
 from nefia.services.phases import Event, Phase
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
@@ -144,6 +151,10 @@ class Supervisor:
                 return await self._start(each, tenure)
             case Phase.RUNNING | Phase.KEPT:
                 return await self._watch(each, tenure)
+            case Phase.BETWEEN_BATCHES:
+                await self._stop(each)
+                may_start = self._next_step(each) is Event.START
+                return await self._start(each, tenure) if may_start else Event.GONE
             case Phase.FAILED | Phase.FINISHING_JOBS | Phase.STOPPING | Phase.LEAVING:
                 await self._stop(each)
                 return Event.GONE
@@ -202,6 +213,11 @@ class Supervisor:
             await self._refresh(each)
         failure = await _first(each.service.failed, broken)
         await trio.lowlevel.checkpoint_if_cancelled()
+        if isinstance(failure, BatchEnded):
+            _log.info("batch_ended", service=each.name)
+            each.failures = 0
+            each.stop_reason = "its batch has ended"
+            return Event.END_BATCH
         if self._clock.now() - each.since > STABLE_SECONDS:
             each.failures = 0
         return self._fail(each, failure.message, stop_reason="it has failed")
@@ -642,7 +658,7 @@ class Supervisor:
         """
         for each in self.all:
             is_retrying = each.phase is Phase.FAILED or each.state in _BEFORE_RUNNING
-            if each.is_stale and each.state is ServiceState.RUNNING:
+            if each.is_stale and each.phase in (Phase.RUNNING, Phase.KEPT):
                 await self._refresh(each)
             elif each.failures and is_retrying:
                 self._restart_afresh(each)  # The change may be the remedy.

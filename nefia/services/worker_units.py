@@ -11,6 +11,7 @@ The functions take the units' properties as `systemctl show` prints them.
 from __future__ import annotations
 
 import math
+import os
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import PurePath
@@ -18,9 +19,14 @@ from pathlib import PurePath
 from nefia.base import procfs
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.service_base import ServiceBase
+from nefia.services.interface import BATCH_SECONDS
 
 POLLED = ("TimeoutStopUSec", "ExecMainCode", "MainPID")
 """The properties that only this module reads."""
+_STARTED = "ExecMainStartTimestampMonotonic"
+_EXITED = "ExecMainExitTimestampMonotonic"
+LAST_RUN = ("Result", "ExecMainCode", "ExecMainStatus", _STARTED, _EXITED)
+"""The properties that `has_ended_batch` reads."""
 SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 _SECONDS_PER = {
@@ -86,6 +92,17 @@ def lingers_after_crash(shown: Mapping[str, str]) -> bool:
     # The code stays 0 until a main process has ended.
     has_crashed = shown["ExecMainCode"] != "0" and shown["Result"] != "success"
     return has_crashed and shown["SubState"] in ("stop-sigterm", "final-sigterm")
+
+
+def has_ended_batch(shown: Mapping[str, str]) -> bool:
+    """Return whether an inactive unit has only ended a batch (`interface.BatchEnded`).
+
+    With Restart=always, short batches reach systemd's limit of five starts in ten seconds.
+    """
+    has_exited = shown["ExecMainCode"] == str(os.CLD_EXITED) and shown["ExecMainStatus"] == "0"
+    if not has_exited or shown["Result"] not in ("success", "start-limit-hit"):
+        return False
+    return (int(shown[_EXITED]) - int(shown[_STARTED])) * _SECONDS_PER["us"] >= BATCH_SECONDS
 
 
 def has_shell_as_main(shown: Mapping[str, str]) -> bool:

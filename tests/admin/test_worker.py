@@ -210,6 +210,62 @@ class TestNothingIsLostSilently:
         assert "left out" in text or "cannot be shown" in text
 
 
+class TestWhateverATaskRaises:
+    PROGRAM = """
+import asyncio, os, signal, sys, nefia
+tasks = []
+def do(task, lease):
+    tasks.append(task)
+    if len(tasks) == 1:
+        {work}
+    else:
+        worker.stop()
+{before}
+worker = nefia.Worker(nefia.Client(sys.argv[1]), "mail", do)
+worker.run()
+"""
+
+    def ended(self, tmp_path, work, before=""):
+        """Run a worker for two tasks. Return its exit code, its errors and its number of acks."""
+        text = self.PROGRAM.format(work=work, before=before)
+        argv = [sys.executable, "-c", text, tmp_path / "admin.sock"]
+        with FakeDaemon(tmp_path, **USUAL) as daemon:
+            process = subprocess.run(argv, capture_output=True, timeout=60)
+        errors = [each.error for each in sent(daemon, "queue_fail")]
+        return process.returncode, errors, len(sent(daemon, "queue_ack"))
+
+    @pytest.mark.parametrize(
+        ("work", "error"),
+        [
+            ("sys.exit('no such customer')", "SystemExit('no such customer')"),
+            ("sys.exit(0)", "SystemExit(0)"),
+            ("raise asyncio.CancelledError", "CancelledError()"),
+        ],
+    )
+    def test_fails_its_attempt_and_the_worker_goes_on(self, tmp_path, work, error):
+        assert self.ended(tmp_path, work) == (0, [error], 1)
+
+    @pytest.mark.parametrize(
+        ("work", "code"),
+        [
+            ("raise KeyboardInterrupt", -signal.SIGINT),
+            ("raise BaseExceptionGroup('', [KeyboardInterrupt()])", 1),
+            ("worker.stop(); sys.exit(3)", 3),
+        ],
+    )
+    def test_an_end_of_the_program_is_reported_and_raised_again(self, tmp_path, work, code):
+        returncode, errors, done = self.ended(tmp_path, work)
+        assert (returncode, len(errors), done) == (code, 1, 0)
+
+    def test_the_programs_own_handler_still_ends_it(self, tmp_path):
+        before = "signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))"
+        outcome = self.ended(tmp_path, "signal.raise_signal(signal.SIGTERM)", before)
+        assert outcome == (3, ["SystemExit(3)"], 0)
+
+    def test_a_forked_child_exits_without_a_report(self, tmp_path):
+        assert self.ended(tmp_path, "os.wait() if os.fork() else sys.exit()") == (0, [], 2)
+
+
 class TestSigterm:
     PROGRAM = """
 import os, signal, sys, nefia

@@ -28,6 +28,8 @@ pytestmark = [
 
 WAIT_SECONDS = 12
 """This is longer than the unit's own TimeoutStopSec=."""
+BATCHES = 16
+"""These reach systemd's limit of starts three times."""
 SHOP = """
 import os, subprocess
 from celery import Celery
@@ -69,6 +71,11 @@ class Shop:
         script = self._directory / "database"
         script.write_text(DATABASE.replace("$0", str(self._directory)))
         return self._form(("/bin/sh", str(script)), "")
+
+    def with_batches(self, unit_keys: str) -> Machine:
+        script = self._directory / "batch"
+        script.write_text(f"echo $NEFIA_NODE_ID >>{self._directory}/batches; exec sleep 1.2")
+        return self._form(("/bin/sh", str(script)), unit_keys, finishes_jobs=True)
 
     def _form(self, run: tuple[str, ...], unit_keys: str, **keys: bool) -> Machine:
         slow = command("slow", *run)
@@ -152,3 +159,12 @@ def test_app_is_restarted_during_an_undeclared_stop_which_is_downtime(shop):
         assert shown(leader) == [("running", 1), ("stopping", 0)]
         shop.finish()
     assert shop.recorded_downtime(leader) >= WAIT_SECONDS
+
+
+@pytest.mark.parametrize("unit_keys", ["", "Restart=always\n"])
+def test_a_worker_that_exits_after_each_batch_stays(site, kind, unit_keys):
+    leader = Shop(site, kind).with_batches(unit_keys)
+    batches = site.directory / "batches"
+    at_leisure(lambda: batches.read_text().count("\n") > BATCHES, "it has made its batches", 120)
+    assert set(batches.read_text().split()) == {leader.node_id}
+    assert "slow failed" not in leader.ok("cluster", "history")

@@ -53,7 +53,7 @@ def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Seq
     return Plan(
         start=(
             Do(f"open the start gate of {unit.name}", lambda: unit.open_gate(environment)),
-            _fence_unit(unit),
+            _fence_unit(unit, keeps_loaded=config.is_worker),
             # Starts that the gate has refused count towards the start limit too.
             _systemctl("reset-failed", unit.name, *triggers, may_fail=True),
             _systemctl("start", *triggers, unit.name),
@@ -169,8 +169,12 @@ def _finish_jobs(unit: _Unit) -> Run:
     return Run(("sh", "-c", script, unit.name), may_fail=True, what=f"let {unit.name} finish")
 
 
-def _fence_unit(unit: _Unit) -> Run:
-    """Start the fence unit. Its ExecStopPost= works even if its waiting process is frozen."""
+def _fence_unit(unit: _Unit, *, keeps_loaded: bool = False) -> Run:
+    """Start the fence unit. Its ExecStopPost= works even if its waiting process is frozen.
+
+    systemd forgets how an inactive unit has ended, unless another unit refers to it. With
+    `keeps_loaded` the fence unit does, by a dependency that has no other effect.
+    """
     name = unit.name.replace("\\", "\\\\")
     properties = [
         f"Description=nefia, kills {unit.name} when the lease ends",
@@ -186,6 +190,8 @@ def _fence_unit(unit: _Unit) -> Run:
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
     ]
+    if keeps_loaded:
+        properties.append(f"PropagatesReloadTo={name}")
     if guard := own_unit():
         properties += [f"BindsTo={guard}", f"Before={guard}"]
     options = ("--quiet", "--collect", "--no-ask-password", f"--unit={unit.fence_unit}")

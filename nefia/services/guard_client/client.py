@@ -259,6 +259,9 @@ class GuardClient:
             )
         return self._projects
 
+    def now(self) -> float:
+        return self._clock.now()
+
     async def sleep(self, seconds: float) -> None:
         await sleep(self._clock, seconds)
 

@@ -170,11 +170,6 @@ class ComposeService(ExternalService[ComposeConfig]):
         return False
 
 
-class WorkerProject(ComposeService):
-    def interrupt(self, reason: str) -> None:
-        self.fence()
-
-
 def _was_killed(trouble: Trouble) -> bool:
     return trouble.container is not None and trouble.container.exit_code == KILLED
 

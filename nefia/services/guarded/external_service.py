@@ -73,6 +73,7 @@ class GuardLink(Protocol):
     def send(self, message: ToGuard) -> None: ...
     def forget(self, name: str) -> None: ...
     async def over(self) -> None: ...
+    def now(self) -> float: ...
     async def sleep(self, seconds: float) -> None: ...
 
 
@@ -258,8 +259,9 @@ class ProgramService(ExternalService[P]):
         error = await super().failed()
         if self._failure.startswith("exit code 0"):
             advice = (
-                "if it goes to the background, use its option for staying in the foreground, and "
-                "if its work is done, make it a scheduled job"
+                "if it goes to the background, use its option for staying in the foreground; if "
+                "its work is done, make it a scheduled job; a worker that exits after each batch "
+                "needs finishes_jobs: true, and must run for at least a second"
             )
             return ServiceFailed(f"{error.message}; {advice}")
         return error

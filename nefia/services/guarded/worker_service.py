@@ -1,17 +1,50 @@
-"""The daemon's objects for workers, whose jobs can be interrupted (`interface.Interruptible`)."""
+"""The daemon's objects for workers, whose jobs can be interrupted (`interface.Interruptible`).
+
+A worker may also exit with 0 in order to be started afresh (`interface.BatchEnded`).
+"""
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import CommandConfig
-from nefia.guard.ipc import Interrupt
+from nefia.guard.ipc import Interrupt, Start
+from nefia.services import systemd_units, worker_units
 from nefia.services.guarded.external_service import ProgramService, UnitService
+from nefia.services.interface import BATCH_SECONDS, BatchEnded
 
 
 class WorkerCommand(ProgramService[CommandConfig]):
+    _started_at = 0.0
+    _ended_at = 0.0
+
+    async def _record(self, start: Start) -> None:
+        self._started_at = self._guard.now()
+
+    def has_failed(self, detail: str) -> None:
+        self._ended_at = self._guard.now()
+        super().has_failed(detail)
+
+    async def failed(self) -> ServiceFailed:
+        error = await super().failed()
+        has_worked = self._ended_at - self._started_at >= BATCH_SECONDS
+        if has_worked and self._failure.startswith("exit code 0"):
+            return BatchEnded(error.message)
+        return error
+
     def interrupt(self, reason: str) -> None:
         self._guard.send(Interrupt(self.config.name, reason))
 
 
 class WorkerUnit(UnitService):
+    async def failed(self) -> ServiceFailed:
+        error = await super().failed()
+        with suppress(ServiceFailed):
+            [shown] = await systemd_units.show([self.config.unit], *worker_units.LAST_RUN)
+            if worker_units.has_ended_batch(shown):
+                return BatchEnded(error.message)
+        return error
+
     def interrupt(self, reason: str) -> None:
         self.fence()

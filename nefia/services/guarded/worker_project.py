@@ -1,0 +1,66 @@
+"""The daemon's object for a Compose project that is a worker.
+
+A container of it may exit with 0 after a batch of jobs. Docker starts it again if it has a restart
+policy, and nefia does once no other container runs. Beside running containers, one without a
+restart policy is not meant to be restarted, so its exit is a failure.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime
+
+from attrs import evolve
+from msgspec import Struct
+
+from nefia.base.errors import ServiceFailed
+from nefia.config.compose import engine
+from nefia.config.compose.engine import DockerFailed
+from nefia.services.compose.containers import Container
+from nefia.services.guarded.compose_service import ComposeService
+from nefia.services.interface import BATCH_SECONDS, BatchEnded
+
+
+class _LastRun(Struct, rename="pascal"):
+    started_at: datetime
+    finished_at: datetime
+
+
+class _Inspected(Struct, rename="pascal"):
+    state: _LastRun
+
+
+class WorkerProject(ComposeService):
+    async def _containers(self) -> list[Container]:
+        """A container counts as running while Docker pauses between two of its batches."""
+        found = []
+        for each in await super()._containers():
+            is_pausing = each.state == "restarting" and await self._has_ended_batch(each)
+            found.append(evolve(each, state="running") if is_pausing else each)
+        return found
+
+    async def failed(self) -> ServiceFailed:
+        error = await super().failed()
+        with suppress(DockerFailed):
+            containers = await super()._containers()
+            lasting = [each for each in containers if not self._project.may_exit(each.part)]
+            have_ended_batch = [await self._has_ended_batch(each) for each in lasting]
+            if lasting and all(have_ended_batch):
+                return BatchEnded(error.message)
+        return error
+
+    async def _has_ended_batch(self, container: Container) -> bool:
+        return container.exit_code == 0 and await self._keeper.in_thread(_has_worked, container)
+
+    def interrupt(self, reason: str) -> None:
+        self.fence()
+
+
+def _has_worked(container: Container) -> bool:
+    """Return whether its last run was long enough for a batch. Blocks. Raises DockerFailed."""
+    found = engine.get(_Inspected, f"/containers/{container.id}/json")
+    if found is None:
+        return False
+    seconds = (found.state.finished_at - found.state.started_at).total_seconds()
+    # The end is before the start if Docker has just started it again.
+    return seconds >= BATCH_SECONDS or seconds < 0
