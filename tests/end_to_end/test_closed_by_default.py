@@ -1,0 +1,94 @@
+"""A hub that nobody has given rules, whose operator reads no warning. Real packets tell."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.lab.hosts import Host
+from tests.lab.machines.namespace import namespaces
+from tests.lab.network import VIRTUAL_IP
+from tests.lab.site import Site
+from tests.lab.tunnels import needs_wireguard, reaches
+from tests.waiting import until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
+
+OFFICE = "192.0.2.22"
+STORAGE = "192.0.2.23"
+
+
+class NewHub:
+    """One machine after `nefia tunnel init`, two servers, and a laptop."""
+
+    def __init__(self, site: Site) -> None:
+        [self.node] = site.machines
+        self.directory = site.directory
+        self.laptop: Host = site.add_host(21)
+        site.add_host(22)
+        site.add_host(23)
+        where = ("--virtual-ip", f"{VIRTUAL_IP}/24", "--directory", str(site.directory))
+        self.node.ok("tunnel", "init", "--nat", *where)
+        site.form()
+
+    def run(self, command: str) -> str:
+        return self.node.ok(*command.split())
+
+    def add(self, name: str, options: str = "") -> Path:
+        file = self.directory / f"{name}.conf"
+        self.run(f"tunnel add {name} --route {OFFICE} --output {file} {options}")
+        return file
+
+    def connect(self, file: Path) -> None:
+        """The laptop's owner adds a route to the storage server, which no file has."""
+        text = file.read_text().replace("AllowedIPs = ", f"AllowedIPs = {STORAGE}/32, ")
+        file.write_text(text)
+        self.laptop.run("wg-quick", "up", str(file))
+        until(lambda: reaches(self.laptop, OFFICE), "the laptop reaches the office")
+
+    def opens(self, address: str) -> bool:
+        return reaches(self.laptop, address, seconds=1)
+
+
+@pytest.fixture
+def hub(workdir):
+    with Site(workdir, namespaces(), count=1) as site:
+        yield NewHub(site)
+
+
+def test_a_route_that_a_device_adds_to_its_file_opens_nothing(hub):
+    hub.connect(hub.add("laptop"))
+    assert not hub.opens(STORAGE)
+
+    said = hub.node.cli("tunnel", "defaults", "--route", f"{OFFICE},{STORAGE}").stderr
+    assert f"a route to {STORAGE}/32, which no rule opens" in " ".join(said.split())
+    assert not hub.opens(STORAGE)
+
+    hub.run(f"tunnel access allow staff {STORAGE}")
+    until(lambda: hub.opens(STORAGE), "a rule opens the storage server")
+
+
+def test_a_leavers_copy_of_a_file_stays_dead_when_the_laptop_is_handed_on(hub):
+    hub.connect(hub.add("laptop"))
+    for command in ("add Lea", "assign Lea laptop", "suspend Lea", "unassign laptop"):
+        hub.run(f"person {command}")
+
+    assert hub.node.host.run("wg", "show", "wg0", "peers").startswith("NEED/KEY")
+    assert not hub.opens(OFFICE)
+
+
+def test_yesterdays_policy_file_does_not_reopen_payroll(hub):
+    hub.connect(hub.add("laptop"))
+    hub.run("tunnel access name payroll 192.0.2.99")
+    hub.run("tunnel access allow staff 192.0.2.0/24 --except payroll")
+    yesterday = hub.directory / "access.yaml"
+    yesterday.write_text(hub.run("tunnel access export"))
+    hub.run(f"tunnel access name payroll {STORAGE}")
+
+    refused = hub.node.cli("tunnel", "access", "apply", str(yesterday))
+    assert refused.returncode
+    assert not hub.opens(STORAGE)
+
+    hub.run(f"tunnel access apply {yesterday} --overwrite")
+    until(lambda: hub.opens(STORAGE), "the file is in force")
