@@ -129,7 +129,7 @@ def follow_page(company: Company, raft: dict[str, str]) -> list[str]:
     told = answer_setup(company, first)
     assert tuple(re.findall(rf"(\S+) +to {VIRTUAL_IP}:", told)) == FORWARDED
     assert ", ".join(FORWARDED) in prose(PAGE)
-    assert "Without access rules, a device" in told
+    assert "Devices may reach" in told
     assert "admit 9700/tcp, 9700/udp, 9750/tcp." in told
     joins = printed_joins(told)
     for machine, command in zip(others, joins, strict=True):

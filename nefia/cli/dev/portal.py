@@ -19,6 +19,7 @@ from attrs import frozen
 
 from nefia.api.action import Request
 from nefia.api.cluster import ServiceList, ServiceStop
+from nefia.api.hub.access import AccessOff
 from nefia.api.hub.grants import SignInLink
 from nefia.api.hub.tunnels import TunnelAdd
 from nefia.api.values import Duration
@@ -79,6 +80,7 @@ def start_portal(cluster: Supervisor, root: Path) -> DemoPortal:
     _reload(lacking, services)
     _ask(cluster, ServiceList(), lambda listed: _runs(listed.services))
     if is_new:
+        _ask(cluster, AccessOff())  # A new hub's first rules would need nftables, and so root.
         for name, owner, group, expires in PEERS:
             key = public_key_of(new_private_key())
             add = TunnelAdd(name=name, public_key=key, owner=owner, group=group, expires=expires)
