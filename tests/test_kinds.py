@@ -9,7 +9,7 @@ import pytest
 from attrs import NOTHING, fields
 
 from nefia.api.judgement import is_vital
-from nefia.api.remarks import Notice, StatusWarning, declared
+from nefia.api.remarks import Fault, Notice, StatusWarning, declared
 from nefia.api.remarks.fencing import WeakFencing
 from nefia.api.remarks.tunnels import TunnelNeedsRestart
 from nefia.api.services import ServiceDetail, ServiceStatus
@@ -151,7 +151,8 @@ def test_the_declarations_agree(kind: str) -> None:
 
 
 def test_the_remarks_about_services_are_in_the_reference() -> None:
-    assert {"weak_fencing", "tunnel_needs_restart"} <= declared(StatusWarning).keys()
+    assert "weak_fencing" in declared(Fault)
+    assert "tunnel_needs_restart" in declared(StatusWarning)
     assert "tunnel_file_names_locked_out" in declared(Notice)
 
 

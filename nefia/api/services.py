@@ -64,7 +64,7 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
     remarks: tuple[Coded, ...] = ()
     """The service's warnings and notices."""
     warning: str = ""
-    """The service's warnings in one line."""
+    """The service's faults and warnings in one line."""
     note: str = ""
     """The service's notices in one line."""
     failure: str = ""
@@ -119,7 +119,7 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
     def with_remarks(self, *added: Remark) -> ServiceDetail:
         """Return a copy with more warnings and notices, which then are the node's too."""
         remarks = (*self.remarks, *(each.coded() for each in added))
-        warning = "; ".join(each.message for each in remarks if each.level == "warning")
+        warning = "; ".join(each.message for each in remarks if each.level in ("fault", "warning"))
         note = "; ".join(each.message for each in remarks if each.level == "notice")
         return replace(self, remarks=remarks, warning=warning, note=note)
 

@@ -281,5 +281,5 @@ class Status(Struct, kw_only=True, omit_defaults=True):
         self.note = "; ".join(dict.fromkeys(filter(None, notes)))
 
     def find(self, kind: type[R]) -> Iterator[R]:
-        """Yield the data of the warnings or notices of one kind, even if they are ignored."""
-        return filter(None, (each.read(kind) for each in self.remarks))
+        """Yield the data of the conditions of one kind, even if they are ignored."""
+        return filter(None, (each.read(kind) for each in (*self.faults, *self.remarks)))

@@ -189,11 +189,10 @@ MESSAGES = {
     "jobs_not_awaited": "Because of a failure, the services stop without waiting for running jobs.",
     "workers_interrupted": "This leader cannot serve, so its workers interrupt their commands.",
     "worker_socket_failed": "The workers' socket cannot be opened, so the daemon runs without it.",
-    "unit_ungated": "A systemd unit was removed from services:, and can start without the lease.",
+    "unit_ungated": "Removed the gate of a disabled unit that is no longer a service.",
     "stray_unit_stopped": "Stopped a systemd unit that ran on this node without the lease.",
     "stray_unit_runs": "Could not stop a systemd unit that runs on this node without the lease.",
     "units_not_gated": "Could not make the systemd units depend on the lease.",
-    "units_still_gated": "Could not remove the lease gate from systemd units.",
     # The guard and fencing.
     "guard_started": "Started the guard.",
     "guard_found": "Connected to a running guard.",

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -53,6 +54,8 @@ CALM_SECONDS = 2.0
 WATCH_SECONDS = 15.0
 """After this long, the command no longer waits for services that start slowly."""
 POLL_SECONDS = 0.1
+STATUS_SECONDS = 3.0
+"""How long a check waits for the daemon, without which it works too."""
 
 
 @click.group(cls=Group)
@@ -68,24 +71,19 @@ config.add_command(config_history.diff)
 @click.argument("file", required=False, type=click.Path())
 @pass_setup
 def check(setup: Setup, file: str | None) -> None:
-    """Validate nefia.yaml, or FILE, as the daemon does when it starts."""
-    import trio
-
-    from nefia.base.clock import TrioNodeClock
+    """Validate nefia.yaml, or FILE, as the daemon does when it starts, and against this machine."""
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
     from nefia.config.queue_worker import describe_stops, planned_stop_seconds
     from nefia.config.validation import check_scripts, cluster
-    from nefia.services import systemd_units
 
     if file is not None:
         setup.config = file
     config = setup.load()
     _require_usable_env_files(config)
     lacks = _require_no_mistakes(config)
+    _require_no_machine_faults(setup, config)
     notes = [*lacks, *_lacking(config), *cluster.advice(config), *advice(config)]
-    notes += systemd_units.leaving(config.state_dir, config.services)
-    notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
     try:
         collect(config)
     except NefiaError as error:
@@ -98,9 +96,6 @@ def check(setup: Setup, file: str | None) -> None:
     if unsafe := _unsafe_paths(config):
         verdict = "is valid, but another user can choose what root runs"
         warnings += unsafe
-    if unreachable := _loopback_names(config):
-        verdict = "is valid, but other machines cannot reach this one"
-        warnings += unreachable
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
     show(found, f"{config.path} {verdict}.")
@@ -123,8 +118,8 @@ _dry_run = click.option(
 @click.option(
     "--force",
     is_flag=True,
-    help="Push even if nothing differs, this node lacks the newest version or what a Compose "
-    "project needs, or a file has become too large to be copied.",
+    help="Push even if nothing differs, this node lacks the newest version or fails "
+    "`config check` for a fact of its machine, or a file has become too large to be copied.",
 )
 @pass_setup
 def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
@@ -138,6 +133,8 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     if (lacks := _require_no_mistakes(config)) and not force:
         hint = "to push something else meanwhile, add --force"
         raise InvalidConfiguration(" ".join(lacks).removesuffix("."), hint=hint)
+    if not force:
+        _require_no_machine_faults(setup, config)
     signed = push_of(setup, config, force=force)
     checked = signed.check()
     if left_out := ", ".join(_left_out(config)):
@@ -464,7 +461,7 @@ def _show_changes(sender: str, checked: PushChecked) -> None:
 def note_lacking(config: Config) -> None:
     for sentence in _lacking(config):
         note(sentence)
-    for sentence in (*_links_of_hooks(config), *_unsafe_paths(config), *_loopback_names(config)):
+    for sentence in (*_links_of_hooks(config), *_unsafe_paths(config)):
         note(f"warning: {sentence}")
 
 
@@ -496,10 +493,18 @@ def _unsafe_paths(config: Config) -> list[str]:
     return [f"{each}." for each in unsafe_paths(config.services if config.cluster.may_lead else ())]
 
 
-def _loopback_names(config: Config) -> list[str]:
-    from nefia.config.validation import loopback_names
+def _require_no_machine_faults(setup: Setup, config: Config) -> None:
+    """Raise InvalidConfiguration. Only a running daemon knows the other members' networks."""
+    from nefia.api.remarks.node import VirtualIpOnOtherLink
+    from nefia.services import machine_faults
+    from nefia.services.virtual_ip import placement
 
-    return [f"{each}." for each in loopback_names.warnings(config)]
+    misplaced = []
+    if placement.own_attachments(config):
+        with suppress(NefiaError):
+            status = setup.call(GetStatus(), timeout=STATUS_SECONDS)
+            misplaced = placement.uncured(config, status.find(VirtualIpOnOtherLink))
+    machine_faults.require_none(config, *misplaced)
 
 
 def _links_of_hooks(config: Config) -> list[str]:

@@ -21,6 +21,7 @@ from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     InvalidArgument,
+    InvalidConfiguration,
     NefiaError,
     NoDaemon,
     NoLeader,
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
     from nefia.api.cluster import Via
+    from nefia.api.status import Status
     from nefia.config import Config
 
 
@@ -166,15 +168,25 @@ class Setup:
 
         A running daemon does the work. Without one, this process writes the data directory itself.
         """
-        from nefia.api.cluster import Init
+        from nefia.api.cluster import GetStatus, Init
 
         try:
+            _require_no_machine_fault(self.call(GetStatus(), timeout=timeout))
             return self.call(Init(force), timeout=timeout).cluster_id
         except NoDaemon:
             config = self.load()
             from nefia.daemon import daemon
 
             return daemon.initialize(config, force=force)
+
+
+def _require_no_machine_fault(status: Status) -> None:
+    """Raise InvalidConfiguration if a daemon that has no cluster yet shows such a fault."""
+    from nefia.api.remarks import MachineFault, declaration_of
+
+    found = [each for each in status.faults if issubclass(declaration_of(each), MachineFault)]
+    if found and not status.cluster_id:
+        raise InvalidConfiguration("\n".join(f"{each.code}: {each.message}" for each in found))
 
 
 def _has_changed(request: Request[T], answer: Answer[T]) -> bool:

@@ -106,11 +106,12 @@ from nefia.node.monitors.dead_actions import dead_actions
 from nefia.node.monitors.starvation import StarvationMonitor
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
+from nefia.services import machine_faults
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
 from nefia.services.guarded import promotion_file
 from nefia.services.logs import LogCollector
-from nefia.services.systemd_units import gated_slices, remove_gates
+from nefia.services.systemd_units import gated_slices, gated_units
 from nefia.storage.file_store import FileStore, open_store
 
 if TYPE_CHECKING:
@@ -151,8 +152,8 @@ def initialize(
     """Create a cluster of this one node while its daemon is stopped, and return the cluster's id.
 
     `settle` is called after all checks have passed, just before the cluster is created. Raises
-    AlreadyInitialized, DataInUse while a daemon runs, the errors of `open_store`, and without
-    `force` those of `PeerProber.require_no_cluster`.
+    AlreadyInitialized, DataInUse while a daemon runs, InvalidConfiguration for a `MachineFault`,
+    the errors of `open_store`, and without `force` those of `PeerProber.require_no_cluster`.
     """
     if not config.cluster.enabled:
         raise _not_clustered()
@@ -166,6 +167,7 @@ async def _initialize(config: Config, force: bool, settle: Callable[[], None]) -
     store = await open_store(cluster.data_dir, cluster.node_id)
     try:
         require_uninitialized(store)
+        machine_faults.refuse(config, await machine_faults.find(config))
         if not force:
             await _require_no_peer_cluster(config, store)
         settle()
@@ -298,13 +300,15 @@ class Daemon:
         carried_over.settle(self._config)
         async with trio.open_nursery() as self._guard_nursery:
             # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
-            # Its client also removes the gate of a Compose project that has left that file.
+            # Its client also removes the gate of a unit or a project that has left that file.
             state_dir = self._config.state_dir
-            if promotion_file.exists(state_dir) or gated_slices(state_dir):
+            if (
+                promotion_file.exists(state_dir)
+                or gated_slices(state_dir)
+                or gated_units(state_dir)
+            ):
                 self._guard = await self._guard_nursery.start(self._keep_guard)
             await self._open_guard()
-            if self._guard is None:
-                await remove_gates(self._config.state_dir)
             async with trio.open_nursery() as nursery:
                 yield nursery
             self._guard_nursery.cancel_scope.cancel()

@@ -257,9 +257,10 @@ def _check_process() -> None:
 
 
 def _check_stop_budget(config: Config) -> None:
-    """Refuse the short budget that virtual IPs allow: nftables does not fence `serve`."""
+    """Refuse a budget that only virtual IPs may have: nftables does not fence `serve`."""
     raft = config.cluster.raft
-    if config.services and needs_nftables(raft.heartbeat_timeout - raft.leader_lease):
+    needs_fence = config.cluster.enabled or config.services
+    if needs_fence and needs_nftables(raft.heartbeat_timeout - raft.leader_lease):
         raise InvalidConfiguration(
             f"serve needs at least {format_duration(MIN_STOP_BUDGET)} between leader_lease and "
             "heartbeat_timeout, to stop once the lease is lost",

@@ -41,6 +41,8 @@ from nefia.config.service_files import (
     group_decides,
     read_files,
 )
+from nefia.node.placement.member_health import Attachment
+from nefia.services.virtual_ip.placement import own_attachments
 from nefia.state.cluster.statements import decode_statement
 from nefia.tls.certificates import describe, parse_certificates, untrusted
 from nefia.tls.invitation import MAX_ANSWER_BYTES
@@ -102,6 +104,8 @@ class JoinAnswer(Struct, kw_only=True):
     http: Http | UnsetType = UNSET
     remarks: tuple[str, ...] | UnsetType = UNSET
     """What the new machine's operator should know."""
+    attachments: dict[str, tuple[Attachment, ...]] | UnsetType = UNSET
+    """Where the inviting member puts the virtual IPs, under its id."""
     carried_over: Record = None
     """The services that ran before the upgrade. A member of 0.9.0 does not say, since all do."""
 
@@ -168,6 +172,7 @@ def answer_for(
     needed = files_in_keys(config.services)
     trust = [path for name in (OPERATOR_PIN, STATEMENTS) if (path := directory / name).exists()]
     http = _http_for(new, config)
+    attachments = own_attachments(config)
     remarks = []
     if config.http.listen and not http:
         remarks.append(
@@ -196,6 +201,7 @@ def answer_for(
         file_sets=(collect(config) or UNSET) if is_server else UNSET,
         http=http or UNSET,
         remarks=tuple(remarks) or UNSET,
+        attachments={config.node_id: attachments} if attachments else UNSET,
         carried_over=carried_over.read(config) if is_server else {},
     )
 

@@ -11,20 +11,17 @@ from __future__ import annotations
 import math
 import os
 import signal
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 
 import structlog
 import trio
 from attrs import define, field, frozen
 
-from nefia.api.remarks.node import StopBudgetTooShort
 from nefia.api.services import ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.service_base import RETRY
-from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.linux.syscalls import KillTimer
-from nefia.raft.core import Raft
 from nefia.services.interface import Tenure
 
 PROGRAM_STOP_SECONDS = 10.0
@@ -54,16 +51,6 @@ class _Running:
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     ended: trio.Event = field(factory=trio.Event)
     failure: ServiceFailed | None = None
-
-
-def budget_warnings(raft: Raft) -> Iterator[StopBudgetTooShort]:
-    """Warn of a budget that no other service would be allowed, if another node could take over.
-
-    It is no error, since programs with such timeouts have run with earlier releases.
-    """
-    budget = raft.options.stop_budget
-    if needs_nftables(budget) and len(raft.log.configuration.ids) > 1:
-        yield StopBudgetTooShort(round(budget, 6), MIN_STOP_BUDGET)
 
 
 def end_process() -> None:

@@ -21,7 +21,7 @@ from nefia.node.node import Node
 from nefia.services.checks.eligibility import Condition, EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.conntrack.sync import ConntrackSync
-from nefia.services.embedded import EmbeddedService, budget_warnings
+from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import update_fence_peers
 from nefia.services.interface import Guard, GuardedService, Service
 from nefia.services.kinds import Parts, kind_of
@@ -218,7 +218,6 @@ class ServiceFactory:
         for each in self._eligibility.remarks():
             if are_keys_known or not isinstance(each, KeyMissing):
                 yield each
-        yield from budget_warnings(self._node.replica.raft) if self._own else ()
         yield from self._guard.remarks() if self._guard else ()
 
     async def _watch_for_strays(self) -> None:

@@ -10,9 +10,10 @@ from msgspec.structs import replace
 
 from nefia.api.remarks.fencing import WeakFencing
 from nefia.api.services import Fencing, ServiceDetail
+from nefia.config.schema.top_level import RaftConfig
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.guard.ipc import FencingSupport
-from nefia.guard.kinds.virtual_ip.service import EXPIRY_SECONDS
+from nefia.guard.kinds.virtual_ip.service import EXPIRY_SECONDS, plain_lifetime
 from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 
 SYSTEMD_SECONDS = 0.1
@@ -52,10 +53,23 @@ def describe(
     """Add the fencing to a service's `detail`. `budget` is the stop budget, in seconds."""
     mechanisms = list(fences(detail, means, budget))
     detail = replace(detail, fencing=tuple(_shown(each, budget) for each in mechanisms))
+    faults = _if_weak(kind, mechanisms, budget)
+    return detail.with_remarks(*faults) if faults else detail
+
+
+def without_nftables(kind: str, raft: RaftConfig, why: str, *, expires: bool) -> list[WeakFencing]:
+    """Return the fault that `describe` would find once such a service ran without nftables."""
+    mechanisms = [Mechanism("nftables", NFTABLES_SECONDS, why)]
+    if expires:
+        mechanisms.append(Mechanism("lifetime", plain_lifetime(raft.leader_lease) + EXPIRY_SECONDS))
+    return _if_weak(kind, mechanisms, raft.heartbeat_timeout - raft.leader_lease)
+
+
+def _if_weak(kind: str, mechanisms: list[Mechanism], budget: float) -> list[WeakFencing]:
     unaided = [_shown(each, budget) for each in mechanisms if not each.needs_guard]
     if unaided and all(each.state != OK for each in unaided):
-        return detail.with_remarks(WeakFencing(kind, unaided))
-    return detail
+        return [WeakFencing(kind, unaided)]
+    return []
 
 
 def why_unsafe(detail: ServiceDetail, budget: float) -> str:

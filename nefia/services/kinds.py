@@ -79,6 +79,8 @@ class Kind:
     """Returns a message if it is present although it should not run, or "". Raises OSError."""
     fence_without_guard: Callable[[], None] = lambda: None
     """Removes by force what is neither a process nor a unit. Blocks. Raises OSError."""
+    expires: bool = False
+    """The kernel removes it after a short lifetime, even without nftables."""
     is_kept: bool = False
     """The guard keeps it after a lapse, if nftables holds its lease."""
     carries_clients: bool = False
@@ -129,6 +131,7 @@ def kind_of(config: Supervisable) -> Kind:
                 obstacle=lambda monitor: monitor.why_no_link(config),
                 watch=lambda monitor: monitor.watch(config),
                 fence_without_guard=partial(remove_by_force, config),
+                expires=True,
                 is_kept=True,
                 carries_clients=True,
             )

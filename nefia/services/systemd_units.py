@@ -1,8 +1,8 @@
 """The daemon's part of `kind: systemd`: the drop-in that gates a unit, and queries to systemd.
 
 The drop-in is in /etc, because a package usually enables its unit: at boot, systemd would start it
-before nefia runs. It is removed when the unit is no longer a service. `guard.kinds.systemd` has the
-other side of the gate.
+before nefia runs. For the same reason, a unit that is no longer a service keeps it until it is
+disabled. `guard.kinds.systemd` has the other side of the gate.
 
 A drop-in has no effect until systemd has read it, and the daemon can die between any two steps. So
 it does not remember which steps it has taken. Every second it asks systemd which gates are in force
@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -24,12 +24,13 @@ from typing import TypeAlias
 import structlog
 import trio
 
+from nefia.api.remarks import MachineFault, Remark
 from nefia.api.remarks.units import (
     StrayUnitRuns,
     UnitFileChanged,
     UnitHasTimer,
     UnitPartsUnlisted,
-    UnitUngated,
+    UnitStillGated,
 )
 from nefia.api.remarks.workers import WorkerBehindShell
 from nefia.base.atomic_files import write_atomically
@@ -40,7 +41,7 @@ from nefia.base.mask import Mask
 from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.compose import SLICE_PREFIX
 from nefia.config.schema.service_base import ServiceBase
-from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS, ungated_warning
+from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 from nefia.services import worker_units
 
@@ -59,8 +60,9 @@ _USABILITY = ("Id", "LoadState", "DropInPaths", "ExecCondition", *_SCHEDULE)
 """The properties that `_why_unusable` reads."""
 _ENDING = ("ActiveState", "Result", "Job")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
-_PARTS = ("Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
+_PARTS = ("Id", "Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
 """The properties that `_parts_of` reads."""
+_STARTED_BY = ("WantedBy", "RequiredBy", "UpheldBy", "TriggeredBy")
 _POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload", *worker_units.POLLED)
 ASK_SECONDS = 5.0
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
@@ -129,12 +131,6 @@ def gated_slices(state_dir: Path) -> dict[str, str]:
     return found
 
 
-def leaving(state_dir: Path, services: Iterable[ServiceBase]) -> list[str]:
-    """Return a warning for each unit that loses its gate once `services` are in force."""
-    kept = {unit for each in services for unit in each.units}
-    return [ungated_warning(unit) for unit in sorted(gated_units(state_dir).keys() - kept)]
-
-
 def other_owner(state_dir: Path, unit: str) -> Path | None:
     """Return the state directory of another daemon that gates this unit, if it still exists."""
     return owner_of(state_dir, _path_of(unit))
@@ -155,8 +151,11 @@ def write_gates(
     units: Collection[str],
     reset: Collection[str] | None = None,
     stop_seconds: Mapping[str, int] | None = None,
+    kept: Collection[str] = (),
 ) -> set[str]:
-    """Give these units, and no others, the drop-in. Returns the units whose file has changed.
+    """Give these units the drop-in, and take it from all others but the `kept` ones.
+
+    Returns the units whose file has changed.
 
     The units in `reset` get a drop-in that refuses every start, and those in `stop_seconds` get
     that TimeoutStopSec=. For either, None keeps what the drop-ins have. Another daemon's drop-in
@@ -181,7 +180,7 @@ def write_gates(
             path.parent.mkdir()
             path.parent.chmod(0o755)  # The daemon's umask would hide the operator's later drop-ins.
         write_atomically(path, texts[unit].encode(), 0o644)
-    unwanted = found.keys() - set(units)
+    unwanted = found.keys() - {*units, *kept}
     for path in map(_path_of, unwanted):
         path.unlink()
         with suppress(OSError):
@@ -215,7 +214,9 @@ class Units:
         """The units whose drop-in was still not in force after a `daemon-reload`, for example
         because a file of the same name hides it. Reloading every second would not help them."""
         self._ungated: set[str] = set()
-        """The units that have left the services, until they are disabled and their gate is gone."""
+        """The units whose drop-in has been deleted, until systemd has forgotten it."""
+        self._kept: dict[str, tuple[str, ...]] = {}
+        """The units that have left the services and keep their gate, with `_enabled_starters`."""
         self._unstoppable: dict[str, str] = {}
         """The error of each stray unit that systemd did not stop at the last poll."""
         self._changed: list[str] = []
@@ -233,11 +234,11 @@ class Units:
     def reconfigured(self) -> None:
         self._reconfigured.set()
 
-    def remarks(self) -> list[StrayUnitRuns | UnitUngated | UnitFileChanged | _Mistake]:
+    def remarks(self) -> list[Remark]:
         strays = [StrayUnitRuns(unit, error) for unit, error in self._unstoppable.items()]
-        ungated = map(UnitUngated, sorted(self._ungated))
+        kept = [UnitStillGated(unit, enabled) for unit, enabled in self._kept.items()]
         changed = map(UnitFileChanged, self._changed)
-        return [*strays, *ungated, *changed, *self._mistakes]
+        return [*strays, *kept, *changed, *self._mistakes]
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
@@ -252,8 +253,8 @@ class Units:
                 if error.message != logged:
                     _log.error("units_not_gated", error=error.message)
                 logged = error.message
-            await self._forget_disabled()
-            pause = POLL_SECONDS if wanted or logged or self._ungated else math.inf
+            is_busy = wanted or logged or self._kept or self._ungated
+            pause = POLL_SECONDS if is_busy else math.inf
             with clock.deadline_scope(clock.now() + pause):
                 await self._reconfigured.wait()
 
@@ -279,6 +280,8 @@ class Units:
                 self._reloaded_in_vain = self._unread(wanted, shown)
             elif shown is not None:
                 self._reloaded_in_vain &= self._unread(wanted, shown)
+            if shown is not None:
+                self._ungated = {unit for unit in self._ungated if _has_drop_in(shown[unit])}
         if shown is not None:
             self._changed = sorted(u for u in wanted if shown[u]["NeedDaemonReload"] == "yes")
             with suppress(ServiceFailed):
@@ -336,7 +339,8 @@ class Units:
         """Write and remove drop-ins, and return the units whose file has changed."""
         reset = None if shown is None else [unit for unit in shown if _is_reset(shown[unit])]
         timeouts = None if shown is None else worker_units.to_raise(self._workers(), shown)
-        write = partial(write_gates, self._state_dir, wanted, reset, timeouts)
+        await self._find_kept(wanted)
+        write = partial(write_gates, self._state_dir, wanted, reset, timeouts, [*self._kept])
         try:
             rewritten = await trio.to_thread.run_sync(
                 write, abandon_on_cancel=True, limiter=self._threads
@@ -347,9 +351,23 @@ class Units:
                 f"its unit needs ReadWritePaths={DROP_INS}"
             ) from None
         for unit in sorted(rewritten - wanted):
-            _log.warning("unit_ungated", unit=unit, meaning=ungated_warning(unit))
+            _log.info("unit_ungated", unit=unit)
             self._ungated.add(unit)
         return rewritten
+
+    async def _find_kept(self, wanted: set[str]) -> None:
+        gated = await trio.to_thread.run_sync(
+            gated_units, self._state_dir, abandon_on_cancel=True, limiter=self._threads
+        )
+        kept = {}
+        for unit in sorted(gated.keys() - wanted):
+            try:
+                enabled = await _enabled_starters(unit, but=wanted)
+            except ServiceFailed:
+                enabled = (unit,)  # It may be enabled, and the next poll asks again.
+            if enabled:
+                kept[unit] = enabled
+        self._kept = kept
 
     def _unread(self, wanted: set[str], shown: dict[str, _Shown] | None) -> set[str]:
         """Return the units for which systemd has yet to read a new drop-in, or a deletion."""
@@ -359,14 +377,6 @@ class Units:
         left = self._ungated - wanted
         lingering = {unit for unit in shown if unit in left and _has_drop_in(shown[unit])}
         return lacking | lingering | worker_units.too_short(self._workers(), shown)
-
-    async def _forget_disabled(self) -> None:
-        with suppress(ServiceFailed):
-            found = await _show_by_unit(self._ungated, "UnitFileState", "DropInPaths")
-            for unit, shown in found.items():
-                is_enabled = shown["UnitFileState"].startswith("enabled")
-                if unit in self._wanted() or not (is_enabled or _has_drop_in(shown)):
-                    self._ungated.discard(unit)
 
     async def prepare(self, unit: str) -> tuple[str, ...]:
         """Make sure that systemd has the unit, with its gate. Returns `Start.triggers`.
@@ -392,13 +402,19 @@ class Units:
         return tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
 
 
-async def remove_gates(state_dir: Path) -> None:
-    """Remove this daemon's drop-ins. A daemon without a guard has no units, and calls this."""
-    if gated_units(state_dir):
-        try:
-            await Units(state_dir, set, set).update()
-        except ServiceFailed as error:
-            _log.error("units_still_gated", error=error.message)
+async def _enabled_starters(unit: str, *, but: Collection[str]) -> tuple[str, ...]:
+    """Return the units to disable so that `unit` does not start at a boot. Raises ServiceFailed.
+
+    A timer does not count, since a scheduled job is meant to start on every node.
+    """
+    [shown] = await show([unit], "UnitFileState", *_STARTED_BY)
+    starters = {each for name in _STARTED_BY for each in _words(shown[name])}
+    targets = {each for each in starters if each.endswith(".target")}
+    if shown["UnitFileState"] == "enabled" or (shown["UnitFileState"] == "generated" and targets):
+        return (unit,)
+    others = {each for each in starters if each not in but and not each.endswith(".timer")}
+    found = await _show_by_unit(others - targets, "UnitFileState")
+    return tuple(name for name, each in found.items() if each["UnitFileState"] == "enabled")
 
 
 def _words(value: str) -> list[str]:
@@ -417,7 +433,8 @@ def _parts_of(shown: _Shown) -> set[str]:
     programs = {Path(each).name for each in re.findall(r"\{ path=(\S+)", shown["ExecStart"])}
     if shown["Type"] == "oneshot" and programs <= {"true", "echo"}:
         return stopped_with or pulled_in
-    return stopped_with & pulled_in
+    instances = {unit for unit in pulled_in if unit.startswith(f"{Path(shown['Id']).stem}@")}
+    return (stopped_with & pulled_in) | instances
 
 
 def _idle_timers(shown: _Shown) -> tuple[str, ...]:
@@ -444,12 +461,12 @@ async def _mistakes(listed: dict[str, _Shown], workers: Collection[str] = ()) ->
     return found
 
 
-async def advice(services: Sequence[ServiceBase], clock: NodeClock) -> list[str]:
-    """Return a warning for each unit that probably does not work as the operator wants."""
+async def faults(services: Sequence[ServiceBase], clock: NodeClock) -> list[MachineFault]:
+    """Return a fault for each unit that would do harm as a service."""
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
-        shown = await _show_by_unit(units, *_PARTS, *_SCHEDULE)
-        return [*map(str, await _mistakes(shown))]
+        found = await _mistakes(await _show_by_unit(units, *_PARTS, *_SCHEDULE))
+        return [each for each in found if isinstance(each, MachineFault)]
     return []  # This machine may not be the one that is to run them.
 
 

@@ -22,11 +22,11 @@ def test_interfaces_that_the_machine_lacks_are_named(tmp_path: Path) -> None:
     assert "now: service b: there is no interface absent7." in result.stderr
 
 
-def check(tmp_path, text):
+def check(tmp_path, text, exit_code=0):
     path = tmp_path / "nefia.yaml"
     path.write_text(text)
     result = CliRunner().invoke(root, ["--config", str(path), "config", "check"])
-    assert result.exit_code == 0
+    assert result.exit_code == exit_code
     return result
 
 
@@ -74,8 +74,7 @@ def debian(monkeypatch):
         (cluster("other"), None),
     ],
 )
-def test_a_name_that_stands_for_loopback_is_named(tmp_path, debian, text, key):
+def test_a_name_that_stands_for_loopback_is_refused(tmp_path, debian, text, key):
     write_token(tmp_path / "token")
-    result = check(tmp_path, text)
-    assert ("is correct" in result.stdout) == (key is None)
+    result = check(tmp_path, text, exit_code=0 if key is None else 2)
     assert (f"own in {key} is 127.0.1.1 on this machine" in result.stderr) == (key is not None)

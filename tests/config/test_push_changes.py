@@ -40,17 +40,6 @@ def test_a_change_that_python_takes_for_none_is_shown_and_made(old, new):
     assert describe(PushPlan(reactor(old), {}), PushPlan(merged, {}))[0] == "service r: changed"
 
 
-@pytest.mark.parametrize("spelling", ["a.service", "a"])
-def test_a_unit_that_leaves_is_pointed_out(spelling):
-    def plan(name, unit):
-        services = [{"name": name, "kind": "systemd", "unit": unit}]
-        return PushPlan(json.dumps({"services": services}), {})
-
-    before = plan("web", spelling)
-    assert "a.service loses its start gate" in describe(before, plan("web", "b.service"))[0]
-    assert "gate" not in str(describe(before, plan("renamed", "a.service")))
-
-
 def test_the_diff_of_file_sets_hides_secrets_and_shows_what_root_would_run():
     def plan(content, user="root", **keys):
         entries = {

@@ -320,30 +320,20 @@ def test_serve_is_refused_under_the_short_stop_budget_of_virtual_ips(workdir: Pa
     run(main)
 
 
-@pytest.mark.parametrize(("lease", "warns"), [("2900ms", True), ("2800ms", False)])
-def test_serve_alone_starts_under_a_short_stop_budget_but_each_node_warns(workdir, lease, warns):
+@pytest.mark.parametrize(("lease", "is_refused"), [("2900ms", True), ("2800ms", False)])
+def test_serve_alone_is_refused_under_a_short_stop_budget(workdir, lease, is_refused):
     raft = {"leader_lease": lease, "heartbeat_timeout": "3s", "election_timeout": "3s"}
-    ports = free_ports(2)
-    service = Service()
-
-    def opened(name: str, port: int):
-        config = config_of(workdir, name, port, raft=raft)
-        return nefia.open_node(config, machine=Words, serve=service)
-
-    async def has_warning(node) -> bool:
-        return "serve has 100ms between" in str(await node.ask("status"))
+    config = config_of(workdir, "n1", *free_ports(1), raft=raft)
 
     async def main() -> None:
-        async with opened("n1", ports[0]) as first, opened("n2", ports[1]) as second:
-            await first.ask("init")
-            await service.began.wait()
-            assert not await has_warning(first), "no other node could take over"
-            await first.ask("service_stop", name="program")  # A late stop would kill this process.
-            await first.ask("add_peer", id="n2", addr=f"127.0.0.1:{ports[1]}")
-            assert await has_warning(first) == warns
-            assert await has_warning(second) == warns
+        async with nefia.open_node(config, machine=Words, serve=Service()) as node:
+            assert (await node.ask("status"))["state"] == "Uninitialized"
 
-    run(main)
+    if is_refused:
+        with pytest.raises(InvalidConfiguration, match="serve needs at least 200ms"):
+            run(main)
+    else:
+        run(main)
 
 
 def test_a_command_is_bytes(workdir: Path) -> None:

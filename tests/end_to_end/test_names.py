@@ -138,13 +138,15 @@ def test_a_name_that_stands_for_loopback_is_named_at_each_step(workdir, host):
     first, second = (member(workdir, host, name, services=()) for name in "ab")
     cause = "b.example.org in cluster.bind_addr is 127.0.1.1 on this machine"
     with Cluster([first, second]) as cluster:
-        assert cause in host.run("sh", "-c", f"{shlex.join(second.argv('config', 'check'))} 2>&1")
+        for command in (("config", "check"), ("cluster", "init")):
+            assert cause in host.shell(f"! {shlex.join(second.argv(*command))} 2>&1")
         first.ok("cluster", "init")
         for daemon in cluster.daemons:
             daemon.start()
             daemon.wait_ready()
         cluster.wait_leader()
         assert cause in second.cli("cluster", "why").stdout
+        assert cause in second.cli("cluster", "init").stderr, "a running daemon refuses too"
         with pytest.raises(NefiaError, match="nothing listens there") as refused:
             first.call("add_peer", timeout=90, id="b", addr="192.0.2.2:9700")
         assert "whether it listens at another address" in refused.value.hint
@@ -158,10 +160,11 @@ def test_a_name_that_stands_for_loopback_is_named_at_each_step(workdir, host):
 
 def test_add_peer_says_at_once_that_the_leader_listens_on_loopback(workdir, host):
     host.run("ip", "address", "add", "192.0.2.2/32", "dev", "lo")
-    publish(workdir, a="127.0.1.1", b="192.0.2.2")
+    publish(workdir, a="192.0.2.1", b="192.0.2.2")
     first, second = (member(workdir, host, name, services=()) for name in "ab")
     with Cluster([first, second]) as cluster:
         first.ok("cluster", "init")
+        publish(workdir, a="127.0.1.1", b="192.0.2.2")
         for daemon in cluster.daemons:
             daemon.start()
             daemon.wait_ready()

@@ -8,9 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from attrs import evolve
-from structlog.testing import capture_logs
 
-from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
@@ -21,7 +19,6 @@ from nefia.services.guarded.external_service import (
     UnitService,
 )
 from nefia.services.interface import Tenure
-from tests.waiting import eventually
 
 
 class Systemd:
@@ -116,44 +113,44 @@ async def test_a_changed_unit_file_is_named_until_systemd_has_read_it(systemd, t
     assert not units.remarks()
 
 
-async def test_a_unit_that_loses_its_gate_is_named_while_it_is_enabled(systemd, tmp_path, nursery):
-    systemd.shown["UnitFileState"] = "enabled"
-    systemd_units.write_gates(tmp_path, ["a.service"])
-    assert systemd_units.leaving(tmp_path, [SystemdConfig(name="a", unit="a.service")]) == []
-    [warning] = systemd_units.leaving(tmp_path, [])
-    assert "systemctl disable a.service" in warning
-    units = systemd_units.Units(tmp_path, set, set)
-    with capture_logs() as logs:
-        await units.update()
-    assert [each["meaning"] for each in logs] == [warning]
-    await units._forget_disabled()
-    assert "starts on this node at the next boot" in str(*units.remarks())
-    systemd.shown["UnitFileState"] = "disabled"
-    nursery.start_soon(units.run, TrioNodeClock())
-    await eventually(lambda: not units.remarks())
-
-
 @pytest.mark.parametrize(
-    ("run", "keys", "gets_state_dir"),
+    ("own", "starter", "enabled"),
     [
-        ("nefia queue work -- job", {}, True),
-        ("nefia queue work -- job --config job.yaml", {}, True),
-        ("nefia --config other.yaml queue work -- job", {}, False),
-        ("nefia queue work --config=other.yaml -- job", {}, False),
-        ("nefia queue work -- job", {"env": (("NEFIA_CONFIG", "other.yaml"),)}, False),
-        ("python3 worker.py", {}, False),
-        ("python3 worker.py --config its-own.yaml", {"finishes_jobs": True}, True),
-        ("python3 worker.py", {"finishes_jobs": True, "env": (("NEFIA_CONFIG", "a"),)}, False),
+        ("UnitFileState=enabled", "", ("a.service",)),
+        ("UnitFileState=generated\nWantedBy=multi-user.target", "", ("a.service",)),
+        ("UnitFileState=enabled-runtime\nWantedBy=b.service", "enabled", ("b.service",)),
+        ("UnitFileState=static\nTriggeredBy=a.socket", "enabled", ("a.socket",)),
+        ("UnitFileState=enabled-runtime\nWantedBy=b.service", "disabled", None),
+        ("UnitFileState=static\nTriggeredBy=a.timer", "enabled", None),
+        ("UnitFileState=disabled\nRequiredBy=listed.service", "enabled", None),
+        ("UnitFileState=disabled", "", None),
     ],
 )
-async def test_a_worker_gets_the_state_directory_unless_it_names_a_file(run, keys, gets_state_dir):
-    starts = []
+async def test_a_unit_that_would_start_at_a_boot_keeps_its_gate(
+    drop_ins, tmp_path, monkeypatch, own, starter, enabled
+):
+    async def systemctl(verb, *arguments):
+        shown = {"a.service": own}
+        return "\n\n".join(shown.get(it, f"UnitFileState={starter}") for it in arguments[1:])
 
-    async def ask(make) -> str:
-        starts.append(make(1))
-        return ""
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    systemd_units.write_gates(tmp_path, ["a.service"])
+    units = systemd_units.Units(tmp_path, lambda: {"listed.service"}, set)
+    await units.update()
+    assert ("a.service" in systemd_units.gated_units(tmp_path)) == bool(enabled)
+    assert [each.enabled for each in units.remarks()] == ([enabled] if enabled else [])
 
-    guard = SimpleNamespace(started={}, services={}, remains={}, ask=ask, send=id, state_dir=Path())
-    config = CommandConfig(name="a", run=tuple(run.split()), **keys)
-    await ExternalService(config, guard).start(Tenure("node-1", "cluster", 1, "a test"))
-    assert ("NEFIA_STATE_DIR" in starts[0].environment) == gets_state_dir
+    own = "UnitFileState=disabled"
+    await units.update()
+    assert "a.service" not in systemd_units.gated_units(tmp_path)
+    assert not units.remarks()
+
+
+async def test_a_gate_stays_while_systemd_does_not_answer(drop_ins, tmp_path, monkeypatch):
+    async def systemctl(*arguments):
+        raise ServiceFailed("systemd does not answer")
+
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    systemd_units.write_gates(tmp_path, ["a.service"])
+    await systemd_units.Units(tmp_path, set, set).update()
+    assert "a.service" in systemd_units.gated_units(tmp_path)

@@ -139,10 +139,9 @@ async def test_a_reload_that_does_not_help_is_not_repeated(systemd, tmp_path):
 async def test_the_reload_after_a_removal_is_repeated_if_it_fails(systemd, tmp_path):
     await follower(tmp_path).update()
     units = Units(tmp_path, set, set)
-    systemd.errors = [ServiceFailed("systemd does not answer")]
+    systemd.errors = [None, ServiceFailed("systemd does not answer")]
     with pytest.raises(ServiceFailed):
         await units.update()
-    await units._forget_disabled()
     await units.update()
     assert not systemd.has_gate
 

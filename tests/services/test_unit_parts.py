@@ -19,11 +19,21 @@ PART = "db@main.service"
         (f"{IDLE}ConsistsOf={PART}", True),
         (f"{IDLE}Requires=system.slice {PART}\nWants=missing.service", True),
         (f"{SERVER}Wants={PART}\nBoundBy={PART}", True),
-        (f"{SERVER}Requires={PART}", False),
+        (f"{SERVER}Wants={PART}", True),
+        (f"{SERVER}Requires=cache@main.service", False),
         (f"{SERVER}ConsistsOf={PART}", False),
         (f"{IDLE}Requires=sysinit.target", False),
     ],
-    ids=["postgresql", "openvpn", "bare", "worker", "dependency", "dependent", "nothing"],
+    ids=[
+        "postgresql",
+        "openvpn",
+        "bare",
+        "worker",
+        "instance",
+        "dependency",
+        "dependent",
+        "nothing",
+    ],
 )
 async def test_the_real_units_are_named_until_they_are_listed(
     shown, is_named, tmp_path, drop_ins, monkeypatch, nursery
@@ -40,8 +50,8 @@ async def test_the_real_units_are_named_until_they_are_listed(
     units = systemd_units.Units(tmp_path, lambda: listed, set)
     await units.update()
     assert [each.parts for each in units.remarks()] == [(PART,)] * is_named
-    notes = await systemd_units.advice([SystemdConfig(name="db", unit="db.service")], clock)
-    assert notes == [*map(str, units.remarks())]
+    faults = await systemd_units.faults([SystemdConfig(name="db", unit="db.service")], clock)
+    assert faults == units.remarks()
     listed.add(PART)
     nursery.start_soon(units.run, clock)
     await eventually(lambda: not units.remarks())
@@ -68,5 +78,5 @@ async def test_a_timer_that_cannot_run_its_job_is_named(
     units = systemd_units.Units(tmp_path, lambda: {"a.service"}, set)
     await units.update()
     assert [each.units for each in units.remarks()] == [("b.timer",)] * is_named
-    notes = await systemd_units.advice([SystemdConfig(name="a", unit="a.service")], TrioNodeClock())
-    assert notes == [*map(str, units.remarks())]
+    services = [SystemdConfig(name="a", unit="a.service")]
+    assert await systemd_units.faults(services, TrioNodeClock()) == units.remarks()

@@ -11,13 +11,23 @@ from importlib import import_module
 from pkgutil import iter_modules
 
 from nefia.api.fields import derived_from
-from nefia.api.remarks.remark import Cause, Coded, Fault, Impact, Notice, Remark, StatusWarning
+from nefia.api.remarks.remark import (
+    Cause,
+    Coded,
+    Fault,
+    Impact,
+    MachineFault,
+    Notice,
+    Remark,
+    StatusWarning,
+)
 
 __all__ = [
     "Cause",
     "Coded",
     "Fault",
     "Impact",
+    "MachineFault",
     "Notice",
     "Remark",
     "StatusWarning",

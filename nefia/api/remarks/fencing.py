@@ -1,13 +1,13 @@
-"""The warnings about services that may outlive the lease."""
+"""The faults and warnings about services that may outlive the lease."""
 
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import MachineFault, StatusWarning
 from nefia.api.services import Fencing
 
 
-class WeakFencing(StatusWarning, tag="weak_fencing"):
+class WeakFencing(MachineFault, tag="weak_fencing"):
     """Nothing would end the services of a kind in time if the guard froze."""
 
     headline = "a service of kind {kind} is only weakly fenced"
@@ -15,6 +15,7 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
         "Make one of the fencing mechanisms work, for example by running nefia with its shipped "
         "systemd unit. `nefia why` on that node says why each is unavailable."
     )
+    advice = "make one of them work, as docs/design/fencing.md describes"
     subject_fields = ("kind",)
     kind: Public[str]
     """The kind of service."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Fault, StatusWarning
+from nefia.api.remarks.remark import Fault, MachineFault, StatusWarning
 
 
 class ClonedNode(StatusWarning, tag="cloned_node"):
@@ -25,7 +25,7 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
     """The member's recorded address."""
 
 
-class ListensOnLoopback(StatusWarning, tag="listens_on_loopback"):
+class ListensOnLoopback(MachineFault, tag="listens_on_loopback"):
     """The name in this node's `bind_addr` stands for a loopback address on its own machine."""
 
     headline = "no other machine can reach the Raft port"

@@ -6,7 +6,7 @@ import shlex
 
 from nefia.api.fields import Public
 from nefia.api.remarks.causes import AnyCause, IsDrained, PriorityLowered, TooFewVotes, stalled_on
-from nefia.api.remarks.remark import Coded, Impact, Notice, StatusWarning
+from nefia.api.remarks.remark import Coded, Impact, MachineFault, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
 from nefia.base.text import format_duration, format_size
 
@@ -284,23 +284,6 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
         return (
             f"{why}, so a brief network interruption may cause a failover, and after a crash of "
             f"the leader services wait up to {format_duration(self.wait_seconds)} here"
-        )
-
-
-class StopBudgetTooShort(StatusWarning, tag="stop_budget_too_short"):
-    """The timeouts leave an embedded node's `serve` too little time to stop after a lost lease."""
-
-    headline = "the timeouts leave serve too little time to stop"
-    remedy = "Write a shorter `leader_lease` or a longer `heartbeat_timeout`, on all nodes."
-    budget_seconds: float
-    """The time between `leader_lease` and `heartbeat_timeout`."""
-    needed_seconds: float
-
-    def fact(self) -> str:
-        return (
-            f"serve has {format_duration(self.budget_seconds)} between leader_lease and "
-            f"heartbeat_timeout to stop, and needs {format_duration(self.needed_seconds)}; after "
-            "a lost lease, its process may be killed, or it may overlap with the next leader's"
         )
 
 
@@ -770,7 +753,7 @@ _DIFFERS = (
 )
 
 
-class VirtualIpOnOtherLink(_OtherNetwork, StatusWarning, tag="virtual_ip_on_other_link"):
+class VirtualIpOnOtherLink(_OtherNetwork, MachineFault, tag="virtual_ip_on_other_link"):
     headline = "clients cannot follow {service} between {node} and {other_node}"
     remedy = (
         "Correct the service's `interface`, or give the nodes addresses in one network there. Put "

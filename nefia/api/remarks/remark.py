@@ -130,6 +130,13 @@ class KeyMissing(Fault):
     """
 
 
+class MachineFault(Fault):
+    """A fact of a machine for which commands refuse its configuration (`services.machine_faults`).
+
+    Unlike other faults it can be ignored, since the operator may know better.
+    """
+
+
 class StatusWarning(Remark):
     """Something that an operator has to fix. It fails `status --check`."""
 

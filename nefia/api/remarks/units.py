@@ -1,9 +1,15 @@
-"""The warnings and notices about services that are systemd units."""
+"""The faults, warnings and notices about services that are systemd units."""
 
 from __future__ import annotations
 
+import re
+import shlex
+
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Notice, StatusWarning
+from nefia.api.remarks.remark import MachineFault, Notice, StatusWarning
+
+MAX_NAME_CHARACTERS = 32
+"""The longest name that nefia suggests for a service."""
 
 
 class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
@@ -17,10 +23,10 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
     advice = "see journalctl -u {unit}, fix the files, and reload nefia"
 
 
-class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
+class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
     """A unit's work is done by other units, which are not in `services:`."""
 
-    headline = "parts of {unit} can fail unnoticed"
+    headline = "parts of {unit} can run on every node"
     remedy = (
         "Add each of the other units to `services:` with `kind: systemd`, before that unit or in "
         "its place."
@@ -32,12 +38,19 @@ class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
     """The other units."""
 
     says = "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed"
-    advice = (
-        "add each to services: with kind: systemd and unit: NAME, before {unit} or in its place"
-    )
+
+    def advised(self) -> str:
+        entries = ", ".join(map(_entry_of, self.parts))
+        return f"add to services:, before {self.unit} or in its place: {entries}"
 
 
-class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
+def _entry_of(unit: str) -> str:
+    """Return the service that runs a unit, in YAML."""
+    name = re.sub(r"[^a-z0-9]+", "-", unit.removesuffix(".service").lower())
+    return f"{{name: '{name[-MAX_NAME_CHARACTERS:].strip('-')}', kind: systemd, unit: '{unit}'}}"
+
+
+class UnitHasTimer(MachineFault, tag="unit_has_timer"):
     """A timer triggers a unit that stays active, so the job does not run on its schedule."""
 
     headline = "{unit} does not run on its timer's schedule"
@@ -97,15 +110,21 @@ class UnitFileChanged(Notice, tag="unit_file_changed"):
     )
 
 
-class UnitUngated(Notice, tag="unit_ungated"):
-    """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
+class UnitStillGated(Notice, tag="unit_still_gated"):
+    """A unit has left `services:` and keeps its gate, or it would start on every node at a boot."""
 
-    headline = "{unit} would start on every node at the next boot"
+    headline = "{unit} stays gated while it is enabled"
+    subject_fields = ("unit",)
     unit: Public[str]
+    enabled: Public[tuple[str, ...]]
+    """The unit itself, or the enabled units that would start it."""
 
-    says = (
-        "{unit} was removed from services: but is enabled, so it starts on this node at the next "
-        "boot"
+    says = "{unit} is no service any more, and cannot start on this node while it is enabled"
+    remedy = (
+        "If the unit is no longer needed, run `systemctl disable UNIT` on each node. To run it on "
+        "every node, follow docs/guides/systemd-units.md."
     )
-    advice = "to prevent that, run systemctl disable {unit} on each node"
-    remedy = "To prevent that, run `systemctl disable UNIT` on each node."
+
+    def advised(self) -> str:
+        units = shlex.join(self.enabled)
+        return f"if it is no longer needed, run systemctl disable {units} on each node"

@@ -179,7 +179,7 @@ def join(
     line(f"This machine is {answer.node_id} of the cluster {answer.cluster_id}.")
     for remark in answer.remarks or ():
         note(f"warning: {without_controls(remark)}.")
-    _check(setup, config)
+    _check(setup, config, answer)
     joined = {"changed": True, "node_id": answer.node_id, "address": own_address}
     show_data(joined | {"cluster_id": answer.cluster_id})
     if start:
@@ -198,9 +198,11 @@ def _start(setup: Setup) -> None:
 def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -> None:
     """Report that this machine has joined already, without sending the token.
 
-    Raises Conflict if the earlier join does not fit this token or this address.
+    Raises Conflict if the earlier join does not fit this token or this address, and
+    InvalidConfiguration.
     """
     from nefia.config.schema.top_level import tls_files
+    from nefia.services import machine_faults
     from nefia.tls.certificates import describe
     from nefia.tls.credentials import load_credentials
 
@@ -224,6 +226,8 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
     with suppress(NoDaemon):
         if setup.call(GetStatus()).state == "Removed":
             raise differs(f"{config.node_id} was removed from the cluster")
+    if not cluster_id:  # The earlier join may have failed for that.
+        machine_faults.require_none(config)
     joined = {"changed": False, "node_id": config.node_id, "address": cluster.advertise_addr}
     done = f"This machine has joined already, as {config.node_id}; nothing was changed."
     if not cluster_id and (named := re.search(rf"{JOINED_CLUSTER}(\S+)\.$", text, re.MULTILINE)):
@@ -436,13 +440,18 @@ def _read(path: Path) -> bytes | None:
         return None
 
 
-def _check(setup: Setup, config: Path) -> None:
+def _check(setup: Setup, config: Path, answer: JoinAnswer) -> None:
     """Report what this machine still lacks, such as wg. Raises InvalidConfiguration."""
     from nefia.config.schema.top_level import tls_files
+    from nefia.services import machine_faults
+    from nefia.services.virtual_ip import placement
     from nefia.tls.credentials import load_credentials
 
     try:
         loaded = setup.load_from(config)
+        attachments = dict(answer.attachments or {})
+        attachments[loaded.node_id] = placement.own_attachments(loaded)
+        machine_faults.require_none(loaded, *placement.compared(attachments))
     except InvalidConfiguration as error:
         raise InvalidConfiguration(
             error.message,

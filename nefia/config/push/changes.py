@@ -31,7 +31,6 @@ from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.provider_changes import provider_warnings
-from nefia.config.schema.systemd import full_unit_name, ungated_warning
 from nefia.config.service_files import File
 from nefia.config.tunnel.references import sections_of_tunnels
 
@@ -73,7 +72,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     old = {each.get("name"): each for each in before.services()}
     new = {each.get("name"): each for each in after.services()}
     tunnels = {Path(s["config"]).name for s in sections_of_tunnels(new.values())}
-    lines = [f"warning: {ungated_warning(unit)}" for unit in sorted(_units(old) - _units(new))]
+    lines: list[str] = []
     if tunnels and _hub_identity(before, old) - _hub_identity(after, new):
         lines.insert(0, "warning: a hub's address, port or key changes; its clients need new files")
     lines += _renamed_tunnels(old, new)
@@ -105,10 +104,6 @@ def _secret_files(*plans: PushPlan) -> set[str]:
     sets = [each for plan in plans for each in plan.file_sets]
     linked = {each.followed(path) for each in sets for path in named}
     return named | linked | {os.path.realpath(path) for path in named}
-
-
-def _units(services: dict[Any, Any]) -> set[str]:
-    return {full_unit_name(str(each["unit"])) for each in services.values() if "unit" in each}
 
 
 def _hub_identity(plan: PushPlan, services: dict[Any, Any]) -> set[tuple[object, ...]]:

@@ -48,14 +48,6 @@ def _unit(raw: Scalar) -> str:
     return name
 
 
-def ungated_warning(unit: str) -> str:
-    """Return what an operator must know when a unit leaves `services:`."""
-    return (
-        f"{unit} loses its start gate; if it is enabled, it starts on every node at the next "
-        f"boot. To prevent that, run systemctl disable {unit} on each node"
-    )
-
-
 @frozen(kw_only=True)
 class SystemdConfig(ServiceBase):
     """A systemd service that can start only on the leader, and is killed when the lease ends."""

@@ -328,9 +328,9 @@ def _warning_code(raw: Scalar) -> str:
     # The guard imports this module, and parses no file.
     from difflib import get_close_matches
 
-    from nefia.api.remarks import Notice, StatusWarning, declared
+    from nefia.api.remarks import MachineFault, Notice, StatusWarning, declared
 
-    kinds = declared(StatusWarning) | declared(Notice)
+    kinds = declared(MachineFault) | declared(StatusWarning) | declared(Notice)
     codes = [code for code, kind in kinds.items() if kind.alerts or kind.level == "warning"]
     if raw not in codes:
         close = get_close_matches(str(raw), codes, n=1)
@@ -424,7 +424,8 @@ class Config:
             "",
             "The codes of [warnings](../operate/monitoring.md) that status shows as notices, so "
             "that they do not fail `status --check` or alert. A notice that alerts may be listed "
-            "too. A reload applies a change.",
+            "too, and so may [a fact of the machine](../operate/monitoring.md#facts-of-the-"
+            "machine), which is then no longer refused. A reload applies a change.",
         ),
     )
     services: tuple[ServiceConfig, ...] = field(

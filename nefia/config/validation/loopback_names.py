@@ -19,7 +19,7 @@ LookUp = Callable[[str], Sequence[str]]
 
 
 def loopback_name(key: str, address: str, look_up: LookUp) -> ListensOnLoopback | None:
-    """Return the warning if `address` is on loopback without saying so."""
+    """Return the fault if `address` is on loopback without saying so."""
     host, port = parse_address(address)
     if is_loopback(host):
         return None
@@ -37,7 +37,7 @@ def _are_loopback(ips: Sequence[str]) -> bool:
     return bool(ips) and all(map(is_loopback, ips))
 
 
-def warnings(config: Config) -> list[ListensOnLoopback]:
+def faults(config: Config) -> list[ListensOnLoopback]:
     """Look at all of the file's listeners. This blocks while names are looked up."""
     cluster = config.cluster
     peers = [each.address for each in cluster.peers if each.id != cluster.node_id]

@@ -9,7 +9,7 @@ import structlog
 from msgspec.structs import replace
 
 from nefia.api.faults import faults_of
-from nefia.api.remarks import Coded, Remark
+from nefia.api.remarks import Coded, MachineFault, Remark, declaration_of
 from nefia.api.remarks.node import SourceFailed
 from nefia.api.status import Status
 from nefia.base.clock import LogThrottle, NodeClock
@@ -54,6 +54,8 @@ class Conditions:
             return [SourceFailed(name, type(error).__name__).coded()]
 
     def _unless_ignored(self, condition: Coded) -> Coded:
-        if condition.level != "fault" and condition.code in self.ignored:
-            return replace(condition, level="ignored")
-        return condition
+        if condition.code not in self.ignored:
+            return condition
+        if condition.level == "fault" and not issubclass(declaration_of(condition), MachineFault):
+            return condition
+        return replace(condition, level="ignored")

@@ -37,10 +37,10 @@ def misplaced(health: MemberHealth) -> Iterator[tuple[tuple[str, str] | None, Re
             # A node's own problem is already its reason for being ineligible.
             if attachment.problem and node_id in judged - {health.node_id}:
                 yield (service, node_id), NoVirtualIpInterface(service, node_id, attachment.problem)
-        yield from _on_other_links(service, nodes, judged)
+        yield from on_other_links(service, nodes, judged)
 
 
-def _on_other_links(
+def on_other_links(
     service: str, nodes: Mapping[str, Attachment], judged: Collection[str]
 ) -> Iterator[tuple[tuple[str, str] | None, Remark]]:
     """Yield a finding for each judged node that is not on the link of the reference nodes.

@@ -39,6 +39,13 @@ class Compare:
 
 
 @frozen
+class Locate:
+    """Answer with where the bundle's virtual IPs would be: `data` has each `Attachment` in JSON."""
+
+    statement: Statement
+
+
+@frozen
 class Store:
     """Make the sender's bundle durable."""
 
@@ -87,7 +94,7 @@ class KeptVersions:
 
 LIST_KEPT = Call(61, ListKept, KeptVersions, level=4, max_answer_bytes=16 * 1024)
 
-Request: TypeAlias = Check | Compare | Store | Fetch | Await | Confirm
+Request: TypeAlias = Check | Compare | Locate | Store | Fetch | Await | Confirm
 CALLS: dict[type[Request], Call[Any, Answer]] = {
     kind: Call(
         number,
@@ -105,6 +112,7 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
         (23, Await, 3),
         (60, Confirm, 4),
         (62, Compare, 10),
+        (69, Locate, 11),
     )
 }
 

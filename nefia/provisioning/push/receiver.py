@@ -45,10 +45,15 @@ from nefia.provisioning.push.messages import (
     Compare,
     Confirm,
     Fetch,
+    Locate,
     Request,
     Store,
 )
-from nefia.provisioning.push.requirements import new_obstacles, why_new_units_cannot_run
+from nefia.provisioning.push.requirements import (
+    attachments_of,
+    new_obstacles,
+    why_new_units_cannot_run,
+)
 from nefia.provisioning.statements import Statements
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
@@ -239,6 +244,8 @@ class Receiver:
                 return await self._keep(peer, version_of(statement))
             case Compare(statement):
                 return await self._compare(peer, statement)
+            case Locate(statement):
+                return await self._locate(peer, statement)
             case Fetch(number, digest, offset):
                 return await self.bundles.send(peer, Version(number, digest), offset)
             case Await(number):
@@ -302,6 +309,20 @@ class Receiver:
 
         found = await self.bundles.on_disk(digests)
         return Answer(lines=tuple(f"{digest} {path}" for path, digest in found.items()))
+
+    async def _locate(self, peer: str, statement: Statement) -> Answer:
+        await self.verify(statement, is_check=True)
+        if not self._node().may_lead:
+            return Answer(is_witness=True)
+        self.bundles.require_may_lead(peer)
+        data = await self.bundles.fetch(version_of(statement), [peer])
+
+        def locate() -> bytes:
+            config = self._config()
+            pushed, _, _ = PushPlan.of(config, Bundle.decode(data)).validate(config)
+            return attachments_of(pushed)
+
+        return Answer(data=await self.bundles.on_disk(locate))
 
     async def _keep(self, peer: str, version: Version) -> Answer:
         accepted = version_of(self._statements.accepted(KIND))

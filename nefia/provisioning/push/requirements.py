@@ -6,11 +6,14 @@ An example is a program that is not installed, or an interface that does not exi
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 from attrs import evolve
 
+from nefia.api.remarks import MachineFault
 from nefia.config import Config, ServiceConfig
 from nefia.config.environment import with_usable_env_file
 from nefia.config.kinds import problems
@@ -19,7 +22,12 @@ from nefia.config.schema.keys import values_of
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.config.validation.ownership import unsafe_paths
+from nefia.node.monitors.virtual_ip_networks import misplaced
+from nefia.node.node import Node
+from nefia.node.placement.member_health import Attachment
+from nefia.services import machine_faults
 from nefia.services.systemd_units import why_cannot_run
+from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
 
 
@@ -43,9 +51,16 @@ def new_obstacles(
     if why := why_restart_needed(evolve(running, services=pushed.services)):
         found.append(why)
     found += map(str, unsafe_paths(_added_or_changed(running, pushed)))
+    found += _added(pushed, machine_faults.of_checks(running), machine_faults.of_checks(pushed))
     hint = "first add the service to this node's file, with its own interface"
     interfaces = [each for each in missing_interfaces(pushed.services) if each not in known]
     return found + [f"{each}; {hint}" for each in interfaces]
+
+
+def _added(
+    pushed: Config, before: Container[MachineFault], after: Iterable[MachineFault]
+) -> list[str]:
+    return machine_faults.sentences(pushed, (each for each in after if each not in before))
 
 
 def _added_or_changed(running: Config, pushed: Config) -> list[ServiceConfig]:
@@ -58,11 +73,28 @@ def _added_or_changed(running: Config, pushed: Config) -> list[ServiceConfig]:
 
 
 async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:
-    """Return why this machine could not run a systemd unit that `pushed` adds, or ""."""
-    added = _units_of(pushed) - _units_of(running)
-    if not added:
+    """Return why this machine must not or could not run the units of `pushed`, or ""."""
+    if _units_of(pushed) == _units_of(running):
         return ""
-    return await why_cannot_run(sorted(added))
+    before = await machine_faults.of_units(running)
+    if faults := _added(pushed, before, await machine_faults.of_units(pushed)):
+        return "\n".join(faults)
+    return await why_cannot_run(sorted(_units_of(pushed) - _units_of(running)))
+
+
+def attachments_of(pushed: Config) -> bytes:
+    """Return a server's answer to `Locate`. Blocks."""
+    return msgspec.json.encode(placement.own_attachments(pushed))
+
+
+def require_one_link(config: Config, node: Node, answers: Mapping[str, bytes]) -> None:
+    """Raise InvalidConfiguration if the push would put a virtual IP on another link on a server."""
+    by_node = {}
+    for name, data in answers.items():
+        with suppress(ValueError, msgspec.MsgspecError):  # Status still shows it afterwards.
+            by_node[name] = msgspec.json.decode(data, type=tuple[Attachment, ...])
+    known = [fault for _, fault in misplaced(node.member_health)]
+    machine_faults.refuse(config, (it for it in placement.compared(by_node) if it not in known))
 
 
 def _units_of(config: Config) -> set[str]:

@@ -43,8 +43,18 @@ from nefia.config.push.store import Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
-from nefia.provisioning.push.messages import Answer, Await, Check, Compare, Confirm, Request, Store
+from nefia.provisioning.push.messages import (
+    Answer,
+    Await,
+    Check,
+    Compare,
+    Confirm,
+    Locate,
+    Request,
+    Store,
+)
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
+from nefia.provisioning.push.requirements import require_one_link
 from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
@@ -101,6 +111,7 @@ class Sender:
             try:
                 answers = await self._ask_all(Check(statement), drafted.has_file_sets)
                 unequal = await self._unequal_files(statement)
+                located = _with_files(await self._ask_all(Locate(statement)))
             finally:
                 del self._bundles.offered[statement.body]
         refusals = {
@@ -115,6 +126,7 @@ class Sender:
             raise InvalidConfiguration(
                 f"the push is refused by {', '.join(refusals)}:\n{_listed(refusals)}", hint=hint
             )
+        require_one_link(self._config(), self._node(), {n: it.data for n, it in located.items()})
         changes = {name: [*each.lines] for name, each in _with_files(answers).items()}
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())

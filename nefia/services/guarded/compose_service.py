@@ -65,8 +65,8 @@ class ComposeService(ExternalService[ComposeConfig]):
         await keeper.require_gate(self.config)
         try:
             await keeper.in_thread(leftovers.clear, project, self.config.slice)
-        except DockerFailed as error:
-            raise ServiceFailed(f"cannot remove the leftovers of earlier starts: {error}") from None
+        except DockerFailed as cause:
+            raise ServiceFailed(f"cannot remove the leftovers of earlier starts: {cause}") from None
         label = keeper.starts[self.config.name] = secrets.token_hex(8)
         facts = ProjectFacts(
             project.name, project.files, tuple(project.parts), label, tuple(project.secrets)

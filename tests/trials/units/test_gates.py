@@ -119,8 +119,8 @@ def test_status_names_a_unit_that_stays_active_although_a_timer_should_run_it(si
         checked = follower.run("sh", "-c", "nefia cluster status --check 2>&1", check=False)
         return checked.returncode != 0 and warning in " ".join(checked.stdout.split())
 
-    at_leisure(warns, "the status warns")
-    assert warning in follower.type("nefia config check")
+    at_leisure(warns, "the status has a fault")
+    assert warning in follower.type("nefia config check", fails=True)
     follower.run("systemctl", "stop", "echo.timer")
     at_leisure(lambda: not warns(), "the warning ends")
     remains.unlink()
@@ -145,7 +145,7 @@ def test_a_rebooted_leader_comes_back_without_its_enabled_unit(site: Site):
     assert "Started nginx" not in journal, journal
 
 
-def test_a_unit_that_is_no_service_any_more_loses_its_gate(site: Site, client, timeouts):
+def test_a_disabled_unit_that_is_no_service_any_more_loses_its_gate(site: Site, client, timeouts):
     """Meanwhile nginx is a command, and its error names the sandbox, which protects /opt."""
     _, follower = settled(site)
 
@@ -162,6 +162,9 @@ def test_a_unit_that_is_no_service_any_more_loses_its_gate(site: Site, client, t
         configure(f"services: [{{name: web, kind: command, run: {run}}}]")
         hint = "sandbox of nefia-guard.service"
         at_leisure(lambda: hint in follower.cli("service", "list").stdout, "the error has a hint")
+        assert all(map(has_gates, site.machines)), "nginx is enabled"
+        for machine in site.machines:
+            machine.type("systemctl disable nginx")
         at_leisure(lambda: not any(map(has_gates, site.machines)), "the gates are gone")
         configure("")
         assert not any(map(has_gates, site.machines))

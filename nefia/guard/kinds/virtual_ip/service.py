@@ -71,6 +71,11 @@ _in_network = partial(Do, lock=KernelLock.NETWORK)
 _in_nftables = partial(Do, lock=KernelLock.NFTABLES)
 
 
+def plain_lifetime(lease: float, period: float = REFRESH_SECONDS) -> int:
+    """Return the lifetime of an address that is renewed once in each `period`, in seconds."""
+    return math.ceil(lease + period) + 1
+
+
 def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     """Return the plan of an address service. Raises OSError without a netlink socket."""
     service = _Service(config, now)
@@ -348,7 +353,7 @@ class _Service(_Resources):
         extension too. Above `MAX_LEASE_SECONDS`, `is_leased` would take the address for the node's
         own.
         """
-        seconds = math.ceil(self._longest_lease + self._period) + 1
+        seconds = plain_lifetime(self._longest_lease, self._period)
         is_in_time = seconds + EXPIRY_SECONDS <= self._extension + KEPT_BUDGET
         if self._lease is not None and self._lease.is_wanted and not is_in_time:
             seconds = max(seconds, math.ceil(self._longest_lease + self._extension + self._period))

@@ -1,0 +1,82 @@
+"""Finds the facts of this machine under which a valid nefia.yaml would do harm.
+
+Suppose that `postgresql.service` is a service, and leaves its work to a unit that is not. That unit
+would start on every node. The file alone does not show it, so `config check`, `init`, `join` and a
+push ask the machine, and refuse. Loading the file does not: a daemon must start although its
+machine has changed. The daemon then shows the same `MachineFault` in its status, and stops nothing.
+
+A code in `ignore_warnings` accepts such a fact. `virtual_ip.placement` has the fact that takes two
+machines to see.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Iterable, Iterator
+
+import trio
+
+from nefia.api.remarks import MachineFault
+from nefia.base.clock import TrioNodeClock
+from nefia.base.errors import InvalidConfiguration
+from nefia.config import Config
+from nefia.config.validation import loopback_names
+from nefia.linux import nftables
+from nefia.services import fencing_status, systemd_units
+from nefia.services.kinds import kind_of
+
+
+def weak_fencing(config: Config) -> Iterator[MachineFault]:
+    """Yield a fault for the tunnels and for the virtual IPs, if this kernel has no nftables."""
+    in_kernel = [it for it in config.services if kind_of(it).fences is fencing_status.in_kernel]
+    if not (in_kernel and config.cluster.enabled and config.cluster.may_lead):
+        return
+    try:
+        nftables.generation()
+    except OSError as error:
+        if error.errno in (errno.EPERM, errno.EACCES):
+            return  # That says nothing of the kernel, and the guard may have more rights.
+        why = f"this kernel has no nftables ({error.strerror})"
+        for each in in_kernel:
+            yield from fencing_status.without_nftables(
+                each.kind, config.cluster.raft, why, expires=kind_of(each).expires
+            )
+
+
+CHECKS: tuple[Callable[[Config], Iterable[MachineFault]], ...] = (
+    loopback_names.faults,
+    weak_fencing,
+)
+"""Each may block. The units are checked apart from these, since systemd is asked asynchronously."""
+
+
+def of_checks(config: Config) -> list[MachineFault]:
+    """Return what `CHECKS` find. Blocks."""
+    return [fault for check in CHECKS for fault in check(config)]
+
+
+async def of_units(config: Config) -> list[MachineFault]:
+    services = config.services if config.cluster.may_lead else ()
+    return await systemd_units.faults(services, TrioNodeClock())
+
+
+async def find(config: Config) -> list[MachineFault]:
+    """Return all faults. It blocks, so only a command calls it."""
+    return [*of_checks(config), *await of_units(config)]
+
+
+def sentences(config: Config, faults: Iterable[MachineFault]) -> list[str]:
+    """Return a sentence for each fault that the file does not accept."""
+    refused = (each for each in faults if each.code() not in config.ignore_warnings)
+    return [*dict.fromkeys(f"{each.code()}: {each}" for each in refused)]
+
+
+def refuse(config: Config, faults: Iterable[MachineFault]) -> None:
+    """Raise InvalidConfiguration if there is a fault that the file does not accept."""
+    if found := sentences(config, faults):
+        raise InvalidConfiguration("\n".join(found))
+
+
+def require_none(config: Config, *known: MachineFault) -> None:
+    """Raise InvalidConfiguration for this machine's faults and the `known` ones. Not for Trio."""
+    refuse(config, [*trio.run(find, config), *known])
