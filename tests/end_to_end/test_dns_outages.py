@@ -53,9 +53,11 @@ def lose_the_forwarder(site: Site) -> list[str]:
 
 
 def apply_rules(leader: Machine, more: str = "") -> None:
+    """The file undoes what commands have added, which an older release does without a flag."""
+    flags = () if leader.release else ("--overwrite",)
     file = leader.directory / "access.yaml"
     file.write_text(f"default: none\nrules:\n- group: staff\n  to: {SERVER}\n{more}")
-    leader.ok("tunnel", "access", "apply", str(file))
+    leader.ok("tunnel", "access", "apply", str(file), *flags)
 
 
 def allow_and_apply_again(hub: DnsHub) -> str:

@@ -98,5 +98,5 @@ def test_dnsmasq_answers_what_the_model_publishes(site: Site):
             policy = {"default": "unrestricted", "names": policy["names"]}
         else:
             policy["rules"] += needed
-        leader.call("tunnel_access_apply", policy=policy)
+        leader.call("tunnel_access_apply", policy=policy, overwrite=True)
         assert [*hub.dig(NAME), *hub.dig(NAME, "AAAA")] == model.published(policy, "payroll"), seed

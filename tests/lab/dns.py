@@ -77,6 +77,7 @@ class DnsHub:
         self.new = NameServer(site, 54, intranet=MOVED)
         self.laptop = site.add_host(11)
         leader = site.form(*hub.services())
+        leader.call("tunnel_access_off")  # Its scenes begin without the rules of a new hub.
         file = site.directory / "laptop.conf"
         leader.ok(
             "tunnel", "add", "laptop", "--group=staff", f"--route={SERVER}", f"--output={file}"

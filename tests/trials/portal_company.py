@@ -146,6 +146,7 @@ class PortalCompany:
     def form(self) -> None:
         self.site.form(*self.services)
         self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
+        self.hub().call("tunnel_access_off")  # Its scenes begin without the rules of a new hub.
 
     def hub(self) -> NamespaceMachine:
         """Wait until a node runs all services and the portal listens, and return that node."""

@@ -71,6 +71,7 @@ def hub(site: Site, server: Host, timeouts) -> ManualHub:
     first.write(YAML, first_config(timeouts))
     first.type(f"nefia tunnel init --virtual-ip {VIRTUAL_IP}/24 --network 10.77.0.0/24,fd77::/64")
     form_cluster(*site.machines)
+    first.type("nefia tunnel access off --yes")  # `restrict` tries the rules.
     first.type("nefia tunnel add laptop --route 10.88.0.0/24,fd88::/64 --output /root/wg0.conf")
     hub.connect(shutil.copy(first.root / "root/wg0.conf", site.directory))
     site.healthy()

@@ -90,6 +90,7 @@ class Gateway:
         self.standbys = site.others(self.leader)
         if not nat:
             self.servers.shell(f"ip route add {TUNNEL} via {self.leader.cables[1].ip}")
+        self.nefia("tunnel access off --yes")  # Its scenes begin without the rules of a new hub.
         self.nefia(f"tunnel defaults --route {OFFICE} --dns {NAME_SERVER}")
         self.clients: list[Asker] = []
         self.ann = self.add_device("ann")
