@@ -93,9 +93,6 @@ def check(setup: Setup, file: str | None) -> None:
     if missing := _links_of_hooks(config):
         verdict = "is valid, but a hook does not fit this machine"
         warnings += missing
-    if unsafe := _unsafe_paths(config):
-        verdict = "is valid, but another user can choose what root runs"
-        warnings += unsafe
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
     show(found, f"{config.path} {verdict}.")
@@ -461,7 +458,7 @@ def _show_changes(sender: str, checked: PushChecked) -> None:
 def note_lacking(config: Config) -> None:
     for sentence in _lacking(config):
         note(sentence)
-    for sentence in (*_links_of_hooks(config), *_unsafe_paths(config)):
+    for sentence in _links_of_hooks(config):
         note(f"warning: {sentence}")
 
 
@@ -485,12 +482,6 @@ def _require_no_mistakes(config: Config) -> list[str]:
     if mistakes := [each for of_service, _ in found for each in of_service]:
         raise InvalidConfiguration(".\n".join(mistakes))
     return [f"{each}." for _, lacks in found for each in lacks]
-
-
-def _unsafe_paths(config: Config) -> list[str]:
-    from nefia.config.validation.ownership import unsafe_paths
-
-    return [f"{each}." for each in unsafe_paths(config.services if config.cluster.may_lead else ())]
 
 
 def _require_no_machine_faults(setup: Setup, config: Config) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TypeVar
@@ -43,8 +42,3 @@ def with_usable_env_file(service: S) -> S:
 def search_path(service: ServiceBase, key: str) -> SearchPath:
     """Return where the programs of the command under `key`, such as `run`, are found. Blocks."""
     return SearchPath.of(dict(with_usable_env_file(service).env), service.directory_for(key))
-
-
-def inherited_search_path(service: ServiceBase, key: str) -> SearchPath:
-    """Return what `search_path` would be if the service had no PATH of its own."""
-    return SearchPath.of(os.environ, service.directory_for(key))

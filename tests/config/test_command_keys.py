@@ -14,7 +14,7 @@ from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.services import CommandConfig, HookConfig
-from nefia.config.validation.ownership import trusted_paths, unsafe_paths
+from nefia.config.validation.ownership import trusted_paths
 from nefia.config.validation.programs import lacking
 from nefia.node.settings import config_digests
 from nefia.provisioning.push.requirements import new_obstacles
@@ -103,32 +103,34 @@ def test_only_root_may_change_what_roots_service_works_with(workspace, tmp_path,
 
 @as_root
 @pytest.mark.parametrize("owned", ["gunicorn", ""])
-def test_anothers_program_in_roots_own_path_only_warns(workspace, venv, owned):
+@pytest.mark.parametrize("key", ["env", "env_file"])
+def test_root_runs_nothing_of_another_user_through_its_own_path(workspace, venv, owned, key):
     os.chown(venv / owned, NOBODY, 0)
-    service = {"name": "app", "kind": "command", "run": ["gunicorn"], "env": {"PATH": str(venv)}}
-    running = workspace.load(service)
-    [warning] = unsafe_paths(running.services)
-    assert "belongs to the user nobody" in str(warning)
-    assert unsafe_paths(workspace.load(service | {"user": "nobody"}).services) == []
-
-    another = {"name": "other", "kind": "hook"}
-    assert new_obstacles(running, workspace.load(another, service), []) == []
-    changed = workspace.load(service | {"stop_timeout": "3s"})
-    assert new_obstacles(running, changed, []) == [str(warning)]
-    assert new_obstacles(workspace.load(another), running, []) == [str(warning)]
+    (workspace.directory / "app.env").write_text(f"PATH={venv}\n")
+    settings = {"env": {"PATH": str(venv)}, "env_file": str(workspace.directory / "app.env")}
+    service = {"name": "app", "kind": "command", "run": ["gunicorn"], key: settings[key]}
+    assert f"{venv / owned} belongs to the user nobody" in workspace.mistakes(service)[0]
+    assert workspace.mistakes(service | {"user": "nobody"}) == []
 
 
 @as_root
-def test_a_script_behind_a_program_of_the_own_path_only_warns(workspace, venv, tmp_path):
-    """0.8.0 has not found `python3`, and so has not looked at the script."""
+def test_another_user_cannot_put_a_program_in_front_of_roots(workspace, venv, tmp_path):
+    (tmp_path / "first").mkdir()
+    os.chown(tmp_path / "first", NOBODY, 0)
+    service = {"name": "app", "kind": "command", "run": ["gunicorn"]}
+    mistake = workspace.mistake(service | {"env": {"PATH": f"{tmp_path}/first:{venv}"}})
+    assert mistake.startswith(f"services[0].env.PATH: {tmp_path}/first belongs to the user nobody")
+
+
+@as_root
+def test_a_script_behind_a_program_of_the_own_path_is_checked(workspace, venv, tmp_path):
     (venv / "gunicorn").rename(venv / "python3")
     script = tmp_path / "app.py"
     script.touch()
     os.chown(script, NOBODY, 0)
-    line = ["/bin/sh", "-c", f"A=1 timeout 5 python3 {script}"]
+    line = ["/bin/sh", "-c", f"A=1 python3 {script}"]
     service = {"name": "app", "kind": "command", "run": line, "env": {"PATH": str(venv)}}
-    assert unsafe_paths([CommandConfig(name="app", run=tuple(line), env=(("PATH", str(venv)),))])
-    assert workspace.mistakes(service | {"run": ["python3", str(script)]}), "this was refused"
+    assert f"{script} belongs to the user nobody" in workspace.mistake(service)
 
 
 @as_root
@@ -167,6 +169,23 @@ def test_a_push_is_judged_by_the_environment_file_that_it_brings(tmp_path, venv)
     (source / "app.env").write_text("\nhunter2\n")
     with pytest.raises(InvalidConfiguration, match="env_file of app, has a mistake in line 2"):
         plan_for(target, source, **keys).validate(target)
+
+
+@as_root
+def test_a_push_cannot_bring_a_path_that_another_user_owns(tmp_path, venv):
+    """The directory is root's on the sender."""
+    target = configure(tmp_path / "two")
+    target.state_dir.mkdir()
+    source = tmp_path / "one"
+    source.mkdir()
+    (source / "app.env").write_text(f"PATH={venv}\n")
+    plan = plan_for(target, source, run=["gunicorn"], env_file=source / "app.env")
+    (source / "app.env").unlink()
+    assert new_obstacles(target, plan.validate(target)[0], []) == []
+
+    os.chown(venv / "gunicorn", NOBODY, 0)
+    [obstacle] = new_obstacles(target, plan.validate(target)[0], [])
+    assert "belongs to the user nobody" in obstacle
 
 
 @pytest.mark.parametrize("is_listed", [False, True])

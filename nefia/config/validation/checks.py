@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 
 from nefia.config.kinds import checks_of
 from nefia.config.report import Report
@@ -23,6 +22,7 @@ from nefia.config.validation.cluster import (
     check_tls,
 )
 from nefia.config.validation.findings import Check, Finding
+from nefia.config.validation.ownership import check_ownership
 from nefia.config.validation.programs import programs_run_by
 from nefia.config.validation.services import (
     check_accounts,
@@ -85,25 +85,6 @@ def check_systemd_run(config: Config) -> Iterator[Finding]:
                 "runs systemd-run, whose program nefia cannot stop, so it would run on two nodes "
                 "after a switchover; write a unit for that program, and use kind: systemd",
             )
-
-
-def check_ownership(config: Config) -> Iterator[Finding]:
-    """Find files through which another user could choose what root runs."""
-    from nefia.config.validation.ownership import (
-        CREATED_BY_DAEMON,
-        trusted_paths,
-        why_not_root_only,
-    )
-
-    for key, path in trusted_paths(config):
-        if why := why_not_root_only(path, is_made_by_us=key in CREATED_BY_DAEMON):
-            if not path.is_absolute() and key.endswith(".run"):
-                why += ", or give the service a directory and use no cd"
-            yield Finding((key,), f"{why}: anyone who can change it can run commands as root")
-    for place in os.get_exec_path() if config.services else ():
-        if why := why_not_root_only(Path(place)):
-            message = f"{why}: it is in the PATH, where root's commands are looked up"
-            yield Finding(("services",), message)
 
 
 CHECKS: tuple[Check, ...] = (

@@ -9,14 +9,14 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
-from nefia.api.remarks.commands import PathNotRootOnly
-from nefia.config.environment import inherited_search_path, with_usable_env_file
+from nefia.config.environment import with_usable_env_file
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
+from nefia.config.validation.findings import Finding
 from nefia.config.validation.programs import programs_run_by
 
 ROOT = 0
@@ -112,6 +112,21 @@ def _name(uid: int) -> str:
 CREATED_BY_DAEMON = ("state_dir", "cluster.data_dir")
 
 
+def check_ownership(config: Config) -> Iterator[Finding]:
+    """Find files through which another user could choose what root runs."""
+    for key, path in trusted_paths(config):
+        if why := why_not_root_only(path, is_made_by_us=key in CREATED_BY_DAEMON):
+            if key.endswith(".PATH"):
+                why += ", or give the service a user"
+            elif not path.is_absolute() and key.endswith(".run"):
+                why += ", or give the service a directory and use no cd"
+            yield Finding((key,), f"{why}: anyone who can change it can run commands as root")
+    for place in os.get_exec_path() if config.services else ():
+        if why := why_not_root_only(Path(place)):
+            message = f"{why}: it is in the PATH, where root's commands are looked up"
+            yield Finding(("services",), message)
+
+
 def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
     """Yield each path that determines what root runs, with its key. nefia.yaml has the key ""."""
     if config.path is not None:
@@ -129,48 +144,21 @@ def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
 
 
 def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
-    """Yield what decides which programs a service runs as root, apart from its own PATH."""
-    if not _runs_as_root(service):
+    """Yield what decides which programs a service runs as root."""
+    user, _ = service.account
+    if user not in (None, "root"):
         return
     if directory := service.directory_for("run"):
         yield "directory", Path(directory)
     if service.environment_file:
         yield "env_file", Path(service.environment_file)
-    # What is found only through the service's own PATH is left to `why_own_path_unsafe`. What is
-    # found only without that PATH does not run at all.
-    really_run = {(each.key, each.path()) for each in programs_run_by(service)}
-    for program in programs_run_by(service, inherited_search_path):
-        path = program.path()
+    programs = [*programs_run_by(service)]
+    for program in programs:
         # A missing program can appear later only in the PATH, which is checked too.
-        if path and (program.key, path) in really_run:
+        if path := program.path():
             yield program.key, Path(path)
-
-
-def _runs_as_root(service: ServiceConfig) -> bool:
-    user, _ = service.account
-    return user in (None, "root")
-
-
-def why_own_path_unsafe(service: ServiceConfig) -> str | None:
-    """Return how another user can choose what root runs through the service's own PATH, or None.
-
-    Releases before 0.9.0 have run such a service. So this is no error of nefia.yaml, which would
-    keep the daemon from starting after its upgrade. Blocks.
-    """
-    if os.geteuid() != ROOT or not _runs_as_root(service):
-        return None
-    if "PATH" not in dict(with_usable_env_file(service).env):
-        return None
-    for program in programs_run_by(service):
+    if "PATH" in dict(with_usable_env_file(service).env):
         # Whoever can write to one of these directories can put a program in front of another.
-        places = [program.search.located(place or ".") for place in program.search.places]
-        for path in filter(None, (program.path(), *places)):
-            if why := why_not_root_only(Path(path)):
-                return why
-    return None
-
-
-def unsafe_paths(services: Iterable[ServiceConfig]) -> list[PathNotRootOnly]:
-    """Return a warning for each service for which `why_own_path_unsafe` has a reason. Blocks."""
-    found = ((each.name, why_own_path_unsafe(each)) for each in services)
-    return [PathNotRootOnly(name, why) for name, why in found if why]
+        searches = [each.search for each in programs]
+        places = [each.located(place or ".") for each in searches for place in each.places]
+        yield from (("env.PATH", Path(place)) for place in dict.fromkeys(places))

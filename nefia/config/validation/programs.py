@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TypeAlias
 
 from attrs import evolve, frozen
@@ -95,13 +95,11 @@ def missing_hook_files(config: Config) -> list[str]:
     return sorted(path for path in paths if not os.path.exists(path))
 
 
-def programs_run_by(
-    service: ServiceConfig, search_for: Callable[[ServiceConfig, str], SearchPath] = search_path
-) -> Iterator[Program]:
+def programs_run_by(service: ServiceConfig) -> Iterator[Program]:
     """Yield each program that `service` runs. Blocks."""
     for key, line in _command_lines(service):
         if line:
-            search = search_for(service, key)
+            search = search_path(service, key)
             follows_cd = any(map(CHANGES_DIRECTORY.search, line))
             if follows_cd:
                 search = evolve(search, directory="")

@@ -6,6 +6,7 @@ An example is a program that is not installed, or an interface that does not exi
 
 from __future__ import annotations
 
+import os
 from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -14,14 +15,12 @@ import msgspec
 from attrs import evolve
 
 from nefia.api.remarks import MachineFault
-from nefia.config import Config, ServiceConfig
-from nefia.config.environment import with_usable_env_file
+from nefia.config import Config
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
-from nefia.config.schema.keys import values_of
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
-from nefia.config.validation.ownership import unsafe_paths
+from nefia.config.validation.ownership import check_ownership
 from nefia.node.monitors.virtual_ip_networks import misplaced
 from nefia.node.node import Node
 from nefia.node.placement.member_health import Attachment
@@ -50,7 +49,9 @@ def new_obstacles(
     # The files may have longer timeouts, but those apply only after a restart.
     if why := why_restart_needed(evolve(running, services=pushed.services)):
         found.append(why)
-    found += map(str, unsafe_paths(_added_or_changed(running, pushed)))
+    if os.geteuid() == 0:
+        # Loading the plan could not see the PATH in an `env_file` that the push brings.
+        found += [f"{each.keys[0]}: {each.message}" for each in check_ownership(pushed)]
     found += _added(pushed, machine_faults.of_checks(running), machine_faults.of_checks(pushed))
     hint = "first add the service to this node's file, with its own interface"
     interfaces = [each for each in missing_interfaces(pushed.services) if each not in known]
@@ -61,15 +62,6 @@ def _added(
     pushed: Config, before: Container[MachineFault], after: Iterable[MachineFault]
 ) -> list[str]:
     return machine_faults.sentences(pushed, (each for each in after if each not in before))
-
-
-def _added_or_changed(running: Config, pushed: Config) -> list[ServiceConfig]:
-    def settings(service: ServiceConfig) -> dict[str, object]:
-        """The paths in a pushed configuration are those of its trial copy."""
-        return {key: value for key, value in values_of(service) if not isinstance(value, Path)}
-
-    before = [settings(with_usable_env_file(each)) for each in running.services]
-    return [each for each in pushed.services if settings(each) not in before]
 
 
 async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:

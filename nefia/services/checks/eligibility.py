@@ -32,7 +32,6 @@ from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.hook_links import missing_links
-from nefia.config.validation.ownership import unsafe_paths
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
 from nefia.raft.leader_preference import FailedChecks
@@ -413,7 +412,6 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
     """Return the warnings and notices about the services' programs on this machine. Blocks."""
     return [
         *missing_links(node_id, services),
-        *unsafe_paths(services),
         *missing_keys(services),
     ]
 
