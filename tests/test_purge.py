@@ -19,6 +19,7 @@ NEFIAS = (
     f"etc/nefia/{alert_channels.FILE_NAME}",
     f"etc/nefia/node-2/{keystore.KEY}",
     "etc/nefia/.nefia.yaml.new",
+    "etc/nefia/.nefia.yaml.state-dir",
     "etc/nefia/scripts/.up.sh.push",
     "etc/wireguard/.wg0.conf.push",
     "etc/wireguard/.wg0.conf.next",

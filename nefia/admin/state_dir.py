@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
@@ -78,7 +79,10 @@ def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
     try:
         return read_state_dir(path)
     except Permission:
-        # /etc/nefia/nefia.yaml may be readable only by root while a group may use the socket.
+        # The file is private, but a service's user may still use a socket.
+        with suppress(OSError):
+            pointed = Path(os.fsdecode(places.state_dir_pointer(path).read_bytes()))
+            return None if pointed == places.SYSTEM_STATE_DIR else pointed
         if is_named:
             raise
         return None

@@ -74,6 +74,12 @@ def resolve_state_dir(
     )
 
 
+def state_dir_pointer(config: Path) -> Path:
+    """Return the file in which the daemon names its state directory, for the users who may not
+    read `config`."""
+    return config.with_name(f".{config.name}.state-dir")
+
+
 def _user_config(environ: Environment) -> Path:
     return _xdg(environ, "XDG_CONFIG_HOME", ".config") / "nefia" / "nefia.yaml"
 

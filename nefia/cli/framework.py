@@ -219,7 +219,7 @@ def _global_options() -> list[click.Parameter]:
             help="The configuration file to use.",
             callback=remember,
             expose_value=False,
-            type=click.Path(),
+            type=click.Path(readable=False),  # Other users may not read it.
         ),
         click.Option(
             ["--state-dir"],

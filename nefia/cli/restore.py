@@ -457,6 +457,7 @@ def _install(
 
     from nefia.config import carried_over
     from nefia.config.loader import load_unchecked
+    from nefia.config.privacy import OWNER_AND_GROUP, keep_private
     from nefia.daemon.runtime import make_state_dir
     from nefia.storage.backup.archive import ArchivedFile
 
@@ -466,7 +467,11 @@ def _install(
     with ExitStack() as undo:
         _write(journal, ArchivedFile(b"\n".join(sorted(digests)), 0o600), undo)
         for path, file in files.items():
-            _write(path, file, undo, left)
+            # Releases up to 0.9.0 let every user read nefia.yaml.
+            mode = (
+                file.mode & OWNER_AND_GROUP if path == Path(backup.manifest.config) else file.mode
+            )
+            _write(path, ArchivedFile(file.content, mode, file.user, file.group), undo, left)
         config = load_unchecked(
             Path(backup.manifest.config),
             state_dir=setup.state_dir,
@@ -487,6 +492,7 @@ def _install(
             cluster_id = trio.run(_write_data, config, backup, summary)
             _install_sets(config, backup.file_sets, undo)  # `undo` cannot reverse this step.
         undo.pop_all()
+    keep_private(config)
     with suppress(OSError):
         journal.unlink()
     return config, cluster_id

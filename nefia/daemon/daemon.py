@@ -70,6 +70,7 @@ from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
 from nefia.config import ClusterConfig, Config, carried_over
+from nefia.config.privacy import keep_private
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.config.service_files import channels_file
@@ -231,6 +232,7 @@ class Daemon:
         self._guard: GuardClient | None = None
         self._service_factory: ServiceFactory | None = None
         self._features = LoadedFeatures.needed_by(config.services)
+        self._not_private: Remark | None = None
         self._reloader = Reloader(self._features.load_for)
         self._one_reload = trio.Lock()
         self._started = trio.Event()
@@ -298,6 +300,7 @@ class Daemon:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
         carried_over.settle(self._config)
+        self._not_private = keep_private(self._config)
         async with trio.open_nursery() as self._guard_nursery:
             # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
             # Its client also removes the gate of a unit or a project that has left that file.
@@ -666,6 +669,8 @@ class Daemon:
     async def _apply_file(self, on_applied: Callable[[], None]) -> bool:
         if self._config.path is None or self._service_factory is None:
             return False
+        # An editor may have replaced the file, whether or not it is valid now.
+        self._not_private = await in_thread(keep_private, self._config)
         reloaded = await self._reloader.read(self._config)
         if reloaded is None:
             return False
@@ -718,6 +723,7 @@ class Daemon:
             yield why_nobody_connects(facts, self._config.cluster, self._resolver.known)
         yield CpuScarce(self._config.node_id) if self._starvation.is_scarce else None
         yield self._reloader.warning
+        yield self._not_private
         yield self._worker_socket.warning
         if self._node is not None and self._node.replica.applier.failure is None:
             yield dead_actions(self._node.replica.applier.machine)

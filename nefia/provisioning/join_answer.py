@@ -94,6 +94,7 @@ class JoinAnswer(Struct, kw_only=True):
     shared: str
     """The part of nefia.yaml that all nodes have."""
     shared_mode: int
+    """The mode with which a machine of 0.9.0 writes its nefia.yaml."""
     files: list[SentFile]
     trust: dict[str, str] = {}
     """The pinned operator key and the accepted statements, by file name."""
@@ -193,7 +194,7 @@ def answer_for(
         bind_host=parse_address(config.cluster.bind_addr)[0],
         peers=peers,
         shared=untrusted(lambda: shared_part(config.text, directory, for_witness=new.is_witness)),
-        shared_mode=0o644 if File.read(config.path).mode & stat.S_IROTH else 0o600,
+        shared_mode=0o600,
         files=[sent(path, file, is_optional=path not in needed) for path, file in copied.items()],
         trust={path.name: read_file(path).decode() for path in trust},
         sealed_key=sealed_key,

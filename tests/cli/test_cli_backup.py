@@ -89,6 +89,13 @@ def test_a_lost_node_is_restored(machine: Machine, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.release
+def test_nefia_yaml_comes_back_private(machine: Machine) -> None:
+    (machine.etc / "nefia.yaml").chmod(0o644)
+    machine.lose()
+    assert machine.restore("--yes").exit_code == 0
+    assert (machine.etc / "nefia.yaml").stat().st_mode & 0o777 == 0o600
+
+
 def test_with_a_passphrase(machine: Machine, tmp_path: Path) -> None:
     secret = tmp_path / "passphrase"
     secret.write_bytes("\N{ZERO WIDTH NO-BREAK SPACE}naïve words \r\n".encode())

@@ -109,8 +109,10 @@ def test_a_plan_is_validated_with_its_files_before_they_exist(tmp_path):
     assert {path.name for path in tmp_path.rglob("*")} == {"nefia.yaml", "state"}
 
 
-@pytest.mark.parametrize(("sent", "own", "written"), [(0o600, 0o644, 0o600), (0o644, 0o640, 0o640)])
-def test_nefia_yaml_gets_the_stricter_mode(open_directory, sent, own, written):
+@pytest.mark.parametrize(("sent", "own", "written"), [(0o644, 0o644, 0o640), (0o600, 0o640, 0o640)])
+def test_nefia_yaml_stays_closed_to_others_and_open_to_its_group(
+    open_directory, sent, own, written
+):
     sender = node(open_directory / "a", command("true", env={"PASSWORD": "secret"}))
     receiver = node(open_directory / "b")
     sender.path.chmod(sent)

@@ -219,7 +219,7 @@ def test_others_neither_read_a_secret_configuration_nor_add_a_ca(
     machines: tuple[BareDaemon, BareDaemon],
 ) -> None:
     first, second = machines
-    first.config.chmod(0o600)  # The URL of a webhook is a secret.
+    first.config.chmod(0o644)
     assert second.cli(*invited(first, second)).returncode == 0
     assert second.config.stat().st_mode & 0o777 == 0o600
     cluster_ca = second.config.with_name(CA)

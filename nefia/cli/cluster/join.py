@@ -369,7 +369,7 @@ def _write_files(
         statements.write(directory / STATEMENTS)
     (directory / PENDING_KEY).rename(directory / KEY)
     heading = f"{HEADING}{_mark_of(token)}{JOINED_CLUSTER}{answer.cluster_id}.\n"
-    write_file(config, (heading + text).encode(), answer.shared_mode)
+    write_file(config, (heading + text).encode(), 0o600)
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import stat
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -30,6 +29,7 @@ from nefia.config.kinds import problems
 from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
 from nefia.config.parsing.writer import move_paths, with_paths
+from nefia.config.privacy import OWNER_AND_GROUP
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.compose import companion_files, sections_of_projects
@@ -64,7 +64,7 @@ class PushPlan:
     files: dict[Path, File]
     """The services' files, by their paths on this node."""
     mode: int = 0o600
-    """The mode of the sender's nefia.yaml. This node's becomes no more readable than that."""
+    """The mode of the sender's nefia.yaml. A node of 0.9.0 narrows its own to that."""
     file_sets: tuple[FileSet, ...] = ()
     """What the services name in `files:`. Only the root writer installs these."""
     directory: Path = Path()
@@ -168,7 +168,7 @@ class PushPlan:
         require_no_own_tunnel(config, changed)
         if self.text != current_text(config):
             own = File.read(config.path, as_is=True)
-            mode = own.mode & (self.mode | stat.S_IRWXU)
+            mode = own.mode & OWNER_AND_GROUP
             changed[config.path] = File(self.text.encode(), mode, own.group)
         real = {Path(os.path.realpath(path)): file for path, file in changed.items()}
         for path in real:

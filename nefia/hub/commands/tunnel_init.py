@@ -402,7 +402,7 @@ def add_services(
             made.callback(file.unlink)
         configuration = with_services(yaml_text(path.read_bytes()) if before else "", services)
         write_file(
-            beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o644
+            beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o600
         )
         made.callback(beside.unlink)
         if before:

@@ -226,6 +226,15 @@ def test_init_adds_to_any_nefia_yaml(tmp_path: Path, init, text) -> None:
     assert [each.name for each in services[-2:]] == ["wg0-address", "wg0"]
 
 
+def test_init_makes_a_private_nefia_yaml(tmp_path: Path, monkeypatch, init) -> None:
+    config = tmp_path / "new" / "nefia.yaml"
+    monkeypatch.setattr("nefia.base.places.SYSTEM_CONFIG", config)
+    monkeypatch.setattr("nefia.base.places._user_config", lambda environ: config)
+    result = run("tunnel", "init", "--directory", str(tmp_path), "--virtual-ip", "192.0.2.10/24")
+    assert result.exit_code == 0, result.stderr
+    assert stat.S_IMODE(config.stat().st_mode) == 0o600
+
+
 def test_init_writes_tunnels_that_do_not_get_in_each_others_way(tmp_path: Path, init) -> None:
     for arguments in (("--virtual-ip", "192.0.2.10/24"), ("wg1", "--nat")):
         result = init(*arguments)

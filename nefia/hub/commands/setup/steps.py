@@ -119,7 +119,7 @@ def _configure(setup: Setup, path: Path, old: Config | None, answers: Answers) -
         click.confirm(f"Write {path}, and start the hub?", default=True, abort=True, err=True)
     with ExitStack() as undo:
         if not path.exists():
-            write_file(path, b"", 0o644)
+            write_file(path, b"", 0o600)
             undo.callback(path.unlink)
         before = path.read_bytes()
         undo.callback(replace_file, path, before)
