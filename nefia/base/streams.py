@@ -101,6 +101,12 @@ def socket_of(stream: Stream) -> trio.socket.SocketType | None:
     return inner.socket if isinstance(inner, trio.SocketStream) else None
 
 
+def remote_ip(stream: Stream) -> str:
+    """Return the remote IP address, or "" in a simulation. Raises OSError after a reset."""
+    connection = socket_of(stream)
+    return str(connection.getpeername()[0]) if connection else ""
+
+
 def remote_name(stream: Stream) -> str:
     """Return the remote `host:port` for messages, or "unknown" if the stream is not over TCP."""
     if (connection := socket_of(stream)) is None:

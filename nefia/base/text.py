@@ -265,6 +265,14 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" if ip is None else ip.is_loopback
 
 
+@lru_cache(256)  # It is asked for each datagram.
+def is_public(host: str) -> bool:
+    """Return True for an IP address of the internet. It looks no name up."""
+    ip = ip_of(host)
+    mapped: IPv4Address | None = getattr(ip, "ipv4_mapped", None)
+    return ip is not None and (mapped or ip).is_global
+
+
 def _is_ip(host: str, version: int) -> bool:
     ip = ip_of(host)
     return ip is not None and ip.version == version

@@ -89,6 +89,7 @@ def _build(
     arguments = {
         "data_dir": cluster.get("data_dir") or state_dir / "cluster",
         "peers": tuple(PeerConfig(**no_peer | peer) for peer in cluster.get("peers", ())),
+        "names_tls_enabled": "tls_enabled" in cluster,
         "raft": RaftConfig(**raft, names_snapshot_threshold="snapshot_threshold" in raft),
     }
     made: Values = {

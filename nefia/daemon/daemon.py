@@ -80,6 +80,7 @@ from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
+from nefia.daemon.older_members import refuse_public_addresses
 from nefia.daemon.own_address import why_nobody_connects
 from nefia.daemon.portal_socket import PortalSocket
 from nefia.daemon.reload import Reloader, watch_files
@@ -527,6 +528,7 @@ class Daemon:
                 self._http.meters.attach(node.replica)
             node.annotate = self._annotate
             node.resolver = self._resolver
+            await refuse_public_addresses(node, self._config)
             node.conditions.ignored = self._config.ignore_warnings
             node.conditions.add_source(self._conditions)
             freeze_objects()

@@ -9,6 +9,7 @@ A node uses `mesh.Mesh` and implements `interfaces.MeshEvents`.
     congestion     what the kernel does and knows about a narrow link
     handshake      the handshake's values and rules (pure)
     trust          which certificates are accepted for which node (pure)
+    public_addresses  which nodes may use one without mTLS (pure)
     interfaces     what the mesh needs from its node, and the events that it reports
     dialer         the dialling side of the handshake, and probes
     acceptor       the accepting side, and its limits

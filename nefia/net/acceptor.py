@@ -21,8 +21,8 @@ from trio.abc import Listener, Stream
 from nefia.base.clock import LogThrottle
 from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget
-from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
-from nefia.net import old_calls
+from nefia.base.streams import HandshakeLimiter, remote_ip, remote_name, tls_failure
+from nefia.net import old_calls, public_addresses
 from nefia.net.bypass import DATAGRAM_MESSAGES
 from nefia.net.callee import Callee
 from nefia.net.channel import (
@@ -180,7 +180,7 @@ class Acceptor:
         deadline = clock.now() + self._context.transport_timeout_seconds
         try:
             with clock.deadline_scope(deadline) as scope:
-                inbound = await self._admit(channel, remote, scope)
+                inbound = await self._admit(channel, remote, _ip_of(stream), scope)
             if scope.cancelled_caught:
                 raise Disconnected("the handshake timed out, or too many others were pending")
             if inbound is not None:
@@ -208,15 +208,15 @@ class Acceptor:
     # Admission.
 
     async def _admit(
-        self, channel: Channel, remote: str, scope: trio.CancelScope
+        self, channel: Channel, remote: str, ip: str, scope: trio.CancelScope
     ) -> Inbound | None:
         """Run the handshake. Return None for a probe, which needs nothing further."""
         with self._handshakes.entering(scope):
-            hello = await self._handshake(channel, remote)
+            hello = await self._handshake(channel, remote, ip)
         channel.set_limit(FRAME_LIMITS.get(hello.purpose, MAX_FRAME_BYTES))
         return None if hello.purpose in ONLY_WELCOME else Inbound(hello, channel)
 
-    async def _handshake(self, channel: Channel, remote: str) -> Hello:
+    async def _handshake(self, channel: Channel, remote: str, ip: str) -> Hello:
         """Read the hello and answer it. Raises `_Refused` after sending a rejection."""
         frame = await channel.receive_one()
         trust = self._context.trust()
@@ -228,6 +228,10 @@ class Acceptor:
             await self._refuse(channel, Rejection("newer_format", str(error)))
         if not isinstance(hello, Hello):
             raise Malformed("a handshake that begins with an answer")
+        public = self._context.public_addresses
+        if not public.admit(ip, hello.node_id, hello.instance_id, "accepted"):
+            why = public_addresses.refusal(ip, self._context.local().node_id)
+            await self._refuse(channel, Rejection("public_address", why))
         if nameless := trust.refuse_name(hello.node_id, channel.certificate):
             await self._refuse(channel, nameless)
         if hello.cluster_id not in ("", self._context.local().cluster_id) and hello.address:
@@ -524,6 +528,14 @@ class Acceptor:
         if self._answers_count(inbound) or not isinstance(message, ANSWERS):
             await self._context.events.receive([message])
         self._exchange_terms(inbound, message.term)
+
+
+def _ip_of(stream: Stream) -> str:
+    """A connection that was reset has no address, but its hello could still be read."""
+    try:
+        return remote_ip(stream)
+    except OSError as error:
+        raise Disconnected(str(error.strerror)) from error
 
 
 def plaintext(refusal: Rejection) -> bytes:

@@ -29,10 +29,19 @@ _log = structlog.get_logger("nefia.net")
 
 
 class DatagramPort:
-    """Passes each datagram to `take`, which returns whether it has come from a member."""
+    """Passes each datagram to `take`, which returns whether it has come from a member.
 
-    def __init__(self, clock: NodeClock, take: Callable[[bytes], Awaitable[bool]]) -> None:
+    `admits` is asked first, with the source's IP address.
+    """
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        take: Callable[[bytes], Awaitable[bool]],
+        admits: Callable[[str], bool] = lambda ip: True,
+    ) -> None:
         self.take = take
+        self._admits = admits
         self._clock = clock
         self._problems: dict[str, str] = {}
 
@@ -72,8 +81,8 @@ class DatagramPort:
         while True:
             await trio.lowlevel.wait_readable(listener)
             authentic = [
-                len(data) <= MAX_DATAGRAM_BYTES and await self.take(data)
-                for data in _waiting(listener)
+                len(data) <= MAX_DATAGRAM_BYTES and self._admits(ip) and await self.take(data)
+                for data, ip in _waiting(listener)
             ]
             if not all(authentic):
                 await sleep(self._clock, PAUSE_SECONDS)
@@ -92,9 +101,10 @@ def _open(family: int, address: tuple[object, ...]) -> socket.socket:
     return listener
 
 
-def _waiting(listener: socket.socket) -> Iterator[bytes]:
+def _waiting(listener: socket.socket) -> Iterator[tuple[bytes, str]]:
     for _ in range(MAX_AT_ONCE):
         try:
-            yield listener.recv(MAX_DATAGRAM_BYTES + 1)
+            data, source = listener.recvfrom(MAX_DATAGRAM_BYTES + 1)
         except OSError:  # The queue is empty.
             return
+        yield data, source[0]

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from trio.abc import Stream
+
 from nefia.api.status import NOTHING_LISTENS
 from nefia.base.errors import NewerFormat, PeerUnreachable, TLSFailed
-from nefia.base.streams import certificate_of, tls_failure, without_tls
+from nefia.base.streams import certificate_of, remote_ip, split_address, tls_failure, without_tls
+from nefia.net import public_addresses
 from nefia.net.channel import (
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
@@ -80,8 +83,12 @@ async def reach(
     and TLSFailed. Each message names `address`.
     """
     began = context.clock.now()
+    public = context.public_addresses
     with context.clock.deadline_scope(deadline):
         try:
+            host, _ = split_address(address)
+            if not public.may_dial(host, hello.expected_id):
+                raise _is_public(host, hello)
             stream = await context.network.dial(address)
         except ConnectionRefusedError as error:
             raise PeerRefused(f"{address}: {NOTHING_LISTENS}", hint=_REFUSED) from error
@@ -90,12 +97,17 @@ async def reach(
         max_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES
         channel = Channel(stream, context.clock, max_bytes)
         try:
+            ip = _ip_of(stream, address)  # The host may be a name.
+            if not public.may_dial(ip, hello.expected_id):
+                raise _is_public(ip, hello)
             trust = context.trust()
             # Check the certificate before believing anything, including this node's removal.
             _require(trust.refuse_key(channel.certificate), address)
             if hello.expected_id:
                 _require(trust.refuse_name(hello.expected_id, channel.certificate), address)
             welcome = await _handshake(channel, hello, address)
+            if not public.admit(ip, welcome.node_id, welcome.instance_id, "dialled"):
+                raise _is_public(ip, hello)
             # Check again: the peer may have been revoked while it delayed its answer.
             _require(context.trust().refuse(welcome.node_id, channel.certificate), address)
             return channel, welcome
@@ -104,6 +116,17 @@ async def reach(
             raise
     seconds = context.clock.now() - began
     raise PeerUnreachable(f"{address} did not answer within {seconds:.1f} s")
+
+
+def _ip_of(stream: Stream, address: str) -> str:
+    try:
+        return remote_ip(stream)
+    except OSError as error:
+        raise PeerUnreachable(f"{address} ended the connection: {error.strerror}") from error
+
+
+def _is_public(ip: str, hello: Hello) -> PeerUnreachable:
+    return PeerUnreachable(public_addresses.refusal(ip, hello.node_id))
 
 
 def _require(refusal: Rejection | None, address: str) -> None:

@@ -18,6 +18,7 @@ from attrs import field, frozen
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
 from nefia.net.handshake import ClusterView, LocalIdentity, Welcome
+from nefia.net.public_addresses import PublicAddresses
 from nefia.net.trust import Trust
 from nefia.raft.messages import Message
 
@@ -144,6 +145,7 @@ class DialContext:
     network: Network
     local: Callable[[], LocalIdentity]
     trust: Callable[[], Trust]
+    public_addresses: PublicAddresses = field(factory=PublicAddresses)
 
 
 @frozen(kw_only=True)

@@ -63,6 +63,7 @@ class Mesh:
             transport_timeout_seconds=transport_timeout_seconds,
             keeps_calls_open=max_pool > len(Lane),
         )
+        self.public_addresses = self._context.public_addresses
         self._links: dict[str, Link] = {}
         self._callee = Callee(self._context, self._links)
         self.calls = Calls(self._context, self._links, self._callee)

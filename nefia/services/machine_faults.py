@@ -21,6 +21,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config
 from nefia.config.validation import loopback_names
+from nefia.config.validation.public_addresses import public_names
 from nefia.linux import nftables
 from nefia.services import fencing_status, systemd_units
 from nefia.services.kinds import kind_of
@@ -45,6 +46,7 @@ def weak_fencing(config: Config) -> Iterator[MachineFault]:
 
 CHECKS: tuple[Callable[[Config], Iterable[MachineFault]], ...] = (
     loopback_names.faults,
+    public_names,
     weak_fencing,
 )
 """Each may block. The units are checked apart from these, since systemd is asked asynchronously."""

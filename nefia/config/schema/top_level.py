@@ -182,8 +182,11 @@ class ClusterConfig:
         BOOLEAN,
         False,
         "Use mutual TLS (mTLS) between nodes. Must be equal on all nodes, and requires the three "
-        "files below.",
+        "files below. **Writing the default differs from leaving the key out**: without it, "
+        "[public addresses](../operate/certificates.md#public-addresses) are refused.",
     )
+    names_tls_enabled: bool = field(default=False, eq=False)
+    """True if the file has that key, even with the default value. This is not a key itself."""
     tls_cert_file: Path | None = setting(
         _OPTIONAL_PATH,
         "",
@@ -232,6 +235,10 @@ class ClusterConfig:
             Section(RaftConfig), "", "Raft's timeouts and limits. Every key has a default."
         ),
     )
+
+    @property
+    def refuses_public_addresses(self) -> bool:
+        return self.enabled and not (self.tls_enabled or self.names_tls_enabled)
 
 
 def tls_files(cluster: ClusterConfig) -> TlsFiles:

@@ -24,6 +24,7 @@ from nefia.config.validation.cluster import (
 from nefia.config.validation.findings import Check, Finding
 from nefia.config.validation.ownership import check_ownership
 from nefia.config.validation.programs import programs_run_by
+from nefia.config.validation.public_addresses import check_public_addresses
 from nefia.config.validation.services import (
     check_accounts,
     check_eligibility,
@@ -94,6 +95,7 @@ CHECKS: tuple[Check, ...] = (
     check_names,
     check_peers,
     check_tls,
+    check_public_addresses,
     check_socket_groups,
     check_worker_directory,
     check_eligibility,

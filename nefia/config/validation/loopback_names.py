@@ -46,12 +46,12 @@ def faults(config: Config) -> list[ListensOnLoopback]:
         "http.listen": config.http.listen,
     }
     listening |= reactor.listeners(config)
-    looked_at = (loopback_name(key, it, _look_up) for key, it in listening.items() if it)
+    looked_at = (loopback_name(key, it, system_look_up) for key, it in listening.items() if it)
     found = [*filter(None, looked_at)]
-    return [] if found and are_on_this_machine(peers, _look_up) else found
+    return [] if found and are_on_this_machine(peers, system_look_up) else found
 
 
-def _look_up(host: str) -> list[str]:
+def system_look_up(host: str) -> list[str]:
     try:
         return [str(each[4][0]) for each in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
     except (OSError, UnicodeError):

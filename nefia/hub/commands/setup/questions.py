@@ -13,7 +13,7 @@ from attrs import define
 
 from nefia.api.hub.dns import MAX_ADDRESSES, parse_ip
 from nefia.base.errors import InvalidArgument
-from nefia.base.text import format_address, ip_of, parse_address, quoted
+from nefia.base.text import format_address, ip_of, is_public, parse_address, quoted
 from nefia.cli.output import note
 from nefia.config.tunnel.client_routes import is_within
 from nefia.hub.commands import tunnel_init
@@ -71,7 +71,11 @@ class Answers:
         own = self._get("address", "This machine's address", network.parse_own_address, proposed)
         address = format_address(str(own.ip), RAFT_PORT)
         places = {"bind_addr": address, "advertise_addr": address}
-        return {"enabled": True, "node_id": self.node_id or "node-1", **places}
+        section = {"enabled": True, "node_id": self.node_id or "node-1", **places}
+        if is_public(str(own.ip)):
+            # The file has to be valid until `cluster init --tls` turns this on, before any start.
+            section["tls_enabled"] = False
+        return section
 
     def tunnel_options(self) -> list[str]:
         """Return the arguments for `nefia tunnel init`."""

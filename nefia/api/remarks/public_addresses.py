@@ -1,0 +1,46 @@
+"""The faults of a cluster that has public addresses, but no mTLS."""
+
+from __future__ import annotations
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import KeyMissing, MachineFault
+
+_REMEDY = (
+    "Set up mTLS, or move the members to private addresses (docs/operate/certificates.md). Only if "
+    "a firewall admits nobody but the members, write `tls_enabled: false` on each, and restart it."
+)
+
+
+class PublicName(MachineFault, tag="public_name"):
+    """A name in the `cluster:` section stands for a public address, which this node refuses since
+    its nefia.yaml does not name `tls_enabled`."""
+
+    headline = "{host} is a public address, and the cluster has no mTLS"
+    remedy = _REMEDY
+    subject_fields = ("key",)
+    says = "{host} in {key} is the public address {ip}, which is refused without mTLS"
+    advice = (
+        "use a private address, or set up mTLS (docs/operate/certificates.md). Only if a firewall "
+        "admits nobody but the members, write tls_enabled: false"
+    )
+    key: Public[str]
+    """The key in nefia.yaml."""
+    host: Public[str]
+    ip: Public[str]
+
+
+class PublicMembers(KeyMissing, tag="public_members"):
+    """Members from before 0.10.0 use public addresses without mTLS, and so stay connected. Any
+    other node is refused on such an address."""
+
+    headline = "members use public addresses without mTLS"
+    remedy = _REMEDY
+    members: Public[dict[str, str]]
+    """The address of each, by its node id."""
+
+    def fact(self) -> str:
+        named = ", ".join(f"{member} ({ip})" for member, ip in self.members.items())
+        return (
+            f"the connections with {named} use public addresses without mTLS, so anybody on their "
+            "path can take over the cluster"
+        )
