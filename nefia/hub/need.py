@@ -8,7 +8,7 @@ from contextlib import suppress
 from nefia.base.container import is_container
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
-from nefia.hub.gateway.records import recorded_interfaces
+from nefia.hub.gateway.records import has_turned_forwarding_on, recorded_interfaces
 from nefia.linux import nftables as nft
 
 
@@ -19,7 +19,7 @@ def is_needed(services: Sequence[ServiceConfig]) -> bool:
     """
     if is_container() or any(isinstance(it, WireguardConfig | PortalConfig) for it in services):
         return True
-    if recorded_interfaces():
+    if recorded_interfaces() or has_turned_forwarding_on():
         return True
     # The question makes the kernel load nftables, which a node without a guard never needs.
     return any(each.is_external for each in services) and _has_forward_tables()

@@ -106,6 +106,10 @@ class Table:
         details = hooked + number(5, _ACCEPT) + attribute(7, _text(kind))
         return self._message(_NEW_CHAIN, CREATE, attribute(3, _text(name)), details)
 
+    def add_regular_chain(self, name: str) -> bytes:
+        """Add a chain without a hook, to which rules can jump."""
+        return self._message(_NEW_CHAIN, CREATE, attribute(3, _text(name)))
+
     def delete_chain(self, name: str) -> bytes:
         """Delete a chain with its rules."""
         return self._message(_DELETE_CHAIN, 0, attribute(3, _text(name)))

@@ -1,13 +1,16 @@
 """Says when a hub's machine also forwards for its neighbours, because no firewall drops that.
 
-nefia adds no rule against it, since it cannot know what else the machine is meant to route. The
-same look at the firewalls tells a standby that one of them would block the hub's devices.
+That happens in a container, which cannot know what its host has routed before, and where the kernel
+refuses the table of `isolation`. The same look at the firewalls tells a standby that one of them
+would block the hub's devices.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+
+import trio
 
 from nefia.api.remarks import Notice
 from nefia.api.remarks.forwarding import DockerFirewallOff, ForwardingUnfiltered
@@ -16,7 +19,7 @@ from nefia.base.clock import NodeClock, tick
 from nefia.base.container import is_container
 from nefia.base.execute import Execute, execute
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
-from nefia.hub.gateway import chains, firewalls
+from nefia.hub.gateway import chains, firewalls, isolation
 from nefia.hub.link import forwarding
 
 POLL_SECONDS = 5.0
@@ -69,7 +72,7 @@ class Exposure:
                     continue
                 if version == 4 and default.has_docker:
                     notices.append(DockerFirewallOff(is_container()))
-                elif forwarding.was_turned_on(version) or (version == 4 and is_container()):
+                elif (version == 4 and is_container()) or await _lacks_isolation(version):
                     notices.append(ForwardingUnfiltered(version))
         return notices
 
@@ -84,3 +87,7 @@ class Exposure:
                     for each in closed
                 ]
         return notices
+
+
+async def _lacks_isolation(version: int) -> bool:
+    return await trio.to_thread.run_sync(isolation.is_missing, version, abandon_on_cancel=True)

@@ -23,14 +23,19 @@ from nefia.api.remarks.gateways import (
 )
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.execute import Execute, execute
-from nefia.hub.gateway import chains, firewalls, iptables
+from nefia.hub.gateway import chains, firewalls, iptables, isolation
 from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.nat import Nat, Survey, survey
-from nefia.hub.gateway.records import record_of, recorded_interfaces, write_record
+from nefia.hub.gateway.records import (
+    has_turned_forwarding_on,
+    record_of,
+    recorded_interfaces,
+    write_record,
+)
 from nefia.hub.gateway.table import GatewayTable
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.foreign_links import ForeignLinks
-from nefia.hub.link.forwarding import turn_on
+from nefia.hub.link.forwarding import to_turn_on, turn_on
 from nefia.services.kernel_events import ruleset_events
 
 POLL_SECONDS = 1.0
@@ -99,6 +104,13 @@ class _Gateway:
             self.arrived += max(arrived - arrived_before, 0)
             self.passed += max(passed - passed_before, 0)
 
+    def begin_to_forward(self) -> None:
+        """Isolate the machine's other links, and only then turn forwarding on. Blocks."""
+        for version in to_turn_on(self.versions):
+            with suppress(OSError):  # `exposure` reports it.
+                isolation.begin(version, self.interface)
+        turn_on(self.interface, self.versions)
+
     def forget_packets(self) -> None:
         self.arrived = 0
         self.passed = 0
@@ -150,6 +162,8 @@ class Gateways:
         self._left: dict[str, int] = {}
         """The interfaces whose gateways are to be removed, with the failed attempts."""
         self._woken = trio.Event()
+        self._forwards = trio.Event()
+        """Set once a gateway has opened. The machine then forwards until it reboots."""
         self._commits = trio.CapacityLimiter(1)
         """Keeps the commits in order, even those that nobody waits for any more."""
 
@@ -165,6 +179,7 @@ class Gateways:
         gateway.survey_pause = POLL_SECONDS
         self._left.pop(interface, None)
         self._woken.set()
+        self._forwards.set()
         write_record(interface)
         with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
             await self._restore(gateway)
@@ -203,6 +218,25 @@ class Gateways:
 
     async def run(self) -> None:
         """Keep the gateways until cancelled, and then remove them."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_isolation)
+            await self._keep_gateways()
+
+    async def _keep_isolation(self) -> None:
+        """Forwarding stays on when the hub moves, so a standby restores these tables too."""
+        if not has_turned_forwarding_on():
+            await self._forwards.wait()
+        # Without nftables, `exposure` says that the machine forwards.
+        with suppress(OSError), closing(ruleset_events()) as watch:
+            while True:
+                for version in isolation.FAMILIES:
+                    with suppress(OSError):
+                        await self._in_order(partial(isolation.restore, version))
+                with self._clock.deadline_scope(next_tick(self._clock, RECHECK_SECONDS)):
+                    await watch.changed()
+                await sleep(self._clock, RESTORE_PAUSE_SECONDS)
+
+    async def _keep_gateways(self) -> None:
         try:
             while True:
                 self._woken = trio.Event()
@@ -286,7 +320,11 @@ class Gateways:
             gateway.count()
         except OSError as error:
             gateway.table_error = error.strerror or str(error)
-        if gateway.interface in self._open:
+        if gateway.interface not in self._open:
+            return
+        if to_turn_on(gateway.versions):
+            await self._in_order(gateway.begin_to_forward)
+        else:
             turn_on(gateway.interface, gateway.versions)
 
     async def _admit(self, gateway: _Gateway) -> None:

@@ -1,4 +1,4 @@
-"""Records each gateway in a file, so that the next daemon can remove what a killed one has left."""
+"""The files by which the next daemon knows what gateways have left. A reboot ends them."""
 
 from __future__ import annotations
 
@@ -7,11 +7,25 @@ from contextlib import suppress
 from pathlib import Path
 
 RECORDS = Path("/run/nefia-gateways")
+FORWARDING_RECORDS = Path("/run/nefia-forwarding")
 
 
 def record_of(interface: str) -> Path:
+    return RECORDS / _in_this_network(interface)
+
+
+def forwarding_record(version: int) -> Path:
+    """It exists if nefia has turned forwarding on, and names the links for `isolation`."""
+    return FORWARDING_RECORDS / _in_this_network(f"ipv{version}")
+
+
+def has_turned_forwarding_on() -> bool:
+    return any(os.path.exists(forwarding_record(version)) for version in (4, 6))
+
+
+def _in_this_network(name: str) -> str:
     """Several network namespaces may share /run."""
-    return RECORDS / f"{os.stat('/proc/self/ns/net').st_ino}-{interface}"
+    return f"{os.stat('/proc/self/ns/net').st_ino}-{name}"
 
 
 def write_record(interface: str) -> None:

@@ -25,12 +25,11 @@ SYSCTLS = Path("/proc/sys/net")
 ROUTES = Path("/proc/net/route")
 MAX_ROUTES_READ = 1000
 IPV4_FORWARDING = "net.ipv4.ip_forward"
-RECORDS = Path("/run/nefia-forwarding")
-"""Has a file for each IP version that nefia has turned on. A reboot ends it with the sysctls."""
 DOCKER_DAEMONS = ("dockerd", "/snap/docker/current/bin/dockerd")
 _IPV4_SWITCH = "ipv4/ip_forward"
 _IPV6_SWITCH = "ipv6/conf/all/forwarding"
 _IPV4_OF_NEW_LINKS = "ipv4/conf/default/forwarding"
+_MAIN_SWITCHES = {4: _IPV4_SWITCH, 6: _IPV6_SWITCH}
 
 
 def turn_on(interface: str, versions: Collection[int]) -> None:
@@ -38,47 +37,40 @@ def turn_on(interface: str, versions: Collection[int]) -> None:
 
     `forwarding_off` finds what the kernel has refused.
     """
+    for version in to_turn_on(versions):
+        switch = _switch_of(version)
+        if version == 6:
+            # With accept_ra=1, a router ignores advertisements, and would lose its default route.
+            for each in SYSCTLS.glob("ipv6/conf/*/accept_ra"):
+                _replace(each, b"1", b"2")
+        _replace(SYSCTLS / switch, b"0", b"1")
+        if switch == _IPV4_OF_NEW_LINKS:
+            for each in SYSCTLS.glob("ipv4/conf/*/forwarding"):
+                if each.parent.name != "all":  # That is another name of net.ipv4.ip_forward.
+                    _replace(each, b"0", b"1")
     if 4 in versions:
-        if _is_off(_IPV4_SWITCH):
-            _turn_on_ipv4()
         _replace(SYSCTLS / f"ipv4/conf/{interface}/forwarding", b"0", b"1")
-    if 6 in versions and _is_off(_IPV6_SWITCH):
-        # With accept_ra=1, a router ignores advertisements, and would lose its default route.
-        for each in SYSCTLS.glob("ipv6/conf/*/accept_ra"):
-            _replace(each, b"1", b"2")
-        _switch_on(_IPV6_SWITCH, 6)
 
 
-def _turn_on_ipv4() -> None:
+def to_turn_on(versions: Collection[int]) -> list[int]:
+    """Return the IP versions for which `turn_on` would make the whole machine forward."""
+    off = [each for each in versions if _is_off(_MAIN_SWITCHES[each]) and _is_off(_switch_of(each))]
+    return [each for each in off if os.access(SYSCTLS / _switch_of(each), os.W_OK)]
+
+
+def _switch_of(version: int) -> str:
     """Docker makes FORWARD drop by default only if it finds net.ipv4.ip_forward off.
 
     So where Docker may still start, that sysctl is left to it. Each link has a switch of its own,
     which is all that the kernel asks about a packet.
     """
-    if not any(map(shutil.which, DOCKER_DAEMONS)):
-        _switch_on(_IPV4_SWITCH, 4)
-    elif _is_off(_IPV4_OF_NEW_LINKS):
-        _switch_on(_IPV4_OF_NEW_LINKS, 4)
-        for each in SYSCTLS.glob("ipv4/conf/*/forwarding"):
-            if each.parent.name != "all":  # That is another name of net.ipv4.ip_forward.
-                _replace(each, b"0", b"1")
+    if version == 4 and any(map(shutil.which, DOCKER_DAEMONS)):
+        return _IPV4_OF_NEW_LINKS
+    return _MAIN_SWITCHES[version]
 
 
-def _switch_on(path: str, version: int) -> None:
-    with suppress(OSError):
-        (SYSCTLS / path).write_bytes(b"1")
-        RECORDS.mkdir(mode=0o700, exist_ok=True)
-        _record(version).touch()
-
-
-def _record(version: int) -> Path:
-    """Several network namespaces may share /run."""
-    return RECORDS / f"{os.stat('/proc/self/ns/net').st_ino}-ipv{version}"
-
-
-def was_turned_on(version: int) -> bool:
-    """Return whether it is nefia that has turned forwarding on since the machine booted."""
-    return os.path.exists(_record(version))
+def has_own_switch_on(link: str) -> bool:
+    return not _is_off(f"ipv4/conf/{link}/forwarding")
 
 
 def is_on(version: int) -> bool:

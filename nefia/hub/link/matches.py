@@ -67,6 +67,7 @@ def _has_any(key: int, bits: bytes) -> bytes:
 IS_RELATED = _has_any(CT_STATE, _BITS.pack(0b100))
 IS_NEW = _has_any(CT_STATE, _BITS.pack(0b1000))
 HAS_SOURCE_NAT = _has_any(CT_STATUS, _BITS.pack(0b10000))
+HAS_DESTINATION_NAT = _has_any(CT_STATUS, _BITS.pack(0b100000))
 
 
 def label(bit: int) -> bytes:

@@ -10,6 +10,14 @@ from tests.lab.hosts import TOOLS, Host, needs
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "iptables-nft")]
 
 TURN_ON = "from nefia.hub.link import forwarding; forwarding.turn_on('lo', [4])"
+OPEN = """from nefia.hub.gateway.keeper import _Gateway
+gateway = _Gateway("wg0")
+gateway.versions = [4]
+gateway.begin_to_forward()
+"""
+FLUSH = """import subprocess
+subprocess.run(["nft", "delete table inet nefia_isolation/ipv4"], capture_output=True)
+"""
 EXPOSURE = """
 from types import SimpleNamespace
 import trio
@@ -64,8 +72,9 @@ def test_the_links_forward_although_the_sysctl_is_left_to_docker(host, with_dock
     ],
 )
 def test_a_notice_says_that_nothing_drops(host, before, notice):
-    host.run("sh", "-ec", before)
-    assert host.run(sys.executable, "-c", f"{TURN_ON}{NOTICES}").strip() == notice
+    host.shell("ip link add office type veth peer name guests", before)
+    assert "unfiltered" not in host.run(sys.executable, "-c", f"{OPEN}{NOTICES}")
+    assert host.run(sys.executable, "-c", f"{FLUSH}{NOTICES}").strip() == notice
 
 
 def test_a_standby_finds_the_chain_that_would_block_the_devices(host):
