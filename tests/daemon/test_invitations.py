@@ -273,7 +273,7 @@ async def test_an_edit_that_is_not_in_force_is_not_handed_out(scene: Scene) -> N
 async def test_the_answer_has_the_fields_of_the_releases_in_their_order(scene: Scene) -> None:
     fields = "node_id cluster_id certificate authority bind_host peers shared shared_mode files"
     text = (await join(*await scene.invite())).encode()
-    assert [*json.loads(text)] == [*fields.split(), "trust", "sealed_key"]
+    assert [*json.loads(text)] == [*fields.split(), "trust", "sealed_key", "carried_over"]
     assert text == json.dumps(json.loads(text))
 
 

@@ -18,7 +18,7 @@ from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host
 from tests.lab.machines.images import image_of_checkout, with_packages
 from tests.lab.machines.nspawn import NspawnMachine
-from tests.lab.procedures import VIRTUAL_IP, YAML, first_config, status_of
+from tests.lab.procedures import VIRTUAL_IP, YAML, first_config
 from tests.lab.site import Site
 from tests.lab.tcp import connects, listen
 from tests.trials.busy_hosts import (
@@ -182,11 +182,7 @@ class GuestHub:
         if phase is Phase.INSTALLED:
             self._await_hub()
             leader = self.site.leader()
-            at_leisure(
-                lambda: "forwarding_unfiltered" in json.dumps(status_of(leader)),
-                "status says that nothing filters",
-                20.0,
-            )
+            assert "nefia_isolation/ipv4" in leader.host.run("nft", "list", "tables")
         for machine in self.site.machines:
             self._start_docker(machine)
         self.check("a reboot", phase)

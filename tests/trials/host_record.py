@@ -49,6 +49,7 @@ LISTED = (
     Listed("The virtual IP", r"(address|route) .*\bVIRTUAL_IP\b"),
     Listed("The tunnel's link", r"(link|address|tunnel) TUNNEL\b|route .*\bdev TUNNEL\b"),
     Listed("`nefia-dns0`", r"(link|address|route|sysctl) .*\bnefia-dns0\b"),
+    Listed("`nefia_isolation/ipv4`", r"nftables inet nefia_isolation/", Phase.REMOVED),
     Listed("`nefia_`", r"nftables \w+ nefia[_-]"),
     Listed("`nefia-gateway`", r"iptables .* --comment \"?nefia-gateway"),
     Listed("the container `nefia`", r"container nefia$"),

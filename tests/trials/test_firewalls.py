@@ -98,11 +98,12 @@ def seconds_to_server(hub: ManualHub) -> float:
 def rules(machine: NspawnMachine) -> list[str]:
     """Return its rules, without counters and without the chains of firewalld's unused zone.
 
-    The table for open connections is left out too. Each standby has it, and it admits nothing.
+    The tables for open connections and for isolation are left out too. A standby has them, and they
+    admit nothing.
     """
     legacy = "iptables-legacy-save; ip6tables-legacy-save"
     listed = machine.run("sh", "-c", f"nft --stateless list ruleset; {legacy}").stdout
-    listed = re.sub(r"(?ms)^table inet nefia_connections .*?^}$", "", listed)
+    listed = re.sub(r"(?ms)^table inet nefia_(connections|isolation/\S+) .*?^}$", "", listed)
     listed = re.sub(r"(?ms)^\tchain \w+nefia.*?^\t}$|\[\d+:\d+\]|^#.*?$", "", listed)
     return sorted(filter(None, listed.splitlines()))
 

@@ -18,7 +18,6 @@ from textwrap import indent
 
 import pytest
 
-from nefia.admin.brief import HEALTHY, POINTER
 from nefia.provisioning.ca_holder import PATIENCE_SECONDS
 from tests.admin.advice import unconditional_steps
 from tests.lab import faults
@@ -35,8 +34,6 @@ TRANSCRIPTS = ROOT / "fixtures/ordinary-days"
 MAX_WORDS = 60
 SETTLED_SECONDS = PATIENCE_SECONDS + 6
 """By then every consequence of a fault has become a warning."""
-LASTING = ("forwarding_unfiltered",)
-"""The notices of a healthy hub in the lab."""
 VARYING = {
     r"\d{4}-\d\d-\d\dT[\d:.]+Z|\d+ \w{3} \d{4}, [\d:]+ UTC": "TIME",
     r"(?<![\w.])(\d+m)?\d+(\.\d+)? ?m?s\b": "N s",
@@ -73,18 +70,14 @@ class Day:
 
     def status(self, machine: NspawnMachine, cause: str = "") -> None:
         """`cause` is the code of the one cause that it must name, or "" for none."""
-        blocks = re.split(r"(?m)^(?=\S)", machine.cli("status").stderr)
-        said = "".join(it for it in blocks if not any(f"code: {code}" in it for code in LASTING))
-        if said == f"verdict: {HEALTHY}\n{POINTER}\n":
-            said = ""  # Those lines come with a lasting notice, a moment after a hub has started.
+        said = machine.cli("status").stderr
         assert re.findall(r"(?m)^  code: (\w+)$", said) == ([cause] if cause else []), said
         assert len(said.split()) <= MAX_WORDS, said
         self._note(f"nefia status on {machine}", said)
 
     def portal(self) -> None:
         page = self.hub.page("/machines")
-        entries = [it for it in page.all("details") if it.attrs.get("data-code", "") not in LASTING]
-        entries = [each for each in entries if "data-code" in each.attrs]
+        entries = [each for each in page.all("details") if "data-code" in each.attrs]
         assert len(entries) <= 1, page.text
         texts = [page.one(id=each).text for each in ("survives", "summary")]
         lines = "\n".join([*texts, *(each.text for each in entries)]).splitlines()
@@ -125,7 +118,7 @@ def codes_on(machine: NspawnMachine) -> set[str]:
 def await_calm(site: Site) -> None:
     def is_calm() -> bool:
         is_open = site.serving().call("conditions")["conditions"]
-        return not is_open and all(codes_on(each) <= {*LASTING} for each in site.machines)
+        return not is_open and not any(map(codes_on, site.machines))
 
     site.healthy()
     at_leisure(is_calm, "only the lasting notices are left", PASSED_OVER_SECONDS, pause=2)

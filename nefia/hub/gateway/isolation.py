@@ -71,24 +71,27 @@ def begin(version: int, tunnel: str) -> None:
 def restore(version: int) -> None:
     """Put the table back after a firewall has flushed it. Raises OSError."""
     table = _table(version)
-    if _is_router(version):
-        nft.delete_table(table)
-    elif is_missing(version):
+    if is_missing(version):
         nft.commit(table.replace(), *_contents(version, _recorded(version)))
+    elif table.describe() and _is_router(version):
+        nft.delete_table(table)
 
 
 def is_missing(version: int) -> bool:
     """Return whether links should be isolated, and are not. Raises OSError."""
     links = _recorded(version)
-    if len(links) < 2 or _is_router(version):
-        return False
+    return len(links) > 1 and not _is_in_force(version, links) and not _is_router(version)
+
+
+def _is_in_force(version: int, links: list[str]) -> bool:
+    """A saved ruleset may bring back the table of an earlier boot, which had other links."""
     try:
         rules = _table(version).rules()
     except OSError:
-        return True
-    # A saved ruleset may bring back the table of an earlier boot, which had other links.
-    has_all = all(any(f"{link}\0".encode() in rule for rule in rules) for link in links)
-    return not has_all or len(rules) != nft.count_rules(b"".join(_contents(version, links)))
+        return False
+    listing = b"".join(rules)
+    has_all = all(f"{link}\0".encode() in listing for link in links)
+    return has_all and len(rules) == nft.count_rules(b"".join(_contents(version, links)))
 
 
 def _table(version: int) -> nft.Table:

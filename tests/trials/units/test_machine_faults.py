@@ -77,7 +77,7 @@ def test_a_virtual_ip_on_another_link_fails_a_push_and_a_join(site):
     wire(second, "10.1.0")
     first.type(PUSH)
 
-    joining = first.ok("cluster", "invite", third.node_id).strip() + " --start"
+    joining = first.cli("cluster", "invite", third.node_id).stdout.strip() + " --start"
     assert "virtual_ip_on_other_link" in third.type(joining, fails=True)
     wire(third, "10.1.0")
     third.type(joining)
