@@ -164,7 +164,7 @@ DAEMONS = (
         ),
     ),
     trial(
-        "stop-rule",
+        "signals",
         "test_stop_rule.py",
         (
             debian("nodejs", "node"),

@@ -100,12 +100,12 @@ async def test_checks_get_the_file_and_only_the_leaders_get_the_directory(nurser
 
 
 WORKER = "trap 'touch finished; exit' TERM; touch started; while :; do sleep 0.01; done"
-JOB = "touch started; while [ -e /proc/$PPID ]; do sleep 0.01; done; sleep 0.2; touch finished"
+JOB = "touch started; sleep 0.5; touch finished"
 
 
 @pytest.mark.parametrize(
     ("code", "work"),
-    [("work\ntrue", WORKER), ("while :; do work; done", JOB)],
+    [("work\ntrue", WORKER), ("trap exit TERM; while :; do work; done", JOB)],
     ids=["wrapper", "loop"],
 )
 async def test_after_a_script_its_worker_gets_the_signal_but_not_its_job(
