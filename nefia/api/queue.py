@@ -27,6 +27,8 @@ from nefia.base.errors import InvalidArgument
 
 # Log entries depend on the first three, so only a new feature level could change them.
 DEFAULT_QUEUE = "default"
+RETRY_OF = "/retry-of-"
+"""Follows the key of a period in the key of a copy that `queue retry --failed` has pushed."""
 OWN_QUEUE_PREFIX = "_"
 """Marks nefia's internal queues. A request sees such a queue only if it names it."""
 DEFAULT_MAX_ATTEMPTS = 3

@@ -11,8 +11,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
+from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.records import (
     Counters,
+    DeadTaskFate,
     Event,
     KeyValue,
     Period,
@@ -41,6 +43,8 @@ class Consistency:
         self._sessions: set[str] = set()
         self._tokens: set[int] = set()
         """The tokens of the leased tasks."""
+        self._dead: set[int] = set()
+        """The numbers of the dead tasks that may have a fate."""
         self._keys: set[tuple[str, str]] = set()
         """The queue and key of each unfinished task that has a key."""
 
@@ -58,6 +62,26 @@ class Consistency:
         for task in tasks:
             self._check_task(task)
 
+    def check_next(self, record: Record) -> None:
+        """Check the next record of a snapshot, of any class."""
+        match record:
+            case Task():
+                self.check((), (record,))
+            case Period():
+                self.check_period(record)
+            case DeadTaskFate():
+                self.check_fate(record)
+            case Session():
+                self.check((record,), ())
+            case KeyValue():
+                self.check_key_value(record)
+            case Request():
+                self.check_request(record)
+            case Slot():
+                self.check_slot(record)
+            case Event():
+                self.check_event(record)
+
     def check_period(self, period: Period) -> None:
         """Check the record that makes a task a schedule's run for one period, such as a week.
 
@@ -65,6 +89,12 @@ class Consistency:
         """
         if not self._newest_task < period.number <= self._last_task:
             raise InvalidArgument(f"The period of task {period.number} is out of place.")
+
+    def check_fate(self, fate: DeadTaskFate) -> None:
+        """Check what has become of a dead task. The record must come after its task."""
+        if fate.number not in self._dead:
+            raise InvalidArgument(f"The fate of task {fate.number} is out of place.")
+        self._dead.remove(fate.number)
 
     def check_key_value(self, pair: KeyValue) -> None:
         if pair.version > self._last_token:
@@ -100,6 +130,8 @@ class Consistency:
             if task.token in self._tokens:
                 raise InvalidArgument(f"Task {number} is leased under the token of another.")
             self._tokens.add(task.token)
+        elif task.state is TaskState.DEAD and not task.queue.startswith(OWN_QUEUE_PREFIX):
+            self._dead.add(number)
         if task.key and not task.is_finished:
             place = task.queue, task.key
             if place in self._keys:
@@ -133,23 +165,9 @@ def _checked(
         # Tasks must come in ascending order, which rules out duplicates without a huge set.
         if type(record) is not Task:
             check_unique(record, keys[type(record)])
-        match record:
-            case Task():
-                consistency.check((), (record,))
-            case Period():
-                consistency.check_period(record)
-            case Session():
-                consistency.check((record,), ())
-            case KeyValue():
-                consistency.check_key_value(record)
-            case Request():
-                consistency.check_request(record)
-            case Slot():
-                consistency.check_slot(record)
-            case Event():
-                consistency.check_event(record)
-            case TunnelPeer():
-                peers.append(record)
+        consistency.check_next(record)
+        if isinstance(record, TunnelPeer):
+            peers.append(record)
         yield kind, record
     if clash := find_conflict(peers, counters.time_ms):
         raise InvalidArgument(clash)

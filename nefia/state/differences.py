@@ -18,6 +18,7 @@ from msgspec import NODEFAULT, Struct, structs
 from nefia.base.text import format_duration
 from nefia.state.records import (
     KINDS,
+    DeadTaskFate,
     DisabledKey,
     PeerProfile,
     Period,
@@ -34,7 +35,7 @@ from nefia.state.records import (
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.rights import RIGHTS_IN_PROFILE
 
-COUNTED = (Session, Task, Period)
+COUNTED = (Session, Task, Period, DeadTaskFate)
 """Work in progress, of which there may be millions of records. The preview only counts it."""
 RIGHTS = (TunnelAccess, Person, DisabledKey)
 """The preview has sentences of its own for these (`cli.snapshot_rights`)."""

@@ -43,6 +43,8 @@ from nefia.state.records import (
     ApplicationPart,
     ApplicationState,
     Counters,
+    DeadTaskFate,
+    DeadTaskKeeping,
     Event,
     KeyValue,
     Memory,
@@ -82,8 +84,16 @@ from nefia.state.watch_events import WatchEvent, session_event, task_event
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 
 _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
-    Restore.REPLACE: (Session, Task, Period, KeyValue),
-    Restore.KEEP: (Counters, StateLimit, Event, Memory, ApplicationState, ApplicationPart),
+    Restore.REPLACE: (Session, Task, Period, DeadTaskFate, KeyValue),
+    Restore.KEEP: (
+        Counters,
+        StateLimit,
+        DeadTaskKeeping,
+        Event,
+        Memory,
+        ApplicationState,
+        ApplicationPart,
+    ),
     Restore.LOCAL: (Statement,),
     Restore.VOID: (Request, Slot),
 }
@@ -136,6 +146,9 @@ class Machine:
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(of[Session])
         self._queue = Queue(of[Task], counters, of[Period])
+        self._queue.keeping = next(iter(of[DeadTaskKeeping]), None)
+        for fate in of[DeadTaskFate]:
+            self._queue.set_fate(fate)
         self.kv = KvStore(of[KeyValue], self._queue)
         self._requests = RequestCache(of[Request], self._queue.table.get, of[Slot])
         self._history = History(of[Event])
@@ -298,7 +311,7 @@ class Machine:
             # `extend` keeps the outcomes before an exception, so their count locates the failed
             # change.
             outcomes.extend(map(perform, changes[:failing]))
-            self._queue.flush()
+            self._queue.end_entry()
             self.budget.end_entry()
         except Exception as error:
             if isinstance(error, ENVIRONMENT_ERRORS) or isinstance(
@@ -382,6 +395,8 @@ class Machine:
         """
         self.skip(index)
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
+        if configuration.features >= DeadTaskKeeping.stored.level:
+            self._queue.begin_keeping()
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
             self.tunnels.void_after_recovery()
@@ -473,6 +488,7 @@ class Machine:
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
         new.queue.retention_ms = old.retention_ms
+        new.queue.keeping = old.keeping
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
         new.kv.entry_term = self.kv.entry_term
@@ -519,6 +535,8 @@ class Machine:
             + self._sessions.table.digest()
             + self._queue.table.digest()
             + self._queue.index.periods.digest()
+            + self._queue.dead.fates.digest()
+            + hash_sum([self._queue.keeping])
             + self.kv.table.digest()
             + self._requests.table.digest()
             + self._requests.slots.table.digest()
@@ -602,19 +620,20 @@ class Machine:
         names = [queue] if queue else islice(following, limit)
         return {name: self._queue.stats(name) for name in names}
 
-    def newest_dead_tasks(self) -> list[tuple[Task, Task | None]]:
-        """See `TaskIndex.newest_dead`."""
-        table = self._queue.table
-        return [
-            (table[dead], None if done is None else table[done])
-            for dead, done in self._queue.index.newest_dead()
-        ]
+    def outstanding_tasks(self) -> list[tuple[Task, int]]:
+        """Return the newest outstanding task of each queue and host, and how many it has."""
+        queue = self._queue
+        return [(queue.table[each[-1]], len(each)) for each in queue.dead.outstanding.values()]
+
+    @property
+    def dead_task_keeping(self) -> DeadTaskKeeping | None:
+        return self._queue.keeping
 
     def scheduled_jobs(self) -> list[Job]:
         return [*scheduled_jobs(self._queue)]
 
     def expiry_ms_of(self, task: Task) -> int:
-        """Return when a finished task is removed."""
+        """Return when the retention of a finished task ends."""
         return self._queue.expiry_ms_of(task)
 
     def largest_queue(self) -> tuple[str, TaskState] | None:
@@ -698,14 +717,16 @@ class Machine:
         sessions = self._sessions.table.records
         session_ids = list(self._sessions.ids)
         periods = self._queue.index.periods.records
+        fates = self._queue.dead.fates.records
         events = self._history.table.records
         event_numbers = self._history.numbers()
         own: Iterator[Record] = chain(
-            filter(None, (self._counters(), self.budget.limit)),
+            filter(None, (self._counters(), self.budget.limit, self._queue.keeping)),
             self.statements.in_order(),
             map(sessions.__getitem__, session_ids),
             map(periods.__getitem__, sorted(periods)),
             tasks,
+            map(fates.__getitem__, sorted(fates)),
             self.kv.table.snapshot(),
             (without_texts(request, tasks.get) for request in requests),
             self._requests.slots.in_order(),

@@ -149,6 +149,8 @@ class Budget:
         self._requests = requests
         self._tunnels = tunnels
         self._kv = kv
+        if limit is not None:
+            queue.limit_bytes = limit.limit_bytes
 
     @property
     def limit_bytes(self) -> int | None:
@@ -192,6 +194,7 @@ class Budget:
 
     def set_limit(self, command: commands.SetStateLimit, _: int) -> Outcome:
         self.limit = StateLimit(command.limit_bytes)
+        self._queue.limit_bytes = command.limit_bytes
         self.rebase_reserves()
         return TimeOutcome()
 

@@ -35,6 +35,7 @@ from nefia.state.records import (
     KINDS,
     RECORD_OVERHEAD_BYTES,
     Counters,
+    DeadTaskFate,
     DisabledKey,
     KeyValue,
     PeerProfile,
@@ -119,8 +120,8 @@ def steps(
     )
     number = 0
     saved: list[TunnelRecord] = []
-    pairs: list[KeyValue] = []
-    for sessions, tasks, periods in _parts(source, saved, pairs):
+    own: list[Record] = []
+    for sessions, tasks, periods in _parts(source, saved, own):
         packed = packer(Session)(tuple(sessions)), packer(Task)(tuple(tasks))
         yield RestorePart(restore_id, number, *packed, tuple(periods))
         number += 1
@@ -150,7 +151,7 @@ def steps(
         access = tuple([each for each in part if isinstance(each, TunnelAccess)])
         yield RestoreTunnelPeersV4(restore_id, number, (), (), profiles, defaults, access)
         number += 1
-    others: list[Record] = [*merged, *pairs]
+    others: list[Record] = [*merged, *own]
     for kind in filter(RestoreRecords.carries, KINDS.values()):
         for part in filter(None, _by_size(each for each in others if type(each) is kind)):
             yield RestoreRecords(restore_id, number, kind.stored.kind, _pack(trimmed(tuple(part))))
@@ -178,7 +179,7 @@ def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
 
 
 def _parts(
-    records: Iterable[tuple[str, Record]], of_tunnels: list[TunnelRecord], pairs: list[KeyValue]
+    records: Iterable[tuple[str, Record]], of_tunnels: list[TunnelRecord], own: list[Record]
 ) -> Iterator[tuple[list[Session], list[Task], list[Period]]]:
     """Yield the sessions, tasks and periods of each part. Other records go to the two lists."""
     sessions: list[Session] = []
@@ -198,8 +199,8 @@ def _parts(
                 size_bytes += len(record.schedule)
             case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
-            case KeyValue():
-                pairs.append(record)
+            case KeyValue() | DeadTaskFate():
+                own.append(record)
             case _:
                 continue
         if size_bytes >= PART_BYTES or len(tasks) + len(periods) >= MAX_PART_TASKS:
@@ -298,6 +299,9 @@ class PendingRestore:
         for record in part.records():
             if isinstance(record, KeyValue):
                 self._add_key_value(record)
+            elif isinstance(record, DeadTaskFate):
+                self._consistency.check_fate(record)
+                self.queue.set_fate(record)
             else:
                 check_unique(record, self._keys[part.kind])
                 self._others.append(record)

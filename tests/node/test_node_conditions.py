@@ -269,7 +269,9 @@ async def test_a_service_without_an_error_gets_time_to_start(
 async def run_task(
     cluster: Cluster, *, succeeds: bool, host: str = "web", result: object = None, **more: object
 ) -> str:
-    await cluster.push("n1", "job", queue="nightly", host=host, max_attempts=1, **more)
+    await cluster.push(
+        "n1", more.pop("payload", "job"), queue="nightly", host=host, max_attempts=1, **more
+    )
     claim = await cluster.ask("n1", "queue_claim", queue="nightly", host=host, worker="w")
     lease = {"id": claim["task"]["id"], "token": claim["task"]["token"]}
     if succeeds:
@@ -346,20 +348,22 @@ async def test_another_hosts_dead_task_alerts_again_but_not_at_once(
         ((2, "a", 1), (4, "a", 1), True),  # One host may have recovered, and another failed.
     ],
 )
-def test_a_new_dead_task_alerts_again_unless_only_the_same_host_fails(before, now, has_spread):
-    assert TasksDead("q", *now, 60).has_spread(TasksDead("q", *before, 60)) == has_spread
+def test_a_new_dead_task_alerts_again_unless_only_the_same_job_fails(before, now, has_spread):
+    former = TasksDead("q", *before, None, schedule="nightly@")
+    assert TasksDead("q", *now, None, schedule="nightly@").has_spread(former) == has_spread
+    assert TasksDead("q", *now, None).has_spread(former) == (has_spread or now[0] > before[0])
 
 
-async def with_retention(nursery: trio.Nursery, seconds: int, *others: str) -> Cluster:
+async def with_retention(nursery: trio.Nursery, seconds: int, *others: str, **more) -> Cluster:
     retention = type(SETTINGS.retention)(seconds * 1000, 60_000)
-    nodes = Cluster(nursery, settings=evolve(SETTINGS, retention=retention))
+    nodes = Cluster(nursery, settings=evolve(SETTINGS, retention=retention, **more))
     await nodes.form("n1", *others)
     return nodes
 
 
 @pytest.mark.release
-async def test_the_expiry_of_a_dead_task_sends_no_all_clear(nursery: trio.Nursery) -> None:
-    alone = await with_retention(nursery, 60)
+async def test_an_expiry_below_level_11_sends_no_all_clear(nursery: trio.Nursery) -> None:
+    alone = await with_retention(nursery, 60, features=10)
     await run_task(alone, succeeds=False)
     await trio.sleep(150)
     assert isinstance(changes(alone)[-1][1], ConditionEnded)
@@ -370,12 +374,24 @@ async def test_the_expiry_of_a_dead_task_sends_no_all_clear(nursery: trio.Nurser
 async def test_a_followers_late_report_makes_no_all_clear_of_an_expiry(
     nursery: trio.Nursery,
 ) -> None:
-    nodes = await with_retention(nursery, 60, "n2", "n3")
+    nodes = await with_retention(nursery, 60, "n2", "n3", features=10)
     reporting(nodes.up["n2"], example(ALERTING["tasks_dead"]))  # It lags, and still has the task.
     await run_task(nodes, succeeds=False)
     await trio.sleep(150)
     assert isinstance(changes(nodes)[-1][1], ConditionEnded)
     assert told(nodes) == ["+tasks_dead"]
+
+
+async def test_a_dead_task_outlasts_other_successes_and_a_restart(nursery: trio.Nursery) -> None:
+    alone = await with_retention(nursery, 60)
+    task = await run_task(alone, succeeds=False, payload="invoice 1")
+    await run_task(alone, succeeds=True, payload="invoice 2")
+    await trio.sleep(150)
+    await alone.restart("n1")
+    await alone.new_leader()
+    assert (await alone.ask("n1", "queue_get", id=task))["task"]["state"] == "dead"
+    assert f"nefia queue show {task} " in alone.up["n1"].node.status().notices[0]
+    assert told(alone) == ["+tasks_dead"]
 
 
 @pytest.mark.release

@@ -4,7 +4,7 @@ import gc
 from contextlib import contextmanager
 
 from nefia.state.machine import Machine
-from nefia.state.records import KINDS, Counters, StateLimit
+from nefia.state.records import KINDS, Counters, DeadTaskFate, StateLimit, Task
 from nefia.state.restore import steps
 from tests.state.state_driver import Driver
 from tests.state.story import told
@@ -15,6 +15,8 @@ def with_every_record():
     """`RECORDS` has to have an example of each class, so a new table is covered by itself."""
     by_class = {type(record): [record] for record in RECORDS}
     assert set(by_class) == set(KINDS.values())
+    [fate] = by_class[DeadTaskFate]
+    by_class[Task] = [it for it in RECORDS if type(it) is Task and it.number == fate.number]
     return Machine(by_class[Counters][0], by_class)
 
 

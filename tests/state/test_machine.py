@@ -39,6 +39,7 @@ from nefia.state.records import (
 )
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.busy import busy
+from tests.state.dying import at_level, run
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 from tests.state.wire_records import GRANT, LIFETIME, PASSKEY, POLICY, RECORDS
 from tests.state.words import Words
@@ -117,7 +118,9 @@ def test_the_records_of_a_snapshot_do_not_change_while_they_are_written() -> Non
 
 
 def test_kinds_name_the_classes_of_records() -> None:
-    driver = busy()
+    driver = at_level(driver=busy())
+    run(driver, None, queue="invoices")
+    run(driver, b"null", queue="invoices")
     driver.do(commands.SetStateLimit(1 << 30))
     driver.do(commands.PutStatement("ca", 1, 0, b"", b""))
     driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))

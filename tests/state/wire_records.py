@@ -12,6 +12,8 @@ from nefia.state.records import (
     ApplicationState,
     ClientSettings,
     Counters,
+    DeadTaskFate,
+    DeadTaskKeeping,
     Denial,
     DeviceLifetime,
     DisabledKey,
@@ -178,4 +180,6 @@ RECORDS: tuple[Record, ...] = (
     IssuedFile("wg1", "A" * 43 + "=", b"1234", "", ("10.77.0.1",)),
     Slot("5e", 2, Request("r-s", b"\x01" * 16, 3_680_000, KvOutcome(7))),
     PolicyBase("wg0", POLICY, "7c"),
+    DeadTaskFate(4, is_made_good=True),
+    DeadTaskKeeping(dropped=3),
 )

@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 import shlex
+from typing import Self
 
 from nefia.api.fields import Public
 from nefia.api.remarks.faults import rough_duration
 from nefia.api.remarks.remark import Notice
 
 
-class TasksDead(Notice, tag="tasks_dead"):
-    """A task has failed its last attempt, and no later task for its queue and host has succeeded.
-    It is a notice, so that it blocks no rolling restart."""
+class _TasksFailed(Notice):
+    """The tasks of one queue that have failed. It is a notice, so that it blocks no restart."""
 
-    headline = "a task in the queue {queue} has failed its last attempt"
-    remedy = (
-        "Read the task's output with `nefia queue show ID`, and repair the cause. If its lease has "
-        "expired, check whether it has done its work all the same. Then run `nefia queue retry "
-        "ID`. If the task is no longer needed, run `nefia queue remove ID` instead."
-    )
     advice = "nefia queue show {task} prints its output"
     alerts = True
     scope = "cluster"
@@ -32,27 +26,75 @@ class TasksDead(Notice, tag="tasks_dead"):
     """Its host. Empty if it was for any worker."""
     other_hosts: int
     """How many other hosts have such a task in this queue."""
-    expires_in_seconds: int
-    """When the retention of the last of these tasks ends, and with it this notice."""
-
-    def fact(self) -> str:
-        task = _named(self.task, self.host, self.queue)
-        return f"{task} has failed its last attempt{_likewise(self.other_hosts)}"
+    expires_in_seconds: int | None
+    """When the retention of the last of these tasks ends, and with it this notice. Null if they
+    outlast their retention."""
 
     def has_lapsed(self, age_seconds: float) -> bool:
-        return age_seconds >= self.expires_in_seconds
+        return self.expires_in_seconds is not None and age_seconds >= self.expires_in_seconds
 
-    def has_spread(self, former: TasksDead) -> bool:
-        """Only the newest task's host is known, so among several hosts any new death counts."""
-        is_same_single_host = self.host == former.host and not self.other_hosts
-        has_new_death = self.task > former.task or self.other_hosts > former.other_hosts
-        return has_new_death and not is_same_single_host
+    def has_spread(self, former: Self) -> bool:
+        """Only the newest task is known, so among several hosts any new failure counts."""
+        has_new_failure = self.task > former.task or self.other_hosts > former.other_hosts
+        return has_new_failure and not self._is_same_job(former)
+
+    def _is_same_job(self, former: Self) -> bool:
+        return self.host == former.host and not self.other_hosts
 
     def first_step(self) -> str:
         return f"Read its output with nefia queue show {self.task}."
 
 
-class JobFailed(TasksDead, tag="job_failed"):
+class TasksDead(_TasksFailed, tag="tasks_dead"):
+    """A task has failed its last attempt, and no later task of its schedule, or with its payload,
+    has succeeded. It is a notice, so that it blocks no rolling restart."""
+
+    headline = "a task in the queue {queue} has failed its last attempt"
+    remedy = (
+        "Read the task's output with `nefia queue show ID`, and repair the cause. If its lease has "
+        "expired, check whether it has done its work all the same. Then run `nefia queue retry "
+        "ID`. If the task is no longer needed, run `nefia queue remove ID` instead."
+    )
+    other_tasks: int = 0
+    """How many other such tasks this queue has."""
+    schedule: str = ""
+    """The key of the newest such task without its period. Empty unless it is a scheduled job's."""
+
+    def fact(self) -> str:
+        task = _named(self.task, self.host, self.queue)
+        others = _likewise(self.other_hosts)
+        if self.other_tasks > self.other_hosts:
+            verb = "has" if self.other_tasks == 1 else "have"
+            others = f", and so {verb} {self.other_tasks} more"
+        return f"{task} has failed its last attempt{others}"
+
+    def _is_same_job(self, former: Self) -> bool:
+        is_same_schedule = bool(self.schedule) and self.schedule == former.schedule
+        return is_same_schedule and super()._is_same_job(former)
+
+
+class DeadTasksDropped(Notice, tag="dead_tasks_dropped"):
+    """The oldest dead tasks were deleted although their work is undone. Past their retention, dead
+    tasks may take only an eighth of `state_limit`."""
+
+    says = "dead tasks were deleted for lack of room, and their work is undone: {tasks} in all"
+    remedy = (
+        "Find the queue whose tasks keep dying with `nefia queue stats`, and repair the cause. "
+        "Retry the dead tasks that are still needed. If the others are not, run `nefia queue "
+        "remove --state dead`, which also ends this notice."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    lasts_seconds = 0.0
+    tasks: int
+    """How many were deleted since that command was last run."""
+
+    def has_spread(self, former: DeadTasksDropped) -> bool:
+        return self.tasks > former.tasks
+
+
+class JobFailed(_TasksFailed, tag="job_failed"):
     """The last run of a scheduled job has ended with an exit code other than 0. Its task is `done`
     all the same, because of the worker's `--retry-on` or `--ssh`."""
 

@@ -25,7 +25,6 @@ from nefia.cli.tasks.result import has_failed, may_have_succeeded
 from nefia.state.limits import MAX_PERIOD_MS
 
 MAX_SHOWN_PAYLOAD_CHARACTERS = 80
-RETRY_OF = "/retry-of-"
 
 
 def failed_tasks(setup: Setup, request: api.QueueList) -> list[api.Task]:
@@ -134,13 +133,13 @@ def _copy_of(task: api.Task) -> api.QueuePush:
     The key names the old task, so two people who retry it get the same copy.
     """
     # A scheduled job finds its period at the start of its key.
-    period = task.key.partition(RETRY_OF)[0] if "@" in task.key else ""
+    period = task.key.partition(api.RETRY_OF)[0] if "@" in task.key else ""
     return api.QueuePush(
         payload=Json.of(task.payload),
         queue=task.queue,
         host=task.host,
         priority=task.priority,
-        key=f"{period}{RETRY_OF}{task.id}".removeprefix("/"),
+        key=f"{period}{api.RETRY_OF}{task.id}".removeprefix("/"),
         max_attempts=task.max_attempts,
         period=_period_of_copy(task),
     )
@@ -158,4 +157,4 @@ def _period_of_copy(task: api.Task) -> api.PeriodParams | None:
         return None
     ends_in = Duration(f"{min(seconds, MAX_PERIOD_MS // 1000)}s")
     # Under the name of the task's schedule, `--only-newest` would cancel the copy.
-    return api.PeriodParams(f"{RETRY_OF}{task.id}", ends_in)
+    return api.PeriodParams(f"{api.RETRY_OF}{task.id}", ends_in)

@@ -17,10 +17,11 @@ from nefia.api.history import ConditionEnded
 from nefia.api.remarks.tasks import JobFailed, JobNotRun
 from nefia.base.clock import NodeClock
 from nefia.base.feature_levels import NOTICE_LEVEL
-from nefia.node.monitors.dead_tasks import MAX_QUEUES, exit_code_of
+from nefia.node.monitors.dead_tasks import MAX_QUEUES
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.conditions import change_of
 from nefia.state.machine import Machine
+from nefia.state.queue.dead import exit_code_of
 from nefia.state.queue.index import is_scheduled
 from nefia.state.queue.schedules import Backlog, Job
 

@@ -22,6 +22,7 @@ from nefia.state.records import (
     KINDS,
     AccessPolicy,
     ClientSettings,
+    DeadTaskFate,
     DisabledKey,
     IssuedFile,
     KeyValue,
@@ -303,7 +304,7 @@ class RestoreRecords(Command, frozen=True, tag=75):
     def carries(cls, kind: type[Record]) -> bool:
         return kind.stored.level >= cls.level and kind.stored.restore.takes_saved
 
-    def records(self) -> list[TunnelRecord | KeyValue]:
+    def records(self) -> list[TunnelRecord | KeyValue | DeadTaskFate]:
         """Decode the records. Raises InvalidArgument."""
         kind: Any = KINDS.get(self.kind)
         try:

@@ -19,6 +19,7 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
+from nefia.api.queue import RETRY_OF
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
 from nefia.state.queue.senders import Senders, is_key_of_a_sender
@@ -95,6 +96,13 @@ def is_scheduled(task: Task) -> bool:
     return _PERIOD_IN_KEY.search(task.key) is not None
 
 
+def schedule_of(task: Task) -> str:
+    """Return the key of a scheduled task without its period, or "" for any other task."""
+    if not is_scheduled(task):
+        return ""
+    return _PERIOD_IN_KEY.sub("@", task.key.partition(RETRY_OF)[0], count=1)
+
+
 def timer_ms(timer: Timer) -> int:
     return timer >> NUMBER_BITS
 
@@ -121,6 +129,8 @@ class TaskIndex:
         self.finished: dict[bool, SortedList[Timer]] = {False: SortedList(), True: SortedList()}
         """The finished tasks in the order of `retained_from_ms`. Those with a key are under True,
         because their retention differs."""
+        self.kept: SortedList[Timer] = SortedList()
+        """The dead tasks that have left `finished`, because they outlast their retention."""
         self.by_key: dict[tuple[str, str], int] = {}
         """For each queue and key, the number of the task that holds the key or held it last."""
         self.size_bytes = self.largest_bytes = self.content_bytes = 0
@@ -256,6 +266,12 @@ class TaskIndex:
         self._move(task, DELAYED, READY, buckets)
         self.ready_before = (task.run_at_ms, task.number + 1)
 
+    def keep(self, task: Task) -> None:
+        """Take a dead task out of the reach of the retention."""
+        timers, timer = self._timer_of(task, DEAD)
+        timers.remove(timer)
+        self.kept.add(timer)
+
     def _count_scheduled(self, task: Task, change: int) -> None:
         if is_scheduled(task):
             self.scheduled[task.queue, task.host] += change
@@ -324,9 +340,11 @@ class TaskIndex:
             return self.timers, (task.lease_expires_ms << NUMBER_BITS) + task.number
         if stage == DELAYED:
             return self.timers, (task.run_at_ms << NUMBER_BITS) + task.number
-        if task.key:
-            return self.finished[True], (self.retained_from_ms(task) << NUMBER_BITS) + task.number
-        return self.finished[False], (task.finished_ms << NUMBER_BITS) + task.number
+        from_ms = self.retained_from_ms(task) if task.key else task.finished_ms
+        timer = (from_ms << NUMBER_BITS) + task.number
+        if stage == DEAD and timer in self.kept:
+            return self.kept, timer
+        return self.finished[task.key != ""], timer
 
     def _buckets_of(self, queue: str, host: str) -> tuple[Bucket, ...]:
         buckets = self._groups.get((queue, host))
@@ -362,17 +380,6 @@ class TaskIndex:
     def bucket(self, queue: str, host: str) -> Bucket:
         """Return the bucket of `queue` and `host`, either of which may be ANY. Do not change it."""
         return self._buckets.get((queue, host), _EMPTY)
-
-    def newest_dead(self) -> Iterator[tuple[int, int | None]]:
-        """Yield the number of the newest dead task of each queue and host, and that of the newest
-        done task for both if it is later. nefia's own queues are left out."""
-        if not self.everything.at(DEAD):
-            return
-        for (queue, host), bucket in self._buckets.items():
-            dead = bucket.at(DEAD)
-            done = bucket.at(DONE)
-            if dead and ANY not in (queue, host) and not queue.startswith(OWN_QUEUE_PREFIX):
-                yield dead.last(), done.last() if done and done.last() > dead.last() else None
 
     def numbers_after(
         self, number: int, queue: str, state: TaskState | None, host: str

@@ -13,6 +13,8 @@
 | done, dead, canc.  | the end of its retention         | removed                       |
 | all but leased     | remove                           | removed                       |
 
+From feature level 11 on, a dead task outlasts its retention until its work is done (`dead`).
+
 A task is ready when it is pending and its `run_at_ms` has come. A claim takes the ready task with
 the highest priority, and among those the oldest: the one with the smallest number, whenever it
 became ready. If a claim covers several queues, those with that priority are served in turn, so that
@@ -48,6 +50,7 @@ from nefia.state.limits import (
     MAX_TASKS_BYTES,
     effort,
 )
+from nefia.state.queue.dead import DeadTasks, exit_code_of
 from nefia.state.queue.index import (
     DELAYED,
     KEY_MEMORY_MS,
@@ -67,6 +70,8 @@ from nefia.state.records import (
     PENDING,
     RECORD_OVERHEAD_BYTES,
     Counters,
+    DeadTaskFate,
+    DeadTaskKeeping,
     Outcome,
     Period,
     QueueStats,
@@ -85,6 +90,8 @@ BACKOFF_MS = (10_000, 300_000, 600_000)
 and the default three attempts outlast a restart of a service that the task depends on."""
 
 REPLACED = "A newer period has replaced it."
+KEPT_SHARE_DIVISOR = 8
+"""The dead tasks that outlast their retention take at most this part of the state's limit."""
 
 _NAMED_TASKS_TOO_LARGE = Refusal(
     "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
@@ -144,7 +151,8 @@ def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str)
 class Queue:
     """All tasks and their index. `now` is always the time of the state.
 
-    `table` is replicated, and so are the values that `Counters` holds. The rest is derived.
+    `table` and `keeping` are replicated, and so are the values that `Counters` holds. The rest is
+    derived, except where the parts say otherwise.
     """
 
     def __init__(
@@ -156,6 +164,14 @@ class Queue:
         self.retention_ms = counters.task_retention_ms
         ready_before = (counters.ready_before_ms, counters.ready_before_task)
         self.index = TaskIndex(tasks, ready_before, periods)
+        self.dead = DeadTasks()
+        self._add_dead(tasks)
+        self.keeping: DeadTaskKeeping | None = None
+        """None below feature level 11, where the retention removes dead tasks too."""
+        self.limit_bytes = MAX_TASKS_BYTES
+        """The state's limit, if it has one."""
+        self._making_good_left = MAX_SWEPT_TASKS
+        """The `effort` that this entry may still spend on it. Later successes do the rest."""
         self._pushed: list[Task] = []
         """Pushed tasks that are not yet in the table and the index (see `flush`)."""
         self.format3 = False
@@ -173,6 +189,26 @@ class Queue:
         for task in tasks:
             self.table.put(task.number, task, None)
         self.index.insert(tasks)
+        self._add_dead(tasks)
+
+    def _add_dead(self, tasks: Sequence[Task]) -> None:
+        for task in tasks:
+            if task.state is DEAD:
+                self.dead.add(task)
+
+    def set_fate(self, fate: DeadTaskFate) -> None:
+        """Mark an outstanding task that has no fate yet."""
+        task = self.table[fate.number]
+        self.dead.set_fate(task, fate)
+        if not fate.is_made_good:
+            self.index.keep(task)
+
+    def begin_keeping(self) -> None:
+        self.keeping = self.keeping or DeadTaskKeeping(dropped=0)
+
+    def end_entry(self) -> None:
+        self.flush()
+        self._making_good_left = MAX_SWEPT_TASKS
 
     @property
     def footprint_bytes(self) -> int:
@@ -186,7 +222,9 @@ class Queue:
     @property
     def unfinished(self) -> int:
         """The number of pending and leased tasks. Call `flush` first."""
-        return len(self.table) - len(self.index.finished[False]) - len(self.index.finished[True])
+        index = self.index
+        finished = len(index.finished[False]) + len(index.finished[True]) + len(index.kept)
+        return len(self.table) - finished
 
     def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the most that a push of these tasks adds to `footprint_bytes`."""
@@ -385,7 +423,24 @@ class Queue:
             return task
         if self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
-        return self._finish(task, DONE, now, result=command.result, error="")
+        outcome = self._finish(task, DONE, now, result=command.result, error="")
+        if self.dead.outstanding and (task.queue, task.host) in self.dead.outstanding:
+            self._make_good(outcome.tasks[0])
+        return outcome
+
+    def _make_good(self, done: Task) -> None:
+        """Settle the dead tasks whose work `done` has done. One that was only kept is removed."""
+        if self.keeping is None:
+            return
+        while self._making_good_left > 0:
+            task = self.dead.redone_by(done, self.table)
+            if task is None or exit_code_of(done) != 0:
+                return
+            self._making_good_left -= effort(task.size_bytes + done.size_bytes)
+            if self.dead.is_kept(task):
+                self._remove(task.number)
+            else:
+                self.set_fate(DeadTaskFate(task.number, is_made_good=True))
 
     def ack_action(self, command: commands.AckAction, now: int) -> Outcome:
         """Acknowledge a task and drop its payload.
@@ -499,6 +554,8 @@ class Queue:
         removed = [] if command.dry_run else [task for task in tasks if task.state is not LEASED]
         for task in removed:
             self._remove(task.number)
+        if self.keeping and command.state == DEAD and not command.dry_run:
+            self.keeping = DeadTaskKeeping(dropped=0)
         return SweepOutcome(len(tasks), len(removed), cursor)
 
     def _matching(self, command: commands.SweepTasks) -> tuple[list[Task], str | None]:
@@ -551,6 +608,8 @@ class Queue:
         for has_key, finished in self.index.finished.items():
             if finished and not self._remove_finished(has_key, now):
                 is_done = False
+        if self.index.kept and not self._drop_kept():
+            is_done = False
         return is_done
 
     def has_due_timer(self, now: int) -> bool:
@@ -569,7 +628,7 @@ class Queue:
         return len(self.index.timers) > most and timer_ms(self.index.timers[most]) <= now
 
     def expiry_ms_of(self, task: Task) -> int:
-        """Return when a finished task is removed."""
+        """Return when the retention of a finished task ends."""
         return self.index.retained_from_ms(task) + self._kept_ms(bool(task.key))
 
     def _kept_ms(self, has_key: bool) -> int:
@@ -583,11 +642,31 @@ class Queue:
         while left > 0:
             if not finished or timer_ms(timer := finished[0]) + kept_ms > now:
                 return True
-            left -= self._effort(self._remove(timer_number(timer)))
+            task = self.table[timer_number(timer)]
+            if task.state is DEAD and self.keeping and self.dead.is_outstanding(task):
+                self.set_fate(DeadTaskFate(task.number, is_made_good=False))
+            else:
+                self._remove(task.number)
+            left -= self._effort(task)
         return False
 
     @property
+    def _keeps_too_much(self) -> bool:
+        return self.dead.kept_bytes > self.limit_bytes // KEPT_SHARE_DIVISOR
+
+    def _drop_kept(self) -> bool:
+        """Remove a bounded number of the oldest kept tasks. Returns True if the others fit."""
+        left = MAX_EXPIRIES_PER_APPLY
+        while self._keeps_too_much and left > 0:
+            left -= self._effort(self._remove(timer_number(self.index.kept[0])))
+            dropped = self.keeping.dropped if self.keeping else 0
+            self.keeping = DeadTaskKeeping(dropped + 1)
+        return not self._keeps_too_much
+
+    @property
     def next_expiry_ms(self) -> int | None:
+        if self._keeps_too_much:
+            return 0
         times = [timer_ms(self.index.timers[0])] if self.index.timers else []
         for has_key, finished in self.index.finished.items():
             if finished:
@@ -654,6 +733,8 @@ class Queue:
     def _remove(self, number: int) -> Task:
         task = self.table.remove(number)
         self.index.remove(task)
+        if task.state is DEAD:
+            self.dead.remove(task)
         self.removed(task)
         return task
 
@@ -664,3 +745,7 @@ class Queue:
     def _replace(self, old: Task, new: Task) -> None:
         self.table.put(new.number, new, old)
         self.index.replace(old, new)
+        if new.state is DEAD:
+            self.dead.add(new)
+        elif old.state is DEAD:
+            self.dead.remove(old)

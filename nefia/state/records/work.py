@@ -207,6 +207,34 @@ class Period(Value, Record, frozen=True):
         between("end_ms", self.end_ms, 0, limits.MAX_TIME_MS)
 
 
+class DeadTaskFate(Value, Record, frozen=True):
+    """Says what has become of a dead task (`queue.dead`). At first it has no such record."""
+
+    stored = Stored(
+        "dead_task_fate", type_byte=171, level=11, key=("number",), restore=Restore.REPLACE
+    )
+
+    number: int
+    """The task's number."""
+    is_made_good: bool
+    """True if a later task has done its work. False if it is kept past its retention."""
+
+    def check(self) -> None:
+        between("number", self.number, 1, limits.MAX_COUNTED)
+
+
+class DeadTaskKeeping(Value, Record, frozen=True):
+    """Says that dead tasks are kept. A state has it from feature level 11 on."""
+
+    stored = Stored("dead_task_keeping", type_byte=172, level=11, key=(), restore=Restore.KEEP)
+
+    dropped: int
+    """How many kept tasks were deleted for lack of room, since an operator last removed them."""
+
+    def check(self) -> None:
+        between("dropped", self.dropped, 0, limits.MAX_COUNTED)
+
+
 @frozen
 class QueueStats:
     """The number of a queue's tasks in each state, and the age of its backlog."""

@@ -1,0 +1,146 @@
+"""Keeps track of the dead tasks whose work is still undone, so that none is forgotten.
+
+Suppose that the task for an invoice dies, and that the tasks for other invoices succeed. The dead
+task is *outstanding* until it is retried or removed, or until a later task has done the same work
+and so has *made it good*. An outstanding task is *kept* when its retention ends.
+
+Two tasks of one queue and host do the same work if they are of one schedule. If either is of no
+schedule, they do so if they have the same payload.
+
+nefia's own queues have no outstanding tasks.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TypeAlias
+
+import msgspec
+from sortedcontainers import SortedList
+
+from nefia.state import footprint
+from nefia.state.commands import OWN_QUEUE_PREFIX
+from nefia.state.queue.index import NUMBER_BITS, schedule_of, timer_number
+from nefia.state.records import DeadTaskFate, Task
+from nefia.state.tables import NumberedTable, Table
+
+BUCKETS_OF_A_TASK = 3
+"""The buckets of its queue, of its host, and of both may exist for one task alone."""
+
+Work: TypeAlias = tuple[str, str, str, str | bytes]
+"""A queue, a host, one of the three words below, and a schedule or a payload."""
+_SCHEDULE = "schedule"
+_PAYLOAD = "payload"
+_SCHEDULED_PAYLOAD = "payload of a schedule"
+
+
+class _Result(msgspec.Struct):
+    exit_code: int = 0
+
+
+def exit_code_of(done: Task) -> int:
+    """Return the exit code in a finished task's result, or 0 if the result has none.
+
+    With `--ssh` or `--retry-on`, `queue work` finishes a task even though its command has failed.
+    """
+    try:
+        return msgspec.json.decode(done.result, type=_Result).exit_code
+    except (msgspec.DecodeError, UnicodeError):  # Other workers store what they like.
+        return 0
+
+
+def _undone_by(dead: Task) -> list[Work]:
+    place = dead.queue, dead.host
+    if schedule := schedule_of(dead):
+        return [(*place, _SCHEDULE, schedule), (*place, _SCHEDULED_PAYLOAD, dead.payload)]
+    return [(*place, _PAYLOAD, dead.payload)]
+
+
+def _done_by(done: Task) -> list[Work]:
+    """Different schedules often have the same payload, such as `{}`."""
+    place = done.queue, done.host
+    if schedule := schedule_of(done):
+        return [(*place, _SCHEDULE, schedule), (*place, _PAYLOAD, done.payload)]
+    return [(*place, _SCHEDULED_PAYLOAD, done.payload), (*place, _PAYLOAD, done.payload)]
+
+
+def _entry(work: Work, number: int) -> int:
+    return (hash(work) << NUMBER_BITS) + number
+
+
+class DeadTasks:
+    """The dead tasks of all queues. Only `fates` is replicated."""
+
+    def __init__(self) -> None:
+        self.fates: Table[int, DeadTaskFate] = Table()
+        self.outstanding: dict[tuple[str, str], SortedList[int]] = {}
+        """The numbers of the outstanding tasks, for each queue and host that has any."""
+        self._kept_bytes = 0
+        self._kept_places: Counter[tuple[str, str]] = Counter()
+        self._by_work: SortedList[int] = SortedList()
+        """The outstanding tasks. Each entry is like a `Timer`, with a work's hash for the time."""
+
+    def add(self, task: Task) -> None:
+        """Note a task that has died, or has been loaded."""
+        if not task.queue.startswith(OWN_QUEUE_PREFIX):
+            self.outstanding.setdefault((task.queue, task.host), SortedList()).add(task.number)
+            self._by_work.update(_entry(work, task.number) for work in _undone_by(task))
+
+    def remove(self, task: Task) -> None:
+        """Forget a dead task that is retried or removed."""
+        if self.is_outstanding(task):
+            self._settle(task)
+        if self.is_kept(task):
+            self._count_kept(task, -1)
+        if self.fates.records.get(task.number):
+            self.fates.remove(task.number)
+
+    def set_fate(self, task: Task, fate: DeadTaskFate) -> None:
+        """Mark an outstanding task that has no fate yet."""
+        self.fates.put(task.number, fate)
+        if fate.is_made_good:
+            self._settle(task)
+        else:
+            self._count_kept(task, 1)
+
+    def is_outstanding(self, task: Task) -> bool:
+        return task.number in self.outstanding.get((task.queue, task.host), ())
+
+    def is_kept(self, task: Task) -> bool:
+        fate = self.fates.records.get(task.number)
+        return fate is not None and not fate.is_made_good
+
+    def redone_by(self, done: Task, tasks: NumberedTable[Task]) -> Task | None:
+        """Return an earlier outstanding task with the work of `done`, the same on all nodes."""
+        for work in _done_by(done):
+            first = _entry(work, 0)
+            last = _entry(work, done.number)
+            for entry in self._by_work.irange(first, last):
+                dead = tasks[timer_number(entry)]
+                if work in _undone_by(dead):  # Hashes differ between the nodes, and may collide.
+                    return dead
+        return None
+
+    @property
+    def kept_bytes(self) -> int:
+        """The most that the kept tasks count against the state limit."""
+        buckets = BUCKETS_OF_A_TASK * len(self._kept_places)
+        return self._kept_bytes + buckets * footprint.BUCKET_BYTES
+
+    def _settle(self, task: Task) -> None:
+        place = task.queue, task.host
+        self.outstanding[place].remove(task.number)
+        if not self.outstanding[place]:
+            del self.outstanding[place]
+        for work in _undone_by(task):
+            self._by_work.remove(_entry(work, task.number))
+
+    def _count_kept(self, task: Task, change: int) -> None:
+        size_bytes = footprint.of_tasks(1, 0, footprint.of_content((task,)), buckets=0)
+        if task.key:
+            size_bytes += footprint.PERIOD_BYTES
+        self._kept_bytes += change * size_bytes
+        place = task.queue, task.host
+        self._kept_places[place] += change
+        if not self._kept_places[place]:
+            del self._kept_places[place]
