@@ -42,8 +42,9 @@ services:
     # nefia's units have -900. With that, an engine that lacks CAP_SYS_RESOURCE starts no container.
     oom_score_adj: ${NEFIA_OOM_SCORE_ADJ:-0}
     restart: always
-    # A leader first hands over, within 10 s. Each service may add its stop_timeout (10 s).
-    stop_grace_period: 90s
+    # A leader first lets its workers finish their jobs, within 10 minutes. Then it hands over,
+    # within 10 s, to which each other service may add its stop_timeout (10 s).
+    stop_grace_period: 12m
     logging:
       driver: json-file
       options:

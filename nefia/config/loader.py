@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 from attrs import evolve
 
 from nefia.base.places import Environment, resolve_state_dir
+from nefia.config.queue_worker import with_workers_timeout
 from nefia.config.report import Report
 from nefia.config.schema.keys import Items, Section, Variants, settings_of
 from nefia.config.schema.service_base import ServiceBase
@@ -122,7 +123,10 @@ def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:
     for values in sections:
         of = KINDS.get(values.get("kind", ""))
         service = None if of is None else _build_section(of, values)
-        yield service or ServiceBase(name=values.get("name", ""))
+        if service and service.is_worker and "stop_timeout" not in values:
+            yield with_workers_timeout(service)
+        else:
+            yield service or ServiceBase(name=values.get("name", ""))
 
 
 def _build_section(of: type[T], values: Values) -> T | None:

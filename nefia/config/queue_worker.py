@@ -10,9 +10,11 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Protocol
 
-from nefia.base.text import format_duration
+from attrs import evolve, fields
+
+from nefia.base.text import format_duration, parse_duration
 from nefia.config.schema.keys import settings_of
-from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.service_base import LONGEST, ServiceBase
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 
 RETURN_SECONDS = 1.0
@@ -26,6 +28,23 @@ QUEUE_WORKER_SIGNALS = ("TERM", "INT", "HUP")
 class _Stoppable(Protocol):
     @property
     def stop_timeout(self) -> float: ...
+
+
+def with_workers_timeout(worker: ServiceBase) -> ServiceBase:
+    """Give a worker that names no `stop_timeout` the longest one.
+
+    A shorter one would kill and repeat its jobs in each switchover. An idle worker loses nothing by
+    it, and neither do the clients, since a failure ends the wait.
+    """
+    return evolve(worker, stop_timeout=parse_duration(LONGEST), has_workers_timeout=True)
+
+
+def compared_stop_timeout(service: ServiceBase) -> dict[str, object]:
+    """Return `stop_timeout` for the search for drift. In 0.9.0 a worker has its kind's default."""
+    compared: dict[str, object] = {"stop_timeout is the workers'": service.has_workers_timeout}
+    if service.has_workers_timeout:
+        compared["stop_timeout"] = fields(type(service)).stop_timeout.default
+    return compared
 
 
 def planned_stop_seconds(service: _Stoppable) -> float:
@@ -68,10 +87,9 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
         has_others = any(other.is_vital and other is not each for other in services)
         if isinstance(each, CommandConfig) and "nefia queue work" in " ".join(each.run):
             yield (
-                f"{each.name} runs nefia queue work through {each.run[0]}, so a stop also sends "
-                "SIGTERM to the tasks' commands, and one that then exits with 0 counts as done. "
-                "nefia also cannot interrupt its jobs when this node cannot serve. Begin run with "
-                "nefia itself; or let the wrapper exec it, and set finishes_jobs: true."
+                f"{each.name} runs nefia queue work through {each.run[0]}, so a switchover cuts "
+                "its jobs off, and they run again. To let them finish, begin run with nefia "
+                "itself; or let the wrapper exec it, and set finishes_jobs: true."
             )
         elif has_others and each.stop_timeout > LONG_STOP_SECONDS:
             yield (

@@ -22,7 +22,7 @@ from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
 from nefia.config.files.reading import digests as tree_digests
 from nefia.config.kinds import kind_of
-from nefia.config.queue_worker import launcher_of_worker
+from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.service_base import AUTO, RETRY
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
@@ -175,7 +175,8 @@ def config_digests(config: Config) -> dict[str, str]:
         values[f"{prefix}on_failure is auto"] = is_auto
         if is_auto:
             values[f"{prefix}on_failure"] = RETRY
-        values |= {prefix + key: value for key, value in kind_of(service).compared_as.items()}
+        compared = {**compared_stop_timeout(service), **kind_of(service).compared_as}
+        values |= {prefix + key: value for key, value in compared.items()}
     digests = {
         key: SecretDigest(digest_of(value)) if _may_be_secret(value) else digest_of(value)
         for key, value in values.items()

@@ -53,4 +53,4 @@ def test_a_queue_worker_behind_a_wrapper_is_noted():
     assert notes(*worker) == []
     for argv in (("env", "X=1", *worker), ("sh", "-c", " ".join(worker))):
         [note] = notes(*argv)
-        assert "counts as done" in note
+        assert "cuts its jobs off" in note

@@ -37,7 +37,7 @@ def podman_hub(raft: dict[str, str]) -> Iterator[Company]:
     with company_of(partial(PodmanMachine, store=build_image())) as company:
         for node in company.site.machines:
             page.start(node, f"docker compose {up}")
-            assert node.inspect("Config.StopTimeout") == "90", "a stop would kill a leader early"
+            assert node.inspect("Config.StopTimeout") == "720", "a stop would kill a leader early"
             assert not is_healthy(node), "a container without a node counts as healthy"
         set_up_hub(company, raft)
         yield company

@@ -92,7 +92,8 @@ class ComposeConfig(ServiceBase):
     stop_timeout: float = setting(
         duration(SHORTEST, LONGEST),
         "1m",
-        "How long all containers together may take to stop, before the rest are killed.",
+        "How long all containers together may take to stop, before the rest are killed. With "
+        "`finishes_jobs`, the default is 10m.",
     )
     finishes_jobs: bool = finishes_jobs_key()
 

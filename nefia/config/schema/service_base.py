@@ -117,6 +117,8 @@ class ServiceBase:
     origin: Origin = field(default=Origin.NEW, eq=False)
     """This and `digest` are no keys. The loader sets them from `config.carried_over`."""
     digest: str = field(default="", eq=False, repr=False)
+    has_workers_timeout: bool = field(default=False, eq=False, repr=False)
+    """It is a worker that names no `stop_timeout` (`queue_worker.with_workers_timeout`)."""
 
     name: str = field(
         metadata=described(name_of("a service"), None, "The service's name, unique in this file.")
@@ -125,7 +127,10 @@ class ServiceBase:
         _STOP, "10s", "The start has failed if the service is not ready after this long."
     )
     stop_timeout: float = setting(
-        _STOP, "10s", "How long a planned stop may take before the remaining processes are killed."
+        _STOP,
+        "10s",
+        "How long a planned stop may take before the remaining processes are killed. For a "
+        "[worker](../guides/services.md#workers), the default is 10m.",
     )
     on_failure: str = setting(
         one_of(AUTO, RETRY, YIELD),
