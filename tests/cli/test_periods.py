@@ -115,21 +115,6 @@ def test_four_nights_make_four_tasks_when_summer_time_begins(push_at):
     assert keys == [f"r@{night[:10]}" for night in NIGHTS]
 
 
-def test_the_released_form_keeps_its_keys_and_warns_of_the_lost_run(push_at):
-    requests, said = zip(*[push_at(night, "--period=24h") for night in NIGHTS], strict=True)
-    assert len({request.key for request in requests}) == 3
-    assert {request.period for request in requests} == {None}
-    assert all("--period day with --zone" in text for text in said)
-
-
-@pytest.mark.parametrize(
-    ("moment", "length"),
-    [("2026-01-10 03:00", "24h"), ("2026-07-10 03:00", "24h"), ("2026-07-10 01:00", "1h")],
-)
-def test_a_push_that_loses_nothing_gets_no_warning(push_at, moment, length):
-    assert push_at(moment, "--period", length)[1] == ""
-
-
 def test_the_daemon_hears_how_long_the_period_lasts(push_at):
     options = "--period=week", "--zone=Europe/Berlin", "--only-newest", "--hosts=a"
     request, _ = push_at("2026-03-28 00:00", *options)

@@ -70,17 +70,37 @@ def latest_end(key: str) -> float | None:
         return None
 
 
-def shifts_into_another_period(now: float, seconds: int) -> bool:
-    """Return True if daylight saving time moves this local time of day into another fixed period.
+@dataclass(frozen=True)
+class SummerHour:
+    """The end of a fixed period, into which summer time moves a timer of the following period.
 
-    In Berlin, 01:30 is 00:30 UTC in winter, but 23:30 UTC of the day before in summer. When the
-    clocks go forward, a daily timer at 01:30 fires twice in one UTC day, so one run is lost.
+    In Berlin, 01:30 is 00:30 UTC in winter, but 23:30 UTC of the day before in summer. So when the
+    clocks go forward, a daily timer at 01:30 fires twice in one UTC day. Its second push then
+    stands for the next period, and so does each further one until autumn.
+
+    Only the age of the period's task tells such a timer from one that fires at 23:30 UTC all year.
     """
+
+    seconds: int
+    """The length of the period."""
+    shift: int
+    """By how many seconds the clocks have gone forward."""
+    is_first: bool
+    """They have done so during this period."""
+
+    def is_of_last_firing(self, age_seconds: float) -> bool:
+        """Return whether a task of this age is from the timer's firing before the present one."""
+        return (self.seconds - self.shift) / 2 < age_seconds < 2 * self.seconds
+
+
+def summer_hour(now: float, seconds: int) -> SummerHour | None:
+    """Return the `SummerHour` that `now` is in, by this machine's time zone, or None."""
     offset = time.localtime(now).tm_gmtoff
-    months = (time.localtime(now + 30 * DAY_SECONDS * month) for month in range(12))
-    shifts = {offset - each.tm_gmtoff for each in months}
+    months = (time.localtime(now - 30 * DAY_SECONDS * month) for month in range(12))
+    shift = offset - min(each.tm_gmtoff for each in months)
+    end = fixed_period(now, seconds).end
     # A timer that is no longer than the shift has nothing to fire for in the skipped hour.
-    return any(
-        abs(shift) < seconds and fixed_period(now + shift, seconds) != fixed_period(now, seconds)
-        for shift in shifts
-    )
+    if shift >= seconds or now < end - shift:
+        return None
+    is_first = time.localtime(end - seconds).tm_gmtoff < offset
+    return SummerHour(seconds, shift, is_first)

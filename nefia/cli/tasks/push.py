@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 import time
-from typing import Any, TypeVar, get_args
+from datetime import datetime
+from typing import Any, TypeAlias, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
@@ -16,8 +17,8 @@ from msgspec.structs import replace
 
 from nefia.admin.client import Answer
 from nefia.api import queue as api
-from nefia.api.action import Change
 from nefia.api.values import MAX_ATTEMPTS, MAX_PRIORITY, Duration
+from nefia.base.errors import Conflict
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
 from nefia.cli.options import api_duration, changing, json_value
@@ -28,10 +29,10 @@ from nefia.cli.tasks.periods import (
     Unit,
     calendar_period,
     fixed_period,
-    shifts_into_another_period,
+    summer_hour,
 )
 
-T = TypeVar("T")
+Push: TypeAlias = api.QueuePush | api.QueuePushMany
 
 
 def _period(context: click.Context, option: click.Parameter, text: str | None) -> object:
@@ -129,19 +130,22 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
         options = ", ".join(f"--{name.replace('_', '-')}" for name in names)
         raise click.UsageError(f"--batch excludes {options}: each task has its own settings.")
     began = time.monotonic()
+    now = time.time()
     is_retried = wait or params["period"] is not None
     # The daemon checks each task of a batch.
-    request = _request(**params) if batch is None else api.QueuePushMany(batch)
+    request = _request(now, **params) if batch is None else api.QueuePushMany(batch)
+    answer = _send(setup, request, is_retried)
+    if later := _for_next_period(setup, request, answer.result, now, **params):
+        request_id = f"{setup.request_id}/next" if setup.request_id else ""
+        answer = _send(setup, later, is_retried, request_id)
     if isinstance(request, api.QueuePushMany):
-        pushed = _send(setup, request, is_retried)
-        ids = [task.id for task in pushed.result.tasks]
+        ids = [task.id for task in answer.result.tasks]
         if wait:
             from nefia.cli.tasks.outcomes import show_outcomes
 
             return show_outcomes(setup, ids, began)
-        show(pushed, *ids)
+        show(answer, *ids)
         return 0
-    answer = _send(setup, request, is_retried)
     task_id = answer.result.task.id
     if not answer.result.changed:
         note(f"Task {task_id} has this key already; nothing was changed.")
@@ -154,15 +158,16 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
 
 
 def _request(
+    now: float,
     hosts: str | None,
     period: Unit | Duration | None,
     zone: ZoneInfo | None,
     only_newest: bool | None,
     **params: Any,
-) -> api.QueuePush | api.QueuePushMany:
+) -> Push:
     task = api.QueuePush(**given(params))
     if period is not None:
-        _put_into_period(task, period, zone, bool(only_newest))
+        _put_into_period(task, now, period, zone, bool(only_newest))
     elif zone or only_newest:
         raise click.UsageError("--zone and --only-newest need --period.")
     if hosts is None:
@@ -178,10 +183,13 @@ def _request(
 
 
 def _put_into_period(
-    task: api.QueuePush, length: Unit | Duration, zone: ZoneInfo | None, only_newest: bool
+    task: api.QueuePush,
+    now: float,
+    length: Unit | Duration,
+    zone: ZoneInfo | None,
+    only_newest: bool,
 ) -> None:
     """Give the task the key SCHEDULE@PERIOD, so that a second push in this period adds nothing."""
-    now = time.time()
     if isinstance(length, Duration):
         if zone is not None:
             raise click.UsageError("--zone needs --period day, week or month.")
@@ -211,19 +219,48 @@ def _fixed_period(now: float, length: Duration) -> Period:
             "A duration for --period must be at most 24h. Use --period week or --period month, "
             "with --zone."
         )
-    if shifts_into_another_period(now, seconds):
-        remedy = "--period day with --zone" if seconds == DAY_SECONDS else "a timer in UTC"
-        note(
-            f"Warning: periods of {length.text} count in UTC, and this time of day falls into "
-            "another one when this machine's clocks change. A timer in local time then loses a "
-            f"run. Use {remedy}."
-        )
     return fixed_period(now, seconds)
 
 
-def _send(setup: Setup, request: Change[T], is_retried: bool) -> Answer[T]:
+def _for_next_period(
+    setup: Setup, request: Push, pushed: api.Pushed | api.PushedMany, now: float, **params: Any
+) -> Push | None:
+    """Return another push if summer time has made a timer fire twice in one period.
+
+    Raises Conflict if that cannot be told, since the run would be lost in silence.
+    """
+    length = params["period"]
+    hour = summer_hour(now, length.ms // 1000) if isinstance(length, Duration) else None
+    if hour is None:
+        return None
+    if isinstance(pushed, api.Pushed):
+        tasks = [pushed.task]
+    else:
+        tasks = [setup.call(api.QueueGet(each.id)).task for each in pushed.tasks]
+    ages = {each.host: now - datetime.fromisoformat(each.created_at).timestamp() for each in tasks}
+    due = {host for host, age in ages.items() if hour.is_of_last_firing(age)}
+    if not due and hour.is_first and not pushed.changed:
+        raise Conflict(
+            f"task {tasks[0].id} has this period's key already, and summer time has just begun, so "
+            "a timer in local time may have lost its run",
+            hint=f"unless nefia queue show {tasks[0].id} is this run, push it without --period",
+        )
+    if not due:
+        return None
+    later = _request(now + hour.seconds, **params)
+    # The next firing must still find these keys, even if their tasks have ended at once.
+    ends_in = Duration(f"{hour.shift + hour.seconds}s")
+    schedule = params["key"] or tasks[0].queue
+    later.period = api.PeriodParams(schedule, ends_in, bool(params["only_newest"]))
+    if isinstance(later, api.QueuePushMany) and isinstance(request, api.QueuePushMany):
+        pairs = zip(request.tasks, later.tasks, strict=True)
+        later.tasks = tuple(then if then.host in due else present for present, then in pairs)
+    return later
+
+
+def _send(setup: Setup, request: Push, is_retried: bool, request_id: str = "") -> Answer[Any]:
     if not is_retried:
         return setup.answer(request)
     from nefia.cli.retries import through_failover
 
-    return through_failover(setup, request)
+    return through_failover(setup, request, request_id)
