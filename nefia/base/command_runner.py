@@ -8,8 +8,8 @@ What becomes of the processes that a command has started depends on how it ends:
 
 * If it is stopped, or has failed and will be repeated, all are killed, and `run` waits until they
   are gone. Otherwise they would work beside the next attempt. `keeper` explains how they are found.
-* In any other case only its process group is killed. A process that has left the group, such as
-  `ssh-agent`, is meant to stay.
+* In any other case only its process group is killed, or else waited for. A process that has left
+  the group, such as `ssh-agent`, is meant to stay.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ from nefia.base.program_output import MAX_OUTPUT_BYTES
 PIPE_BYTES = 64 * 1024
 SETTLE_SECONDS = 0.1
 """How long after a command's exit a process that it has just started gets to leave its group."""
+GROUP_SECONDS = 0.02
+"""The pause between two looks at a process group that has outlived its command."""
+_NO_STOP_SIGNALS = {signal.SIGCHLD, signal.SIGCONT}
 
 
 class Dialogue:
@@ -59,13 +62,24 @@ class CommandRunner:
         max_output_bytes: int = MAX_OUTPUT_BYTES,
         dialogue: Dialogue | None = None,
         directory: str | None = None,
+        awaits_group: bool = False,
     ) -> None:
-        """Without an `account`, the command runs as this process does. `text` is its input."""
+        """Without an `account`, the command runs as this process does. `text` is its input.
+
+        With `awaits_group`, a command that is not to be repeated counts as running until its
+        process group is empty.
+        """
         self.output = b""
         """The end of what the command has printed so far."""
         self.printed_bytes = 0
         self.has_exited = False
         """True from the command's exit on, even while `run` waits for its other processes."""
+        self.was_signalled = False
+        """Somebody else has signalled all its processes, as when the whole service is stopped.
+
+        Its exit code then says nothing, since a handler may exit with 0. The keeper blocks all
+        signals, so it still has that one.
+        """
         self.killed: list[Process] = []
         """The processes that have outlived a command which ended by itself, and were killed."""
         self.remaining: list[Process] = []
@@ -76,6 +90,7 @@ class CommandRunner:
         self._account = account
         self._directory = directory
         self._text = text
+        self._awaits_group = awaits_group
         self._dialogue = dialogue or Dialogue()
         self._lock = threading.Lock()
         self._keeper: int | None = None
@@ -114,6 +129,12 @@ class CommandRunner:
                 elif self._is_terminated:
                     self.terminate()
                 code = self._communicate(reports, stdin, stdout)
+                if self._awaits_group and not is_repeated(code):
+                    stdin.close()
+                    self._await_group(stdout)
+                with self._lock:
+                    self.has_exited = True
+                self.was_signalled = bool(procfs.pending_signals(process.pid) - _NO_STOP_SIGNALS)
                 self._read_rest(stdout, time.monotonic() + output_seconds)
                 if self._is_terminated or self._is_killed:
                     self._await_all(ended, stdout)
@@ -210,10 +231,15 @@ class CommandRunner:
             if ready and not self._write(stdin):
                 poll.unregister(stdin)
                 stdin.close()
-        code = _read_report(reports)
-        with self._lock:
-            self.has_exited = True
-        return code
+        return _read_report(reports)
+
+    def _await_group(self, output: FileIO) -> None:
+        """Collect the output until the command's process group is empty, or is being stopped."""
+        poll = select.poll()
+        poll.register(output, select.POLLIN)
+        while _has_members(self._pid) and not (self._is_terminated or self._is_killed):
+            if poll.poll(GROUP_SECONDS * 1000) and not self._read(output):
+                poll.unregister(output)
 
     def _read(self, output: FileIO) -> bool:
         """Return whether more output may follow."""
@@ -285,6 +311,17 @@ class _Ending:
 def _pipe(stack: ExitStack) -> tuple[FileIO, FileIO]:
     read, write = os.pipe()
     return stack.enter_context(FileIO(read)), stack.enter_context(FileIO(write, "w"))
+
+
+def _has_members(group: int) -> bool:
+    """A scan of /proc could miss a process that forks and exits, so the kernel is asked."""
+    try:
+        os.killpg(group, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        pass  # Its processes belong to another user.
+    return True
 
 
 def _read_report(reports: FileIO) -> int:

@@ -64,6 +64,16 @@ def command_line(process: Process) -> list[str]:
     return [os.fsdecode(word) for word in words]
 
 
+def pending_signals(pid: int) -> set[int]:
+    """Return the signals that a process has got while it blocks them. A zombie still has them."""
+    with suppress(OSError):
+        for line in (_PROC / str(pid) / "status").read_bytes().splitlines():
+            if line.startswith(b"ShdPnd:"):
+                mask = int(line.split()[1], 16)
+                return {bit + 1 for bit in range(mask.bit_length()) if mask & 1 << bit}
+    return set()
+
+
 def exiting() -> list[int]:
     """Return all exiting processes of the machine.
 

@@ -202,9 +202,14 @@ class Children:
         self._targets = None
 
     def send(self, number: signal.Signals, run: int) -> None:
-        """Send a signal once to each process of a run."""
-        outside = {process.pid for process in self._of_run(run)}
-        for pid in outside.union(self._groups.members(run) if self._groups else ()):
+        """Send a signal once to each process of a run.
+
+        Both lists have parents before their children. So a job's keeper has the signal by the time
+        that the job ends of it (`CommandRunner.was_signalled`).
+        """
+        outside = [process.pid for process in self._of_run(run)]
+        inside = self._groups.members(run) if self._groups else []
+        for pid in dict.fromkeys([*outside, *inside]):
             _signal(pid, number)
 
     def send_to_worker(self, number: signal.Signals, run: int) -> None:

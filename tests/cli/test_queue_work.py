@@ -21,6 +21,7 @@ from nefia.guard.kinds.factory import plan_of
 from nefia.node.settings import script_digests
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 from tests.cli.jobs import HELD, command, task
+from tests.processes import lives
 from tests.waiting import until
 
 
@@ -146,18 +147,37 @@ def test_an_attempt_waits_until_the_same_worker_has_stopped_the_last_one(tmp_pat
     assert log.read_text().split() == ["begun", "ended", "begun"]
 
 
-def test_a_success_names_what_was_killed_and_what_remains(capsys):
+def test_an_attempt_lasts_until_its_process_group_is_empty(tmp_path, capsys):
     script = (
-        "runs() { until grep -qx $1 /proc/$!/comm; do :; done; echo $!; }; "
-        "nohup sleep 1000 >/dev/null 2>&1 & runs sleep; "
-        "setsid tail -f /dev/null >/dev/null 2>&1 & runs tail"
+        f"(sleep 0.5; touch {tmp_path}/sent; echo sent) & "
+        "setsid tail -f /dev/null >/dev/null 2>&1 & echo $!"
     )
     result = command(script).run(task(), HELD).whole
-    killed, remaining = map(int, result["output"].split())
-    os.kill(remaining, signal.SIGKILL)
-    names = f"sleep (pid {killed})", f"tail (pid {remaining})"
-    assert (result["exit_code"], *result["killed"], *result["remaining"]) == (0, *names)
-    assert "exit code 0; killed: {}; remaining: {}".format(*names) in capsys.readouterr().out
+    remaining, last_line = result["output"].split()
+    os.kill(int(remaining), signal.SIGKILL)
+    assert (tmp_path / "sent").exists()
+    assert (result["exit_code"], last_line) == (0, "sent")
+    assert result["remaining"] == (f"tail (pid {remaining})",)
+    assert f"exit code 0; remaining: tail (pid {remaining})" in capsys.readouterr().out
+
+
+def test_work_in_the_background_has_the_time_limit():
+    error = failure_of(command("sleep 1000 & echo $!", time_limit=0.5)).error
+    reason, pid = error.splitlines()
+    assert reason.startswith("stopped at the time limit")
+    assert not lives(int(pid))
+
+
+def test_a_failure_does_not_wait_for_work_in_the_background():
+    assert "killed: " in failure_of(command("sleep 1000 & exit 3")).error
+
+
+@pytest.mark.parametrize(("code", "retry_on"), [(0, None), (143, frozenset({75}))])
+def test_a_command_that_got_the_signal_of_its_whole_service_has_failed(code, retry_on):
+    script = f"trap 'exit {code}' TERM; kill $PPID $$"
+    failure = failure_of(command(script, retry_on=retry_on))
+    assert failure.error.startswith("stopped by a signal")
+    assert failure.retry_after == 0
 
 
 def test_a_failed_result_has_only_the_fields_that_every_release_reads(monkeypatch):

@@ -8,6 +8,7 @@ import shutil
 import pytest
 
 from nefia.admin.worker import AttemptFailed
+from nefia.api.queue import lease_expiry
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.cli.jobs import AWKWARD, HELD, SHELLS, command, task
 
@@ -56,6 +57,17 @@ def test_a_host_that_has_not_answered_never_gets_the_command(tmp_path, script):
 def test_a_command_whose_end_is_not_reported_is_not_repeated(worker, payload):
     result = result_of(worker(), payload)
     assert (result["exit_code"], result["output"].endswith(OUTCOME_UNKNOWN)) == (255, True)
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_a_command_whose_worker_has_died_is_not_repeated(tmp_path, is_stopping):
+    worker = ssh()
+    if is_stopping:  # A failed attempt would replace the error that tells of the death.
+        worker.stop_all()
+    again = task(host="web-1", payload=f"touch {tmp_path}/ran", error=lease_expiry("node-1:7"))
+    result = worker.run(again, HELD).whole
+    assert (result["exit_code"], result["output"].endswith(OUTCOME_UNKNOWN)) == (255, True)
+    assert not (tmp_path / "ran").exists()
 
 
 def test_retry_on_names_exit_codes_of_the_command():

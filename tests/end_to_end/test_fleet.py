@@ -52,9 +52,13 @@ class Fleet:
         )
         [page] = [each for each in blocks("docs/start/fleet.md") if "services:" in each.text]
         _, *words = YAML(typ="safe").load(page.text)["services"][0]["run"]
-        words[2:2] = ["--time-limit=15s", "--retry-after=200ms"]
+        words[2:2] = ["--time-limit=15s", "--retry-after=200ms", "--lease=5s"]
         words[-1] = str(self.config)
-        self.host.keep(*self.daemon.argv(*words))
+        self._worker_argv = self.daemon.argv(*words)
+        self.start_worker()
+
+    def start_worker(self):
+        self.host.keep(*self._worker_argv)
 
     def listen(self, port):
         key = f"{self.directory}/key"
@@ -91,6 +95,15 @@ def test_a_command_whose_connection_ends_runs_once(fleet, command):
     result = fleet.result_of_one_run(*fleet.push(f"echo so far; sleep 1; {command}; sleep 5"))
     assert (result["exit_code"], result["output"].endswith(OUTCOME_UNKNOWN)) == (255, True)
     assert result["output"].startswith("so far\n")
+
+
+def test_a_command_whose_worker_crashes_runs_once(fleet):
+    task_id, begun = fleet.push("sleep 20")
+    until(begun.exists, "the command runs")
+    os.kill(int(fleet.task(task_id)["worker"].rpartition(":")[2]), signal.SIGKILL)
+    fleet.start_worker()
+    assert fleet.result_of_one_run(task_id, begun)["output"].endswith(OUTCOME_UNKNOWN)
+    assert "unknown" in fleet.daemon.ok("queue", "list", "--failed").splitlines()[-1]
 
 
 def test_wait_says_that_the_outcome_is_unknown(fleet):

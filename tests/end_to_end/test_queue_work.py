@@ -92,6 +92,17 @@ def test_a_second_signal_returns_the_tasks_at_once(daemon, tmp_path):
     assert states(daemon) == [("pending", 1)]
 
 
+def test_work_in_the_background_is_part_of_the_attempt(daemon, tmp_path):
+    script = f"(sleep 2; touch {tmp_path}/sent) & echo started"
+    with subprocess.Popen(
+        daemon.argv("queue", "work", "--queue=q", "--", "sh", "-c", script)
+    ) as it:
+        waited = daemon.cli("queue", "push", "--queue=q", "--wait", "1")
+        it.terminate()
+    assert (waited.returncode, waited.stdout) == (0, "started\n")
+    assert (tmp_path / "sent").exists()
+
+
 def test_its_commands_die_with_it(daemon, tmp_path):
     with working(daemon, tmp_path) as worker:
         task_id = begun(daemon, tmp_path)
@@ -112,13 +123,13 @@ def test_a_lost_lease_stops_the_command(daemon, tmp_path, fault):
 
 
 def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
-    """The command outlasts the default of 10 s only if the worker knows its `stop_timeout`."""
+    """The command outlasts the 10 s that other services, and workers outside of one, have."""
     script = 'echo $$ >>"$0/1.pid"; sleep 12; echo "$DSN in $HOME"'
     run = trusted.command_line(sys.executable, "-m", "nefia", "queue", "work", "--queue=q")
     with new_cluster(tmp_path, 2, raft=PATIENT) as cluster:
         for node in cluster.daemons:
             own = [*run, "--", "sh", "-c", script, str(tmp_path)]
-            service = {"name": "work", "kind": "command", "run": own, "stop_timeout": "1m"}
+            service = {"name": "work", "kind": "command", "run": own}
             service["env"] = {"DSN": "postgres://secret"}
             node.configure(services=[service])
         leader = cluster.form().wait_leader()
@@ -128,6 +139,22 @@ def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
         task = cluster.wait_leader().call("queue_get", id=task_id)["task"]
     assert (task["state"], len(starts(tmp_path, task_id))) == ("done", 1)
     assert task["result"]["output"].startswith("*** in /")
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_a_job_is_done_only_if_the_stop_signal_has_spared_it(tmp_path, is_declared):
+    script = "trap 'exit 0' TERM; echo $$ >>$0/1.pid; sleep 3 & wait; touch $0/sent"
+    run = ["nice", *trusted.command_line(sys.executable, "-m", "nefia", "queue", "work")]
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
+        [node] = cluster.daemons
+        run += ["--queue=q", "--", "sh", "-c", script, str(tmp_path)]
+        service = {"name": "work", "kind": "command", "run": run, "finishes_jobs": is_declared}
+        node.configure(services=[service | {"env": {"NEFIA_SOCKET": str(node.socket)}}])
+        cluster.form().wait_leader()
+        begun(node, tmp_path)
+        node.ok("service", "stop", "work")
+        assert (tmp_path / "sent").exists() == is_declared
+        assert states(node) == [("done" if is_declared else "pending", 1)]
 
 
 def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):

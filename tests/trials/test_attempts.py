@@ -19,7 +19,7 @@ from tests.lab.machines.docker import DockerMachine
 from tests.lab.machines.images import scratch
 from tests.lab.procedures import PUSH, add_peers, append, own_config
 from tests.lab.site import Site
-from tests.ordinary_scripts import BACKGROUND, DETACHED, IN_GROUP, SCRIPTS
+from tests.ordinary_scripts import BACKGROUND, DETACHED, SCRIPTS
 from tests.trials import containers, docker_hub
 from tests.trials.fleet_pages import formed
 from tests.waiting import at_leisure
@@ -84,7 +84,8 @@ class Jobs:
         leader = self.site.serving()
         self.ids = {}
         for name, line in SCRIPTS.items():
-            ends_by_itself = then.startswith("exit") and name not in BACKGROUND
+            outlives_command = DETACHED if then == "exit 0" else BACKGROUND
+            ends_by_itself = then.startswith("exit") and name not in outlives_command
             notes = 3 if ends_by_itself else ENDLESS
             script = SCRIPT.format(jobs=self._directory, line=line, then=then, notes=notes)
             self.ids[name] = leader.call("queue_push", queue=queue, payload=script)["task"]["id"]
@@ -151,11 +152,11 @@ def jobs(request, debian, timeouts) -> Iterator[Jobs]:
 
 
 def test_a_success_leaves_only_detached_work_which_ends_with_the_service(jobs: Jobs):
-    jobs.begin(then="exit 0")
+    jobs.begin(then="exit 0")  # The work in its process group ends soon, and is waited for.
     results = {name: jobs.done(name)["result"] for name in SCRIPTS}
     time.sleep(2 * QUIET_SECONDS)
     for name, result in results.items():
-        assert ("killed" in result) == (name in IN_GROUP), name
+        assert name in DETACHED or len(jobs.notes(name)[0]) == 3, name
         assert ("remaining" in result) == (name in DETACHED), name
         assert jobs.is_quiet(name) == (name not in DETACHED), name
 

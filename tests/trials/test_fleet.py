@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.site import Site
@@ -33,7 +34,7 @@ HOSTS = ("web-1", "web-2", "web-3")
 FAULTS = (*PLANNED, *CRASHES)
 COMMANDS_PER_FAULT = 50
 CONCURRENCY = 8
-"""That of the page's worker, and so the most commands that a crash may repeat."""
+"""That of the page's worker, and so the most commands that a crash may leave unknown."""
 LATE_PUSHES = 5
 """In each round, this many commands are pushed one by one, just as the fault begins."""
 EXEC = "nefia session exec -F /etc/nefia/ssh/fleet.conf"
@@ -77,13 +78,18 @@ def host_of(number: int) -> str:
     return HOSTS[number % len(HOSTS)]
 
 
-def push_and_wait(machine: NspawnMachine, numbers: range) -> None:
-    """Raises AssertionError unless the command prints each result once, from the right host."""
+def push_and_wait(machine: NspawnMachine, numbers: range) -> int:
+    """Return how many outcomes are unknown. Each other must be printed once, by the right host."""
     work = "echo {0} >>begun; sleep 2; echo {0} on $(hostname)"
     batch = [{"queue": "fleet", "host": host_of(n), "payload": work.format(n)} for n in numbers]
-    printed = machine.run("nefia", "queue", "push", "--wait", "--batch", json.dumps(batch)).stdout
+    push = ("nefia", "queue", "push", "--wait", "--batch", json.dumps(batch))
+    waited = machine.run(*push, check=False)
     expected = [f"{host_of(n)}: {n} on {host_of(n)}" for n in numbers]
-    assert sorted(printed.splitlines()) == sorted(expected), printed
+    results = [line for line in waited.stdout.splitlines() if line in expected]
+    unknown = waited.stdout.count(OUTCOME_UNKNOWN)
+    assert len(set(results)) == len(results) == len(numbers) - unknown, waited
+    assert waited.returncode == (1 if unknown else 0), waited
+    return unknown
 
 
 def run_through(site: Site, hosts: list[NspawnMachine], fault: Callable, numbers: range) -> None:
@@ -100,16 +106,14 @@ def run_through(site: Site, hosts: list[NspawnMachine], fault: Callable, numbers
         waits += [pool.submit(push_and_wait, waiter, range(n, n + 1)) for n in late]
         assert not waits[0].done(), "the fault must strike during the work"
         strike(site, leader, fault)
-        for wait in waits:
-            wait.result()
+        unknown = sum(wait.result() for wait in waits)
     counts = starts(hosts)
-    repeated = [number for number in numbers if counts[number] != 1]
-    assert all(counts[number] == 2 for number in repeated), counts
-    assert len(repeated) <= (CONCURRENCY if fault in CRASHES else 0), repeated
+    assert all(counts[number] <= 1 for number in numbers), counts
+    assert unknown <= (CONCURRENCY if fault in CRASHES else 0)
     for task in tasks_of(site.healthy(), "fleet")[-len(numbers) :]:
         if task["id"] in done or fault in PLANNED:
             assert task["attempt"] == 1, task
-    print(f"{len(repeated)} of {len(numbers)} commands were repeated.")
+    print(f"{unknown} of {len(numbers)} commands have an unknown outcome.")
 
 
 def test_a_session_behaves_as_ssh_does(site: Site, hosts):

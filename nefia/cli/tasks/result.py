@@ -22,7 +22,8 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     omitted_bytes: int
     """How much the command has printed before `output`."""
     killed: tuple[str, ...] = ()
-    """The processes that still ran at the command's exit, and were killed, as "sleep (pid 12)"."""
+    """The processes that still ran at the command's exit, and were killed, as "sleep (pid 12)".
+    From 0.10.0 on, only a failed attempt has any."""
     remaining: tuple[str, ...] = ()
     """The processes that had left the command's process group, and were left running."""
     masked: tuple[str, ...] = ()
@@ -43,8 +44,7 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         notes = []
         if self.killed:
             notes.append(
-                f"Still running at the command's exit, and killed: {', '.join(self.killed)}. "
-                "A script must wait for the work that it puts in the background."
+                f"Still running at the command's exit, and killed: {', '.join(self.killed)}."
             )
         if self.remaining:
             notes.append(f"Left running: {', '.join(self.remaining)}.")

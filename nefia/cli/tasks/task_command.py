@@ -2,7 +2,8 @@
 
 Each run is an *attempt*. One thread runs the command, while the worker's thread watches for an
 *interruption*: the worker is stopped, the task's lease is lost, or the time limit is over. The
-command then gets SIGTERM, and SIGKILL after a grace period.
+command then gets SIGTERM, and SIGKILL after a grace period. The attempt lasts until the command's
+process group is empty, so it includes work in the background.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableResult
-from nefia.api.queue import Task
+from nefia.api.queue import Task, is_lease_expiry
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
 from nefia.base.mask import PATH_VARIABLES, Mask, passwords_in
@@ -149,6 +150,10 @@ class TaskCommand:
         with self._choosing:
             turn = self._turns.setdefault(task.id, threading.Lock())
         with turn:
+            if self.is_ssh and is_lease_expiry(task.error):
+                # The last worker could not say whether the payload has begun. It may still run.
+                lost = CommandResult(EXIT_SSH_FAILED, f"{task.error}\n", 0)
+                return self._finish_unknown(task, "the last attempt was not reported", lost)
             if interruption := self._interruption(lease, math.inf):
                 raise self._not_run(task, interruption.reason, interruption.retry_after)
             return self._attempt(task, lease)
@@ -164,6 +169,7 @@ class TaskCommand:
             text=remote.input if remote else self._input(task),
             max_output_bytes=MAX_OUTPUT_BYTES,
             dialogue=remote,
+            awaits_group=remote is None,  # ssh's own processes, such as a proxy, do no work.
         )
         ended: Future[int] = Future()
         threading.Thread(target=self._run_to_its_end, args=(runner, ended), daemon=True).start()
@@ -178,6 +184,8 @@ class TaskCommand:
             if remote is not None and remote.may_have_begun:
                 return self._finish_unknown(task, reason, result)
             raise self._fail(task, reason, result, self.retry_after) from None
+        if interruption is None and runner.was_signalled:
+            interruption = _Interruption("stopped by a signal to all processes of the worker", 0, 0)
         if remote is not None:
             return self._finish_remote(task, result, interruption, remote)
         if interruption is not None:
