@@ -29,6 +29,7 @@ from nefia.base.errors import (
     Conflict,
     DataDamaged,
     InvalidArgument,
+    InvalidConfiguration,
     NefiaError,
     NoDaemon,
     Permission,
@@ -66,6 +67,8 @@ JOURNAL = ".restore-digests"
 If it is killed, the next restore may replace these files, whose keys were never used."""
 REPLACED = "before-restore"
 """The directory, among the records of pushes, with what the services' `files:` have replaced."""
+OWN_PLACES = ("", "state_dir", "cluster.data_dir")
+"""The keys of nefia.yaml whose mistakes refuse a restore. "" stands for the file itself."""
 
 
 @click.command(cls=NefiaCommand)
@@ -139,12 +142,16 @@ def restore(
     _require_bare(setup, manifest, files, addr)
     _require_off(summary)
     confirm("Are all old nodes off, and will they stay off?", yes=yes, refusal=RecoveryRefused)
-    config, cluster_id = _install(setup, backup, summary, files)
+    config, cluster_id, mistakes = _install(setup, backup, summary, files)
     done = f"Restored {config.node_id} as the first node of the new cluster {cluster_id}."
-    show(result | {"cluster_id": cluster_id}, done)
-    note_lacking(config)
-    _note_invalid(config, backup.file_sets)
-    note(f"Next: {how_to_start()}, then add the other nodes.")
+    show(result | {"cluster_id": cluster_id, "mistakes": mistakes}, done)
+    if mistakes:
+        note("\n".join(["nefia does not start until you have corrected this:", *mistakes]))
+        note(f"Once nefia config check passes: {how_to_start()}, then add the other nodes.")
+    else:
+        note_lacking(config)
+        _note_invalid(config, backup.file_sets)
+        note(f"Next: {how_to_start()}, then add the other nodes.")
     _note_portal(config)
 
 
@@ -284,6 +291,20 @@ def _show_keys(keys: Sequence[RevivedKey], manifest: Manifest) -> None:
             "again. Repeat such a change after the restore, with nefia cert rotate-ca, nefia cert "
             "operator-key --replace, or a new key or token in the service's file."
         )
+
+
+def _mistakes(setup: Setup, path: Path) -> list[str]:
+    """Return what this version refuses in the restored nefia.yaml, which may be an older one's.
+
+    Raises InvalidConfiguration only if the restore itself would write to an unsafe place.
+    """
+    try:
+        setup.load_from(path)
+    except InvalidConfiguration as error:
+        if any(each["key"] in OWN_PLACES for each in error.details.get("places", ())):
+            raise
+        return error.message.splitlines()
+    return []
 
 
 def _note_invalid(config: Config, sets: Sequence[FileSet]) -> None:
@@ -448,8 +469,10 @@ async def _resolves(address: str) -> bool:
 
 def _install(
     setup: Setup, backup: Backup, summary: Summary, files: Mapping[Path, ArchivedFile]
-) -> tuple[Config, str]:
+) -> tuple[Config, str, list[str]]:
     """Write the files and the data directory. After a failure, nothing of either is left.
+
+    Returns the configuration, the new cluster's id, and the configuration's mistakes.
 
     After a crash, `JOURNAL` and `RESTORE_MARKER` show the next run what it may replace.
     """
@@ -487,7 +510,7 @@ def _install(
             undo.callback(shutil.rmtree, config.state_dir, ignore_errors=True)
         make_state_dir(config)
         carried_over.write(config.state_dir, backup.manifest.carried_over)
-        config = setup.load_from(Path(backup.manifest.config))
+        mistakes = _mistakes(setup, Path(backup.manifest.config))
         with _marked_unfinished(config.data_dir, undo):
             cluster_id = trio.run(_write_data, config, backup, summary)
             _install_sets(config, backup.file_sets, undo)  # `undo` cannot reverse this step.
@@ -495,7 +518,7 @@ def _install(
     keep_private(config)
     with suppress(OSError):
         journal.unlink()
-    return config, cluster_id
+    return config, cluster_id, mistakes
 
 
 def _install_sets(config: Config, sets: Sequence[FileSet], undo: ExitStack) -> None:

@@ -121,6 +121,12 @@ class Sender:
         }
         if refusals:
             hint = "fix that, and run the command again"
+            if name := source.rollback_of:
+                # A kept version cannot be edited, and an earlier release may have accepted it.
+                hint += (
+                    f". If the mistake is in version {name} itself, take what you need from nefia "
+                    f"config diff --show-secrets files {name}, and push that"
+                )
             if older := ", ".join(sorted(self._older(refusals))):
                 hint += f". If a key is unknown, upgrade nefia on {older} first"
             raise InvalidConfiguration(
