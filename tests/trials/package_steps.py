@@ -6,11 +6,14 @@ import os
 import shlex
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
+from subprocess import PIPE, STDOUT, CompletedProcess
 from unittest.mock import patch
 
 from tests.lab.machines.base import Machine
-from tests.lab.machines.images import INSTALL
+from tests.lab.machines.images import INSTALL, cached_layer, run_in
+from tests.lab.machines.nspawn import base_image
 from tests.lab.site import Site
 from tests.manual.pages import program
 from tools.debian_package import ROOT, build
@@ -28,13 +31,29 @@ def package_of(commit: str, debian: str, directory: Path) -> Path:
         return build(source, debian, directory)
 
 
+def image_of_release(commit: str, debian: str) -> Path:
+    """Return the layers of a Debian that has the package of an earlier commit."""
+
+    def add_package(root: Path) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            package = package_of(commit, debian, Path(directory))
+            shutil.copy(package, root / "var/tmp")
+        run_in(root, f"{INSTALL} /var/tmp/{package.name}")
+
+    base = base_image(debian)
+    return Path(f"{cached_layer(base, commit, INSTALL.encode(), add_package)}:{base}")
+
+
 def install(machine: Machine, package: Path) -> None:
     shutil.copy(package, machine.root / "var/tmp")
     machine.type(f"{INSTALL} /var/tmp/{package.name}")
 
 
-def upgrade(site: Site, package: Path) -> None:
-    """Upgrade by the manual's playbook, with an `ssh` that enters the machines."""
+def upgrade(site: Site, package: Path, *, check: bool = True) -> CompletedProcess[str]:
+    """Upgrade by the manual's playbook, with an `ssh` that enters the machines.
+
+    Its `stdout` has all that it has printed. With `check`, a failure raises AssertionError.
+    """
     cases = (f'{m}) shift; exec {shlex.join(m.prefix)} sh -c "$*";;' for m in site.machines)
     scripts = {
         "ssh": "\n".join(("#!/bin/sh", "case $1 in", *cases, "*) exit 255;;", "esac")),
@@ -45,7 +64,11 @@ def upgrade(site: Site, package: Path) -> None:
         (site.directory / name).chmod(0o755)
     names = [machine.node_id for machine in site.machines]
     environment = os.environ | {"PATH": f"{site.directory}:{os.environ['PATH']}"}
-    subprocess.run(["upgrade.sh", package, *names], env=environment, input=b"", check=True)
+    argv = ["upgrade.sh", package, *names]
+    done = subprocess.run(argv, env=environment, input="", stdout=PIPE, stderr=STDOUT, text=True)
+    print(done.stdout, end="", flush=True)
+    assert not (check and done.returncode), done.stdout
+    return done
 
 
 def invocations(site: Site) -> set[str]:

@@ -85,3 +85,24 @@ def test_the_manuals_commands_install_the_program_its_units_and_its_docs(tool, w
     script = "\n".join([OVERLAYS, pipx if tool == "pipx" else uv, *afterwards, CHECKS])
     argv = ["unshare", "--mount", "bash", "-ex", "-o", "pipefail", "-c", script]
     subprocess.run(argv, cwd=ROOT, env=environment, check=True)
+
+
+@pytest.mark.parametrize("tool", ["pipx", "uv"])
+def test_the_check_before_an_upgrade_runs_this_version_and_installs_nothing(tool, workdir: Path):
+    [block] = [block for block in blocks("docs/operate/upgrading.md") if "pipx run" in block.text]
+    [check] = (command for command, _ in commands(block) if command.startswith(tool))
+    config = workdir / "nefia.yaml"
+    environment = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PIPX_HOME": f"{workdir}/pipx",
+        "UV_TOOL_DIR": f"{workdir}/uv",
+        "NEFIA_CONFIG": str(config),
+    }
+
+    def exit_code(text: str) -> int:
+        config.write_text(text)
+        return subprocess.run(["sh", "-c", check], cwd=ROOT, env=environment).returncode
+
+    assert exit_code("services: [{name: app, kind: command, run: [sleep, infinity]}]") == 0
+    assert exit_code("cluster: {node_id: node-1}") == 2
+    assert not [*workdir.glob("pipx/venvs/nefia"), *workdir.glob("uv/nefia")]
