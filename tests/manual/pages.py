@@ -122,13 +122,16 @@ def inline_commands(page: str) -> list[str]:
     return [" ".join(found.split()) for found in _INLINE.findall(prose(page))]
 
 
+_DOCKER_ARGUMENTS = r'^docker ((exec( -it?)?|compose run --rm) nefia |run .*? nefia\)")'
+
+
 def misuse(command: str) -> str:
     """Return why nefia would reject the first nefia command in `command`, or "" if it would not.
 
     Values are ignored, because they may be placeholders.
     """
     # In Docker's own arguments, nefia is the container's name.
-    command = re.sub(r'^docker (exec (-it? )?nefia |run .*? nefia\)")', "", command)
+    command = re.sub(_DOCKER_ARGUMENTS, "", command)
     words = shlex.split(command.replace("[--", "--"), comments=True)
     if "--" in words:  # One side of it belongs to another program.
         end = words.index("--")
