@@ -20,6 +20,7 @@ _NAMED_USER = 0x02  # ACL_USER
 _OWNING_GROUP = 0x04  # ACL_GROUP_OBJ
 _NAMED_GROUP = 0x08  # ACL_GROUP
 _READ = 0o4
+_WRITE = 0o2
 _SEARCH = 0o1
 
 
@@ -43,6 +44,15 @@ def mode_of(file: Path | int) -> int:
             # Its members keep their access if they are in the owning group too.
             mode &= ~stat.S_IRWXO
     return mode
+
+
+def named_writers(file: int) -> tuple[list[int], list[int]]:
+    """Return the users and the groups that the ACL names and lets write. Raises OSError."""
+    mask = (os.stat(file).st_mode & stat.S_IRWXG) >> 3
+    writers = [(tag, who) for tag, allowed, who in _entries(file) if allowed & mask & _WRITE]
+    uids = [who for tag, who in writers if tag == _NAMED_USER]
+    gids = [who for tag, who in writers if tag == _NAMED_GROUP]
+    return uids, gids
 
 
 def set_mode(file: int, mode: int) -> None:

@@ -165,7 +165,12 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
 @click.argument("version", required=False)
 @yes_option
 @_dry_run
-@click.option("--force", is_flag=True, help="With --yes, accept a version that is not verified.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Go on although files that may be data stay as they are. With --yes, also accept a "
+    "version that is not verified.",
+)
 @pass_setup
 def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:
     """Push a kept VERSION again, as a new version. The default is the one before the newest.
@@ -197,7 +202,8 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
         # Even a check is signed, and runs the version's validators as root.
         _review(config, name, bundle, why)
         _accept_unverified(name, yes=yes, force=force)
-    signed = SignedPush(setup, config, status, partial(repack, bundle), rollback_of=name)
+    pack = partial(repack, bundle)
+    signed = SignedPush(setup, config, status, pack, rollback_of=name, force=force)
     checked = signed.check()
     if version is None and checked.result.unchanged and bundle != with_keys:
         raise Conflict(

@@ -203,7 +203,11 @@ def file_digests(config: Config) -> dict[str, str]:
     for service in config.services:
         scripts |= script_digests(service)
     copied = {os.path.abspath(path): digest_of(_content(path)) for path in _copied_files(config)}
-    trees = {path: it.hex() for each in config.services for path, it in tree_digests(each).items()}
+    trees = {
+        path: digest.hex()
+        for each in config.services
+        for path, digest in tree_digests(each.all_files, config.services).items()
+    }
     digests: dict[str, str] = {}
     for path, text in (copied | scripts | trees).items():
         digest = FileDigest(text)

@@ -30,6 +30,7 @@ from nefia.config import Config, carried_over
 from nefia.config.carried_over import Record
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
+from nefia.config.files.sparing import data_faults, refuse
 from nefia.config.parsing.writer import shared_part
 from nefia.config.push.bundle import KIND
 from nefia.config.push.store import Version
@@ -169,6 +170,8 @@ def answer_for(
     assert config.cluster.tls_ca_file is not None
     directory = directory_of(config)
     is_server = not new.is_witness
+    if is_server:
+        refuse(data_faults(config))
     copied = read_files(config, files_of(config)) if is_server else {}
     needed = files_in_keys(config.services)
     trust = [path for name in (OPERATOR_PIN, STATEMENTS) if (path := directory / name).exists()]

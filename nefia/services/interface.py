@@ -155,6 +155,14 @@ class Interruptible(Protocol):
 
 
 @runtime_checkable
+class ReloadsFiles(Protocol):
+    """A service that takes changed `files` without a restart, and so in its turn: a unit."""
+
+    async def would_reload(self) -> bool:
+        """Return whether `refresh` would reload it now. Raises ServiceFailed."""
+
+
+@runtime_checkable
 class StartsInParts(Protocol):
     """A service whose start waits for several parts: a Compose project."""
 

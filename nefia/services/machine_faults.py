@@ -20,6 +20,7 @@ from nefia.api.remarks import MachineFault
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config
+from nefia.config.files import sparing
 from nefia.config.validation import loopback_names
 from nefia.config.validation.public_addresses import public_names
 from nefia.linux import nftables
@@ -48,6 +49,7 @@ CHECKS: tuple[Callable[[Config], Iterable[MachineFault]], ...] = (
     loopback_names.faults,
     public_names,
     weak_fencing,
+    sparing.data_faults,
 )
 """Each may block. The units are checked apart from these, since systemd is asked asynchronously."""
 

@@ -41,6 +41,10 @@ class Supervised:
     """
     is_stale: bool = False
     """The configuration was reloaded after its current start had begun."""
+    refreshes: int = 0
+    """The looks at its files that are under way, and its reloads that wait for their turn."""
+    position: int = 0
+    """Its place in the list before the last reload. Outgoing services leave in reverse order."""
     check_error: str = ""
     """Why its check has not passed yet in its current start."""
 
@@ -100,6 +104,11 @@ class Supervised:
         if self.check_error:
             return f"its check says: {self.check_error}"
         return self.service.unready_part() if isinstance(self.service, StartsInParts) else ""
+
+    @property
+    def awaits_files(self) -> bool:
+        """True while it runs, and may yet have to apply changed files. Later services wait."""
+        return self.phase is Phase.RUNNING and (self.is_stale or self.refreshes > 0)
 
     @property
     def is_as_wanted(self) -> bool:

@@ -24,7 +24,8 @@ jobs, while all else goes on. Then `stop` has the services leave in turn. That s
 early if a failure moves the services, or if a virtual IP or tunnel fails at all (`workers`).
 
 A reload may replace the list at any time. The services that it removes are *outgoing*: they are
-looked after until their turn to leave, and the new services start after that.
+looked after until their turn to leave, and the new services start after that. A service whose files
+have changed is replaced in the same way, unless it can reload them, which it does in its turn.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from nefia.services.interface import (
     BatchEnded,
     HealthSource,
     Interruptible,
+    ReloadsFiles,
     Service,
     ServiceState,
     Tenure,
@@ -111,6 +113,9 @@ class Supervisor:
         """The services that the later ones still wait for, in order. The first has its turn."""
         self._to_stop: list[Supervised] = []
         """The services that have to leave, in order. The first has its turn."""
+        self._is_comparing = False
+        """True from `replace` until `refresh` has found the other services that must restart. No
+        turn is given meanwhile."""
         self._advanced = trio.Event()
         """Set and replaced when one of those two queues may have changed."""
         self._running: tuple[trio.Nursery, Tenure] | None = None
@@ -277,7 +282,12 @@ class Supervisor:
         """Only a service's first start has a turn. A restart waits for no other service."""
         if each.has_run or each not in self._to_start:
             return False
-        return bool(self._to_stop) or each is not next(iter(self._to_start))
+        return not self._has_turn(each)
+
+    def _has_turn(self, each: Supervised) -> bool:
+        if self._to_stop or self._is_comparing:
+            return False
+        return each is next(iter(self._to_start))
 
     def _follows_jobs(self, each: Supervised) -> bool:
         """Return whether a new service must wait for the jobs of a worker that a reload removed.
@@ -324,7 +334,7 @@ class Supervisor:
 
     def _stop_in_turn(self) -> None:
         """Have the next service leave, once the one before it is gone."""
-        if not self._to_stop and not self._outgoing_serve_on:
+        if not self._to_stop and not self._outgoing_serve_on and not self._is_comparing:
             self._to_stop = self._outgoing
         while self._to_stop:
             first, *others = self._to_stop
@@ -337,6 +347,8 @@ class Supervisor:
         """Let the next service start, once the one before it runs or has a reason not to."""
         while first := next(iter(self._to_start), None):
             self._reconsider(first)
+            if self._is_comparing or first.awaits_files:
+                return
             if first.phase is Phase.BLOCKED and self._hold():
                 return  # Unlike an obstacle, a hold keeps the order.
             if first.phase not in phases.LET_LATER_ONES_START and not first.companion_of:
@@ -416,14 +428,17 @@ class Supervisor:
         if not self._running or self._stop_reason is not None:
             return
         nursery, tenure = self._running
-        queued = {*self._to_start, *services}
-        self._to_start = {each: None for each in self.all if each in queued}
+        self._line_up(services)
         for each in services:
             each.clear_record()
             each.term = tenure.term
             step = self._next_step(each)
             self._take(each, Event.QUEUE if step is Event.START else step)  # `_advance` follows.
             nursery.start_soon(self._supervise, each, tenure)
+
+    def _line_up(self, services: Sequence[Supervised]) -> None:
+        queued = {*self._to_start, *services}
+        self._to_start = {each: None for each in self.all if each in queued}
 
     def pause_workers(self, reason: str) -> None:
         """Have all workers finish their jobs and stop, and start none until `resume_workers`."""
@@ -602,6 +617,8 @@ class Supervisor:
         on. If the old `jobs` had failed before the reload, there is no step 2, but the new one is
         BLOCKED until nothing is left of it.
         """
+        for position, listed in enumerate(self.all):
+            listed.position = position
         removed = {each.name: each for each in self.all}
         companions = self.companions
         added = []
@@ -617,6 +634,7 @@ class Supervisor:
                 added.append(each)
             self.all.append(each)
             self.all += [removed.pop(it.name) for it in companions if it.companion_of is each]
+        self._is_comparing = any(each.phase is Phase.RUNNING for each in self.all)
         self._list_changed(added, [*removed.values()])
 
     def add_companion(self, service: Service, of: str, stopped: Container[str]) -> None:
@@ -641,6 +659,7 @@ class Supervisor:
                 "services_changed", new=[e.name for e in added], old=[e.name for e in removed]
             )
         self._removed += reversed(removed)
+        self._removed.sort(key=lambda each: each.position, reverse=True)
         for each in reversed(removed):
             self._to_start.pop(each, None)
             if each.phase in phases.WAITING:
@@ -662,23 +681,66 @@ class Supervisor:
                 await self._refresh(each)
             elif each.failures and is_retrying:
                 self._restart_afresh(each)  # The change may be the remedy.
+        self._is_comparing = False
+        self._advance()
 
     async def _refresh(self, each: Supervised) -> None:
+        """Apply the files now, or give the service a place in the order of starts."""
         each.is_stale = False
-        running_since = each.since
+        each.refreshes += 1
         try:
-            if await self._refresh_in_time(each.service):
-                _log.info("service_reloaded", service=each.name)
-            elif each.since == running_since:  # A later start has read the new files.
-                self._restart_afresh(each)
-        except ServiceFailed as error:
-            why = {"error": error.message, "hint": error.hint}
-            _log.error("service_not_reloaded", service=each.name, **why)
+            service = each.service
+            would_reload = service.would_reload if isinstance(service, ReloadsFiles) else None
+            if would_reload and await self._ask(each, would_reload) and self._running:
+                each.refreshes += 1
+                self._line_up([each])
+                self._running[0].start_soon(self._reload_in_turn, each)
+            else:
+                await self._apply_files(each)
+        finally:
+            each.refreshes -= 1
+        self._advance()
 
-    async def _refresh_in_time(self, service: Service) -> bool:
+    async def _reload_in_turn(self, each: Supervised) -> None:
+        try:
+            while each in self._to_start and (self._outgoing or not self._has_turn(each)):
+                await self._advanced.wait()
+            if each in self.all and each.phase is Phase.RUNNING:
+                await self._apply_files(each)
+        finally:
+            each.refreshes -= 1
+        self._advance()
+
+    async def _apply_files(self, each: Supervised) -> None:
+        running_since = each.since
+        is_applied = await self._ask(each, each.service.refresh)
+        if is_applied:
+            _log.info("service_reloaded", service=each.name)
+        elif is_applied is False and each.since == running_since:  # A later start has read them.
+            self._restart_in_order(each)
+
+    async def _ask(self, each: Supervised, question: Callable[[], Awaitable[bool]]) -> bool | None:
+        """Ask a service about its files. Log a failure, and return None for it."""
+        error = ServiceFailed(f"its files were not read within {REFRESH_SECONDS:g} s")
         with self._clock.deadline_scope(self._clock.now() + REFRESH_SECONDS):
-            return await service.refresh()
-        raise ServiceFailed(f"its files were not read within {REFRESH_SECONDS:g} s")
+            try:
+                return await question()
+            except ServiceFailed as failure:
+                error = failure
+        _log.error("service_not_reloaded", service=each.name, error=error.message, hint=error.hint)
+        return None
+
+    def _restart_in_order(self, old: Supervised) -> None:
+        """Have a service leave and start again, as if the reload had changed its settings."""
+        if not self._running or old not in self.all:
+            self._restart_afresh(old)
+            return
+        new = Supervised(old.service, since=self._clock.now(), is_wanted=old.is_wanted)
+        self.all[self.all.index(old)] = new
+        for each in self.companions:
+            if each.companion_of is old:
+                each.companion_of = new
+        self._list_changed([new], [old])
 
     def _restart_afresh(self, each: Supervised) -> None:
         each.failures = 0

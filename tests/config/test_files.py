@@ -50,13 +50,13 @@ def test_a_directory_is_mirrored_and_the_change_can_be_undone(pair: Pair) -> Non
     pair.change_everything()
     new, listing = pair.sets(), pair.listing()
     old = current(pair.config, new)
-    before = digests(pair.config.services[0])
+    before = digests([str(pair.target)], ())
     assert install(pair.config, new)
     assert current(pair.config, new)[0].entries == new[0].entries
     assert len(pair.listing()) == len(new[0].entries) - 1
     assert os.readlink(pair.target / "enabled") == "kept/c.cfg"
     assert (pair.target / "main.cfg").stat().st_mode & 0o777 == 0o640
-    assert digests(pair.config.services[0]) != before
+    assert digests([str(pair.target)], ()) != before
     assert install(pair.config, new) == []
     install(pair.config, old)
     assert pair.listing() == listing
@@ -237,7 +237,7 @@ def test_what_is_never_read(pair: Pair, spoil, said: str) -> None:
     spoil(pair.source)
     with pytest.raises(InvalidConfiguration, match=said):
         pair.sets()
-    assert digests(configure(pair.source.parent, files=[pair.source]).services[0])
+    assert digests([str(pair.source)], ())
 
 
 @pytest.mark.parametrize(
@@ -348,9 +348,9 @@ def test_the_view_may_be_built_beside_the_files(pair: Pair, monkeypatch) -> None
 def test_a_file_that_cannot_be_copied_hides_no_edit_beside_it(pair: Pair) -> None:
     os.mkfifo(pair.target / "a-pipe")
     [service] = pair.config.services
-    before = digests(service)
+    before = digests(service.files, ())
     (pair.target / "main.cfg").write_text("edited")
-    assert digests(service) != before
+    assert digests(service.files, ()) != before
     places = "--config", str(pair.config.path), "--state-dir", str(pair.config.state_dir)
     assert "a-pipe is a socket, a pipe or a device" in run(*places, "config", "check").stderr
     shutil.rmtree(pair.target)
@@ -369,9 +369,9 @@ def test_bytecode_is_not_copied_not_deleted_and_no_change(pair: Pair) -> None:
     install(pair.config, pair.sets())
     assert set(pair.listing()) == {"app.py", "main.cfg"}
 
-    before = digests(pair.config.services[0])
+    before = digests([str(pair.target)], ())
     bytecode = _compile(pair.target)
-    assert digests(pair.config.services[0]) == before
+    assert digests([str(pair.target)], ()) == before
     assert install(pair.config, pair.sets()) == []
     assert bytecode.exists()
 

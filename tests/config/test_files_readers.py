@@ -76,7 +76,12 @@ def test_a_key_from_a_closed_directory_is_closed_in_an_open_one(pair: Pair) -> N
     assert [*modes] == [0o644, 0o600, 0o755]
 
     def has_drift() -> bool:
-        return len({it for of in (source, target) for it in digests(of.services[0]).values()}) > 1
+        return (
+            len(
+                {it for of in (source, target) for it in digests(of.services[0].files, ()).values()}
+            )
+            > 1
+        )
 
     assert not has_drift()
     (pair.target / "main.cfg").chmod(0o644)
@@ -216,7 +221,10 @@ def test_the_mask_of_an_acl_is_not_given_to_the_group(pair: Pair, closed: str) -
     assert not File.read(key).mode & 0o077
     assert not install(target, pair.sets("keys"))
     assert not install(source, collect(source)), "the source keeps its ACL"
-    assert len({it for of in (source, target) for it in digests(of.services[0]).values()}) == 1
+    assert (
+        len({it for of in (source, target) for it in digests(of.services[0].files, ()).values()})
+        == 1
+    )
 
 
 @as_root

@@ -213,6 +213,7 @@ class ServingNode(StagedNode):
             return self.service[config.name]
 
         self.services.reconfigure(configs, make)
+        await self.services.supervisor.refresh()
         await wait_all_tasks_blocked()
 
     async def shown(self, at=0):

@@ -46,12 +46,13 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "a.cfg"
 
 
-async def started(kind: type[ExternalService], config) -> ExternalService:
+async def started(kind: type[ExternalService], config, *others) -> ExternalService:
     async def nothing(*arguments: object) -> tuple[()]:
         return ()
 
     units = SimpleNamespace(prepare=nothing)
     guard = SimpleNamespace(started={}, services={}, ask=nothing, send=id, units=units)
+    guard.configured = [config, *others]
     service = kind(config, guard)
     await service.start(Tenure("node-1", "cluster", 1, "a test"))
     return service
@@ -68,6 +69,7 @@ async def test_a_unit_is_reloaded_once_for_each_change(systemd: Systemd, file: P
         (str, lambda: file.write_text("2"), lambda: file.chmod(0o400))
     ):
         change()
+        assert await unit.would_reload() == bool(reloads)
         assert await unit.refresh()
         assert await unit.refresh()
         assert systemd.reloads == reloads
@@ -79,7 +81,17 @@ async def test_what_cannot_reload_is_restarted(systemd: Systemd, file: Path) -> 
     services = await unit_with(file), await started(ProgramService, command)
     assert [await each.refresh() for each in services] == [True, True]
     await trio.Path(file).write_text("two")
+    assert not await services[0].would_reload()
     assert [await each.refresh() for each in services] == [False, False]
+
+
+async def test_a_worker_restarts_with_the_files_of_another_service(file: Path) -> None:
+    web = CommandConfig(name="web", run=("true",), files=(str(file.parent),))
+    config = CommandConfig(name="worker", run=("true",), directory=str(file.parent))
+    worker = await started(ProgramService, config, web)
+    assert await worker.refresh()
+    await trio.Path(file).write_text("two")
+    assert not await worker.refresh()
 
 
 async def test_a_failed_reload_is_a_warning_until_one_succeeds(systemd: Systemd, file: Path):

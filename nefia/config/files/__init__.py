@@ -3,6 +3,8 @@
 * `sets` has the form in which they travel in a push, an invitation and a backup.
 * `places` finds and opens paths without following a link that another user can change.
 * `reading` collects them, `changes` compares them with this machine's, and `writing` installs them.
+* `data` finds a service's data among them, and `sparing` keeps an installation away from it.
+* `users` finds the services that run the files of another.
 * `readers` keeps a copy from being readable by more users than its source.
 * `validator` runs a service's `validate` in the `view` of the machine that has the new files.
 * `writer` is the process that writes a push for the daemon, whose sandbox cannot.

@@ -7,7 +7,7 @@ import os
 import pwd
 import stat
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from hashlib import sha256
 from operator import itemgetter
@@ -20,6 +20,7 @@ from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.text import format_size, is_printable, printable
 from nefia.config.environment import with_usable_env_file
+from nefia.config.files.data import SQLITE_HEADER, DataFinder, DataRules
 from nefia.config.files.places import (
     failing_as,
     is_hidden,
@@ -38,13 +39,17 @@ from nefia.config.service_files import require_no_keys
 from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
 
 MAX_DEPTH = 32
+_READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 
 
-def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
-    """Return the files of the services, for another node. Raises NefiaError."""
+def collect(
+    config: Config, *, missing_ok: bool = False, without: DataRules | None = None
+) -> tuple[FileSet, ...]:
+    """Return the files of the services, for another node or a backup. Raises NefiaError."""
     if not config.cluster.may_lead:
         return ()
-    sets = current(config, [_empty_set(each) for each in config.services if each.all_files])
+    empty = [_empty_set(each) for each in config.services if each.all_files]
+    sets = current(config, empty, without)
     for each in sets:
         for path in each.paths:
             if path not in each.entries and not missing_ok:
@@ -77,9 +82,14 @@ def _require_named_owners(path: str, entry: Entry) -> None:
             )
 
 
-def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
-    """Return the same sets with what this node has at their paths. Raises NefiaError."""
-    reader = Reader()
+def current(
+    config: Config, sets: Iterable[FileSet], without: DataRules | None = None
+) -> tuple[FileSet, ...]:
+    """Return the same sets with what this node has at their paths. Raises NefiaError.
+
+    What is data by the rules `without` is left out.
+    """
+    reader = Reader(DataFinder(without) if without else None)
     found = []
     for each in sets:
         entries: dict[str, Entry] = {}
@@ -155,19 +165,22 @@ def directories_above(files: FileSet) -> dict[Path, Entry]:
     return {resolve(normal(name)): it for name, it in found if it.kind == "directory"}
 
 
-def digests(service: ServiceBase) -> dict[str, bytes]:
-    """Return a digest of the content, owners and modes at each path of `files:`.
+def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, bytes]:
+    """Return a digest of the content, owners and modes at each of these paths of `files:`.
 
     A digest has no salt, so it must not leave the node. If a file cannot be copied, the error's
-    message takes the place of its content.
+    message takes the place of its content. The data of the `services` does not count, since it is
+    meant to differ.
 
     The key is the path with a final slash. Members compare each key that both have, and nefia 0.8.0
     has the plain path, with a digest that covers `BYTECODE`. So the plain path is a key too, unless
     it is a directory with Python modules. That second key can go once no member of 0.8.0 may join.
     """
-    reader = Reader(is_lenient=True)
+    if not paths:
+        return {}
+    reader = Reader(DataFinder(DataRules.of(services)), is_lenient=True)
     found = {}
-    for path in service.all_files:
+    for path in paths:
         tree: dict[str, Entry] | str
         try:
             with failing_as(path, "read"):
@@ -193,10 +206,12 @@ def _missing(service: str, path: str) -> InvalidConfiguration:
 class Reader:
     """Reads trees, up to the limits for all of them together.
 
-    If it `is_lenient`, a file that cannot be copied has the cause as its content.
+    It leaves out what the `finder` takes for data. If it `is_lenient`, a file that cannot be copied
+    has the cause as its content.
     """
 
-    def __init__(self, *, is_lenient: bool = False) -> None:
+    def __init__(self, finder: DataFinder | None = None, *, is_lenient: bool = False) -> None:
+        self._finder = finder
         self._is_lenient = is_lenient
         self._bytes_left = MAX_BYTES
         self._entries_left = MAX_ENTRIES
@@ -218,6 +233,8 @@ class Reader:
         return self._entry(path.stat(), b"", path)
 
     def _walk(self, parent: int, real: Path, depth: int) -> Iterator[tuple[Path, Entry]]:
+        if self._is_data(parent, real, is_top=depth == 0):
+            return
         if not is_printable(real.name):
             raise InvalidConfiguration(
                 f"{printable(ascii(str(real)))} has a name that is not text", hint="rename it"
@@ -245,9 +262,32 @@ class Reader:
                         if name not in (DROP_IN_NAME, BYTECODE) and not is_hidden(name):
                             yield from self._walk(directory, real / name, depth + 1)
 
+    def _is_data(self, parent: int, real: Path, *, is_top: bool) -> bool:
+        if self._finder is None:
+            return False
+        start = b""
+        by_acl = []
+        try:
+            found = os.lstat(real.name, dir_fd=parent)
+            entry = self._entry(found, start)
+            if stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode):
+                with ExitStack() as closing:
+                    descriptor = os.open(real.name, _READING, dir_fd=parent)
+                    closing.callback(os.close, descriptor)
+                    if stat.S_ISREG(found.st_mode):
+                        start = os.read(descriptor, len(SQLITE_HEADER))
+                    entry = self._entry(found, start, descriptor)
+                    uids, gids = acl.named_writers(descriptor)
+                by_acl += [f"user:{self._user(uid)}" for uid in uids]
+                by_acl += [f"group:{self._group(gid)}" for gid in gids]
+        except FileNotFoundError:  # The service has just deleted it, as SQLite does with a journal.
+            return True
+        except OSError:  # Reading it reports the error.
+            return False
+        return self._finder.judge(real, entry, is_top=is_top, by_acl=by_acl) is not None
+
     def _file(self, parent: int, real: Path) -> Entry:
-        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
-        with open(os.open(real.name, flags, dir_fd=parent), "rb") as file:
+        with open(os.open(real.name, _READING, dir_fd=parent), "rb") as file:
             found = os.fstat(file.fileno())
             _require_ordinary(real, found)
             content = file.read(self._bytes_left + 1)

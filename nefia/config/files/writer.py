@@ -24,6 +24,7 @@ from nefia.base.places import resolve_state_dir
 from nefia.config.files import writing
 from nefia.config.files.changes import Change
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
+from nefia.config.files.sparing import spare
 from nefia.config.parsing.reader import read_file
 from nefia.config.parsing.services_block import services_in
 from nefia.config.push import DIRECTORY
@@ -190,12 +191,14 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
             fcntl.flock(lock, fcntl.LOCK_EX)
             _require_not_replayed(push, records / RECORD)
             absent = plan.absent_files()
-            changes = writing.check(config, plan.file_sets, plan.files, absent)
+            rules = plan.data_rules(config)
+            sets = spare(plan.file_sets, rules).sets
+            changes = writing.check(config, sets, plan.files, absent, rules)
             if request.is_check:
                 _check_projects(config, plan, changes)
                 return []
             write_file(records / RECORD, msgspec.json.encode(push), 0o600)
-            return writing.install(config, plan.file_sets, absent)
+            return writing.install(config, sets, absent, rules)
 
 
 def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:

@@ -18,6 +18,7 @@ from nefia.base.errors import InvalidConfiguration, NewerFormat, TooLarge
 from nefia.base.text import format_size
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
+from nefia.config.files.sparing import data_faults, refuse
 from nefia.config.parsing.services_block import services_block
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
@@ -64,6 +65,10 @@ class Bundle(msgspec.Struct, frozen=True):
     """What the services name in `files:`."""
     origin: Origin | UnsetType = UNSET
 
+    @property
+    def rollback_of(self) -> str:
+        return self.origin.rollback_of if self.origin else ""
+
     def encode(self) -> bytes:
         fields = msgspec.structs.asdict(self)
         given = {key: value for key, value in fields.items() if value not in ((), UNSET)}
@@ -106,6 +111,7 @@ def pack(config: Config, salt: bytes, origin: Origin | UnsetType = UNSET) -> byt
     for path in paths:
         if os.geteuid() == 0 and (why := why_not_root_only(path)):
             raise InvalidConfiguration(f"{why}: anyone who can change it can choose what is pushed")
+    refuse(data_faults(config))
     files = read_files(config, paths)
     services = services_block(current_text(config))
     assert config.path is not None

@@ -24,6 +24,7 @@ from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
+from nefia.config.files.data import DataRules
 from nefia.config.files.sets import FileSet
 from nefia.config.kinds import problems
 from nefia.config.loader import load
@@ -104,12 +105,13 @@ class PushPlan:
     def present(cls, config: Config, like: PushPlan | None = None) -> PushPlan:
         """Return what this node has now: its services' files, and whatever is at `like`'s paths.
 
-        Of its own files, it leaves out those that cannot be copied. Raises NefiaError.
+        It leaves out data, and those of its own files that cannot be copied. Raises NefiaError.
         """
-        like = like or cls("", {})
         # Go by nefia.yaml as it is on disk. If it is invalid, go by the last reload.
         with suppress(NefiaError):
             config = _load(config, config.path)
+        rules = like.data_rules(config) if like else DataRules.of(config.services)
+        like = like or cls("", {})
         files = dict(_own_files(config))
         for path, wanted in like.files.items():
             if not is_inside(config, path) or is_own(config, path):
@@ -118,7 +120,7 @@ class PushPlan:
                 files[path] = now
         sets: tuple[FileSet, ...] = ()
         with suppress(NefiaError):
-            sets = reading.collect(config, missing_ok=True)
+            sets = reading.collect(config, missing_ok=True, without=rules)
         known = {path for each in sets for path in each.paths}
         others = [
             # The service's old validator and account are unknown, and the new ones may not fit.
@@ -128,7 +130,7 @@ class PushPlan:
         ]
         if doomed := tuple(path for path in like.absent_files() if path not in known):
             others.append(FileSet("", doomed, {}))
-        sets += tuple(each for each in reading.current(config, others) if each.entries)
+        sets += tuple(each for each in reading.current(config, others, rules) if each.entries)
         assert config.path is not None
         text = current_text(config)
         try:
@@ -144,6 +146,22 @@ class PushPlan:
         services = services_in(self.text)
         move_paths({"services": services}, lambda path: str(self.directory / path))
         return services
+
+    def data_rules(self, config: Config) -> DataRules:
+        """Return what counts as data by this plan, or by the nefia.yaml that it would replace."""
+        plans = [self]
+        with suppress(NefiaError, YAMLError, ValueError, RecursionError):
+            present = evolve(self, text=current_text(config))
+            present.services()
+            plans.append(present)
+        sections = [each for plan in plans for each in plan.services() if isinstance(each, dict)]
+        with_user = [each for each in sections if each.get("user")]
+        accepted = [each.get("accept_local_data") for each in sections]
+        return DataRules.of_values(
+            accounts=[(str(each["user"]), str(each.get("group") or "")) for each in with_user],
+            accepted=[str(name) for each in accepted if isinstance(each, list) for name in each],
+            own_files=[path for plan in plans for path in plan.secret_files()],
+        )
 
     def bundle(self, config: Config) -> Bundle:
         """Turn the plan back into a bundle. Its digest never enters the log, so it has no salt."""

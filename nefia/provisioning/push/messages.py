@@ -19,6 +19,8 @@ from nefia.state.records import Statement
 CHUNK_BYTES = 1024 * 1024
 MAX_REQUEST_BYTES = 4096
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
+DOUBT = "differs, but stays since it may be data: "
+"""Precedes a path among the `lines` of a `Check`, which a rollback would not bring back."""
 
 
 @frozen

@@ -15,17 +15,22 @@ from typing import TypeAlias, assert_never
 
 import structlog
 import trio
+from attrs import evolve
 
+from nefia.api.remarks.files import DataInFiles
 from nefia.api.status import ConfigVersions
 from nefia.base.errors import (
     Conflict,
     InvalidConfiguration,
     NefiaError,
+    NewerFormat,
     Permission,
     ShuttingDown,
 )
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config import Config
 from nefia.config.files import writer
+from nefia.config.files.sparing import MAX_NAMED, refuse, spare
 from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
@@ -282,17 +287,30 @@ class Receiver:
         bundle = Bundle.decode(data)
         plan = PushPlan.of(config, bundle)
         plan.writes(config)
+        spared = spare(plan.file_sets, plan.data_rules(config))
+        if not bundle.rollback_of:
+            refuse(spared.found)
+        elif spared.found and self._node().replica.feature_level < SAFE_DEFAULTS_LEVEL:
+            raise NewerFormat(
+                f"{spared.found[0].fact()}, and a member's older nefia would not spare it",
+                hint="upgrade all members first, or push the old code",
+            )
         loaded, lacking, warnings = plan.validate(config)
         present = PushPlan.present(config, plan)
-        if obstacles := new_obstacles(config, loaded, lacking, self.loaded.edited(present)):
+        found = new_obstacles(config, loaded, lacking, self.loaded.edited(present))
+        # A rollback may list data again, since it spares that data.
+        if obstacles := [each for each in found if not each.startswith(DataInFiles.code())]:
             is_missing = any(each.endswith("does not exist") for each in obstacles)
             hint = "create it there, or name it in the service's files: to have it copied"
             raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
-        lines = describe(present, plan)
+        lines = describe(present, evolve(plan, file_sets=tuple(spared.sets)))
+        if lines:
+            lines += dict.fromkeys(f"data {each.path}: stays as it is" for each in spared.found)
+        lines += (messages.DOUBT + path for path in spared.doubts[:MAX_NAMED])
         if lines:  # No lines means that nothing changes here.
             lines = [*(f"warning: {each}" for each in warnings), *lines]
-        if lines and bundle.origin and (name := bundle.origin.rollback_of):
-            lines += left_out_by_rollback(config, self.bundles.history(), name, plan)
+        if lines and bundle.rollback_of:
+            lines += left_out_by_rollback(config, self.bundles.history(), bundle.rollback_of, plan)
         return plan, loaded, lines
 
     async def _compare(self, peer: str, statement: Statement) -> Answer:

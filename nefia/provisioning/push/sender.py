@@ -134,6 +134,8 @@ class Sender:
             )
         require_one_link(self._config(), self._node(), {n: it.data for n, it in located.items()})
         changes = {name: [*each.lines] for name, each in _with_files(answers).items()}
+        if not source.force:
+            _require_no_doubts(changes)
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
         is_needless = is_same and await self._is_confirmed(version - 1, absent)
@@ -380,6 +382,23 @@ def needed_holders(servers: int, voters: int) -> int:
     majority_of_servers = servers // 2 + 1
     in_every_majority = voters - voters // 2
     return max(majority_of_servers, min(servers, in_every_majority))
+
+
+def _require_no_doubts(changes: Mapping[str, Sequence[str]]) -> None:
+    """Raise Conflict if a rollback might leave some of the new code in place."""
+    doubts = [
+        f"  {name}: {line.removeprefix(messages.DOUBT)}"
+        for name, lines in changes.items()
+        for line in lines
+        if line.startswith(messages.DOUBT)
+    ]
+    if doubts:
+        raise Conflict(
+            "these files differ from the version, but a service can write them, and a rollback "
+            "never overwrites data:\n" + "\n".join(doubts),
+            hint="on each server, run chmod -R a-w for the files and directories that hold only "
+            "code, and repeat the command. Add --force once the rest is data, which then stays",
+        )
 
 
 def _with_files(answers: Answers) -> dict[str, Answer]:

@@ -27,6 +27,7 @@ from nefia.api.remarks.hooks import CheckCannotStart
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
+from nefia.config.files.sparing import data_in_files
 from nefia.config.kinds import missing_keys, problems
 from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import files_in_keys
@@ -405,13 +406,15 @@ class EligibilityCheck:
 def _may_have_remarks(service: ServiceConfig) -> bool:
     runs_programs = any(getattr(service, key, ()) for key in (*NEEDED_TO_START, "can_run"))
     is_old = service.origin is not Origin.NEW
-    return runs_programs or is_old or service.created_interface is not None or bool(service.env)
+    has_settings = bool(service.env or service.all_files)
+    return runs_programs or is_old or service.created_interface is not None or has_settings
 
 
 def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]:
     """Return the warnings and notices about the services' programs on this machine. Blocks."""
     return [
         *missing_links(node_id, services),
+        *data_in_files(services),
         *missing_keys(services),
     ]
 

@@ -246,6 +246,10 @@ class GuardClient:
 
     # The `GuardLink` protocol.
 
+    @property
+    def configured(self) -> Sequence[ServiceConfig]:
+        return self._configs
+
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
         """Send a request, and return the error of its answer, or "". Raises GuardLost."""
         return self._masked(await self._connected().ask(make))

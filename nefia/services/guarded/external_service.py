@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from nefia.base.secret_files import UnusableFile
 from nefia.config import ServiceConfig
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
+from nefia.config.files.users import files_used_by
 from nefia.config.queue_worker import works_for_own_daemon
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
@@ -68,6 +69,8 @@ class GuardLink(Protocol):
     remains: dict[str, Remains]
     promotions: Promotions
 
+    @property
+    def configured(self) -> Sequence[ServiceConfig]: ...
     def projects(self) -> ProjectKeeper: ...
     async def ask(self, make: Callable[[int], ToGuard]) -> str: ...
     def send(self, message: ToGuard) -> None: ...
@@ -91,7 +94,8 @@ class ExternalService(Generic[C]):
         self._scripts: dict[str, str] = {}
         """The digests of the scripts that the current run was started with."""
         self._files: dict[str, bytes] = {}
-        """The digests of the `files` that it was started or last reloaded with."""
+        """The digests of the `files` that it was started or last reloaded with, also of those that
+        another service lists."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._failure = ""
@@ -157,8 +161,15 @@ class ExternalService(Generic[C]):
 
     async def _file_digests(self) -> dict[str, bytes]:
         """Without `files` no disk is needed, and a virtual IP never uses them."""
-        uses_files = self.config.all_files and (self.runs_scripts or self.config.units)
-        return await self._read(reading.digests, self.config) if uses_files else {}
+        if not (self.runs_scripts or self.config.units):
+            return {}
+        services = self._services_with_its_files()
+        paths = files_used_by(self.config, services)
+        return await self._read(reading.digests, paths, services) if paths else {}
+
+    def _services_with_its_files(self) -> Sequence[ServiceConfig]:
+        """Return the services whose `files` it may use."""
+        return [self.config]
 
     async def _has_its_files(self) -> bool:
         """Return whether its `files` are unchanged. A path that has left the list is no change."""
@@ -246,6 +257,9 @@ class ProgramService(ExternalService[P]):
     """The operator's own commands, which run under an account."""
 
     runs_scripts = True
+
+    def _services_with_its_files(self) -> Sequence[ServiceConfig]:
+        return self._guard.configured
 
     async def _start(self, start: Start) -> str:
         try:
@@ -350,9 +364,18 @@ class UnitService(ExternalService[SystemdConfig]):
     async def _monitor(self) -> None:
         self.has_failed(await self._guard.units.end_of(self.config.unit))
 
+    async def _is_up_to_date(self) -> bool:
+        return not self._is_outdated and await self._has_its_files()
+
+    async def would_reload(self) -> bool:
+        if await self._is_up_to_date():
+            return False
+        [shown] = await systemd_units.show([self.config.unit], "CanReload")
+        return shown["CanReload"] == "yes"
+
     async def refresh(self) -> bool:
         """A failed reload causes no restart, which the same files would probably fail too."""
-        if not self._is_outdated and await self._has_its_files():
+        if await self._is_up_to_date():
             return True
         why_not = await self.reload()
         return not why_not

@@ -1,0 +1,36 @@
+"""Which services restart when the `files` of another service change."""
+
+import pytest
+
+from nefia.config.files.users import files_used_by
+from nefia.config.schema.services import CommandConfig, HookConfig
+
+WEB = CommandConfig(name="web", run=("gunicorn",), files=("/opt/my shop", "/srv/app/src"))
+
+
+@pytest.mark.parametrize(
+    ("keys", "used"),
+    [
+        ({}, []),
+        ({"directory": "/opt/my shop"}, ["/opt/my shop"]),
+        ({"directory": "/srv/app/src/jobs"}, ["/srv/app/src"]),
+        ({"directory": "/srv/app"}, ["/srv/app/src"]),
+        ({"directory": "/srv/app/src2"}, []),
+        ({"directory": "/"}, []),
+        ({"run": ("python3", "/opt/my shop/worker.py")}, ["/opt/my shop"]),
+        ({"run": ("sh", "-c", "cd /srv/app/src; exec ./worker")}, ["/srv/app/src"]),
+        ({"run": ("worker", "--config=/srv/app/src/worker.ini")}, ["/srv/app/src"]),
+        ({"run": ("worker", "/backup/srv/app/src")}, []),
+        ({"env": (("PYTHONPATH", "/usr/lib:/srv/app/src"),)}, ["/srv/app/src"]),
+        ({"check": ("/srv/app/src/check",)}, []),
+        ({"files": ("/etc/worker.ini",)}, ["/etc/worker.ini"]),
+    ],
+)
+def test_a_command_uses_the_files_in_which_it_works(keys, used):
+    worker = CommandConfig(**{"name": "worker", "run": ("celery",)} | keys)
+    assert files_used_by(worker, [WEB, worker]) == used
+
+
+def test_a_hook_uses_the_files_that_it_runs():
+    migrate = HookConfig(name="migrate", on_promote=("/srv/app/src/manage.py", "migrate"))
+    assert files_used_by(migrate, [migrate, WEB]) == ["/srv/app/src"]
