@@ -22,7 +22,12 @@ from nefia.api.remarks.causes import AnyCause, Requested
 from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
 from nefia.api.remarks.worded import Seconds, Size, Worded
 from nefia.api.setting_words import setting_in_words
-from nefia.base.feature_levels import CODED_LEVEL, FINISHES_JOBS_LEVEL, OPENINGS_LEVEL
+from nefia.base.feature_levels import (
+    CODED_LEVEL,
+    FINISHES_JOBS_LEVEL,
+    OPENINGS_LEVEL,
+    SAFE_DEFAULTS_LEVEL,
+)
 from nefia.base.text import format_duration, format_size
 
 
@@ -605,6 +610,11 @@ class SignInsEnded(Happening, tag="sign_ins_ended"):
     count: int
 
 
+PersonVerb: TypeAlias = Literal[
+    "added", "changed", "suspended", "resumed", "removed", "refused", "readmitted"
+]
+
+
 class PersonChanged(Happening, tag="person_changed"):
     """An administrator or the provider has decided about a person."""
 
@@ -614,11 +624,33 @@ class PersonChanged(Happening, tag="person_changed"):
     """The person's name."""
     person: str
     """The person's id."""
-    change: Public[
-        Literal["added", "changed", "suspended", "resumed", "removed", "refused", "readmitted"]
-    ]
+    change: Public[PersonVerb]
     settings: tuple[str, ...] = ()
     """The new value of each of `group`, `expires_at` and `device_limit` that has changed."""
+
+
+class PersonRenamed(Happening, tag="person_renamed"):
+    group = "tunnel"
+    coded_from = SAFE_DEFAULTS_LEVEL
+    says = "the person {old_name} ({person}) is renamed to {name}"
+    name: str
+    person: str
+    """The person's id."""
+    old_name: str
+
+
+class PersonDeleted(Happening, tag="person_deleted"):
+    group = "tunnel"
+    coded_from = SAFE_DEFAULTS_LEVEL
+    name: str
+    person: str
+    """The person's id."""
+    stays_refused: bool
+    """False for an active guest, whose name is free again."""
+
+    def __str__(self) -> str:
+        said = f"the person {self.name} ({self.person}) is deleted"
+        return f"{said}, and stays refused" if self.stays_refused else said
 
 
 class DeviceAssigned(Happening, tag="device_assigned", omit_defaults=True):

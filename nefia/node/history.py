@@ -74,10 +74,21 @@ class EventRecorder:
 
         Return True if the event is committed. After False, it may still be committed later.
         """
+        event = self.command_for(what, node_id, reason)
+        try:
+            await self.replica.change(event)
+        except NefiaError as error:
+            _log.info("event_not_recorded", kind=event.kind, reason=error.message)
+            return False
+        return True
+
+    def command_for(
+        self, what: Happening, node_id: str | None = None, reason: str = ""
+    ) -> RecordEvent:
         raft = self.replica.raft
         # The newest configuration counts, since this entry cannot be committed without it.
         level = raft.log.configuration.features
-        event = RecordEvent(
+        return RecordEvent(
             kind=what.stored_kind,
             node_id=raft.node_id if node_id is None else node_id,
             term=raft.term,
@@ -86,9 +97,3 @@ class EventRecorder:
             utc_ms=self.utc_ms(),
             asked_by=describe_caller(raft.node_id),
         )
-        try:
-            await self.replica.change(event)
-        except NefiaError as error:
-            _log.info("event_not_recorded", kind=event.kind, reason=error.message)
-            return False
-        return True

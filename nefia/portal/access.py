@@ -21,11 +21,11 @@ from nefia.api.hub.audit import PolicyEdit, PortalAccess, PortalAccessWho, Porta
 from nefia.api.hub.portal import refusal
 from nefia.base.errors import InvalidArgument
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.portal import words
+from nefia.portal import gains, words
 from nefia.portal.site import Form
 from nefia.portal.visit import PAGE_ROWS, Visit
 
-_STEP_FIELDS = ("csrf", "confirmed", "back")
+_STEP_FIELDS = (*gains.OWN_FIELDS, "back")
 
 
 async def overview(visit: Visit) -> Response:
@@ -128,7 +128,7 @@ async def name(visit: Visit) -> Response:
         if form["remove"]:
             return PolicyEdit(names={old: ()})
         chosen = old or _value(form, "name", api.checked_name)
-        if not old and as_stored(chosen) in policy.names:
+        if not old and not form["confirmed"] and as_stored(chosen) in policy.names:
             raise words.Invalid("name", "This name exists. Choose another, or change it on Access.")
         networks = _values(form, "networks", api.checked_network, is_required=True)
         return PolicyEdit(names={chosen: networks})

@@ -34,8 +34,7 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     with_keys = tuple(replace(each, keep_key=True) for each in listed)
     keeping = await visit.site.ask(api.PortalAssignMany(visit.secret, with_keys, dry_run=True))
     leavers = gains.leavers_among(each.handover for each in keeping.results)
-    # An answer is outdated if a former person has lost their access since the preview.
-    has_answer = assigns and ("1" not in leavers or visit.form["leavers"] == leavers)
+    has_answer = assigns and visit.form["leavers"] == leavers
     with_options = tuple(
         _with_options(visit, row, asked, keeping.results[row].handover, has_answer=has_answer)
         for row, asked in enumerate(listed)
@@ -51,9 +50,10 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
             if has_answer:  # The administrator has ticked what cannot be done.
                 raise
             has_options = False
-    if has_answer and not gains.needs_answer(visit, preview.regroupings):
+    is_confirmed = has_answer and not gains.needs_answer(visit, preview.regroupings)
+    if is_confirmed or (assigns and await visit.is_repeat()):
         try:
-            done = await visit.site.ask(api.PortalAssignMany(visit.secret, listed))
+            done = await visit.change(api.PortalAssignMany(visit.secret, listed))
         except Conflict as error:
             if error.changed:
                 raise
@@ -61,7 +61,7 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         else:
             notice = f"The list of {words.count(len(listed), 'device')} is assigned."
             warnings = gains.warnings(done.regroupings)
-            if ended := sum(each.end_key for each in listed):
+            if ended := sum(not it.handover.keeps_key for it in done.results if it.handover):
                 warnings.append(f"Send a new file for {words.count(ended, 'device')}.")
             return visit.done("/people", notice, in_effect=done.in_effect, warnings=warnings)
     return visit.page(

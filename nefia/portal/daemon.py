@@ -54,8 +54,11 @@ class Daemon:
         self._exchange = exchange
         self._calls = trio.Semaphore(MAX_CALLS)
 
-    async def ask(self, request: PortalRequest[R]) -> R:
+    async def ask(self, request: PortalRequest[R], request_id: str = "") -> R:
         """Return the result of a request. Raises NefiaError."""
+        sent = {"action": request.action, **request.params()}
+        if request_id:
+            sent["request_id"] = request_id
         try:
             with trio.fail_after(QUEUE_SECONDS):
                 await self._calls.acquire()
@@ -63,7 +66,7 @@ class Daemon:
             raise Overloaded("too many requests wait for the daemon") from None
         try:
             with trio.fail_after(ANSWER_SECONDS):
-                answer = await self._exchange({"action": request.action, **request.params()})
+                answer = await self._exchange(sent)
         except (trio.TooSlowError, EOFError):
             what = f"the daemon did not answer {request.action}"
             raise OutcomeUnknown(what, changed=False if request.reads_only else "unknown") from None

@@ -67,7 +67,7 @@ async def add(visit: Visit) -> Response:
             keys = _keys(visit, name)
             settings = visit.expires(), visit.owner(), visit.form["group"]
             effects = await gains.of_newcomers(visit, {name: visit.form["group"]})
-            if question := gains.question(visit, effects, back="/add"):
+            if question := await gains.question(visit, effects, back="/add"):
                 return question
             request = api.PortalAdd(visit.secret, name, keys.public, *settings, keys.retry_secret)
             return await _hand_out(visit, request, keys)
@@ -201,16 +201,16 @@ async def _save(visit: Visit) -> Response:
     )
     if request.group or "group" in unset:
         preview = await visit.site.ask(replace(request, dry_run=True))
-        if question := gains.question(visit, preview.regroupings, back=_url(preview.device)):
+        if question := await gains.question(visit, preview.regroupings, back=_url(preview.device)):
             return question
-    return _done(visit, await visit.site.ask(request), "saved")
+    return _done(visit, await visit.change(request), "saved")
 
 
 async def renew(visit: Visit) -> Response:
     if visit.form["days"] not in RENEWAL_DAYS:
         raise InvalidArgument("the form offers no such number of days")
     expires = Duration(f"{24 * int(visit.form['days'])}h")
-    renewed = await visit.site.ask(api.PortalSet(visit.secret, _name(visit), expires=expires))
+    renewed = await visit.change(api.PortalSet(visit.secret, _name(visit), expires=expires))
     return _done(visit, renewed, "renewed")
 
 

@@ -7,6 +7,7 @@ handler repeats the dry run, so a gain that has appeared meanwhile leads to a ne
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 
@@ -19,6 +20,9 @@ from nefia.api.hub.tunnels import Handover
 from nefia.base.text import listed
 from nefia.portal.visit import Visit
 
+OWN_FIELDS = ("csrf", "form_id", "confirmed")
+"""The fields that a page with a question does not take over from the form before it."""
+
 
 def digest_of(regroupings: Iterable[Regrouping]) -> str:
     """Identify the guarded gains. It is never empty, so that it also marks a confirmed form."""
@@ -27,11 +31,13 @@ def digest_of(regroupings: Iterable[Regrouping]) -> str:
 
 
 def leavers_among(handovers: Iterable[Handover | None]) -> str:
-    """Identify which of these devices leave a person without access.
+    """Identify whom each of these devices leaves, and whether that person has access.
 
-    That decides what a page ticks, so its answer counts only while this stays the same.
+    That decides which boxes a page shows and ticks, so its answer counts only while this stays the
+    same.
     """
-    return "".join("1" if each and each.leaves_inactive_person else "0" for each in handovers)
+    left = [(it.former_person, it.leaves_inactive_person) if it else None for it in handovers]
+    return sha256(json.dumps(left).encode()).hexdigest()
 
 
 def is_confirmed(visit: Visit, regroupings: Iterable[Regrouping]) -> bool:
@@ -43,9 +49,9 @@ def needs_answer(visit: Visit, regroupings: Sequence[Regrouping]) -> bool:
     return any(each.guarded for each in regroupings) and not is_confirmed(visit, regroupings)
 
 
-def question(visit: Visit, regroupings: Sequence[Regrouping], back: str) -> Response | None:
+async def question(visit: Visit, regroupings: Sequence[Regrouping], back: str) -> Response | None:
     """Return the page that asks, or None if nothing guarded is gained or it is confirmed."""
-    if not needs_answer(visit, regroupings):
+    if not needs_answer(visit, regroupings) or await visit.is_repeat():
         return None
     return page(visit, f"Open {_places(regroupings)}?", regroupings, back)
 
@@ -55,7 +61,7 @@ def page(visit: Visit, title: str, regroupings: Sequence[Regrouping], back: str)
         "gains",
         title=title,
         regroupings=regroupings,
-        fields={name: it for name, it in visit.form.items() if name not in ("csrf", "confirmed")},
+        fields={name: it for name, it in visit.form.items() if name not in OWN_FIELDS},
         digest=digest_of(regroupings),
         back=back,
     )

@@ -44,9 +44,9 @@ async def _move(visit: Visit) -> Response:
     counted = words.count(len(people), "person")
     here = f"/group?{urlencode({'name': visit.query('name')})}"
     preview = await visit.site.ask(api.PortalMovePeople(visit.secret, people, to, dry_run=True))
-    if not gains.is_confirmed(visit, preview.regroupings):
+    if not gains.is_confirmed(visit, preview.regroupings) and not await visit.is_repeat():
         return gains.page(visit, f"Move {counted} to {to}?", preview.regroupings, here)
-    moved = await visit.site.ask(api.PortalMovePeople(visit.secret, people, to))
+    moved = await visit.change(api.PortalMovePeople(visit.secret, people, to))
     warnings = gains.warnings(moved.regroupings)
     return visit.done(
         here, f"{counted} moved to {to}.", in_effect=moved.in_effect, warnings=warnings

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
+from nefia.api.hub.guests import MAX_GUESTS
 from nefia.api.hub.tunnels import MAX_OWNER_CHARACTERS
 from nefia.base import spreadsheets
 from nefia.base.text import PEER_NAME
 from nefia.config.tunnel.peer_names import as_name, composed
 from nefia.portal.words import Invalid
 
-MAX_GUESTS = 100
 SEPARATORS = "\t;,|"
 HEADINGS = {
     "name": ("name", "fullname", "displayname", "person"),
@@ -53,6 +53,10 @@ class Guest:
     full_name: str
     email: str
     group: str
+
+    @property
+    def label(self) -> str:
+        return self.full_name or self.email
 
 
 @frozen

@@ -28,16 +28,16 @@ async def assign(visit: Visit) -> Response:
 
 
 async def _give(visit: Visit, device: Device) -> Response:
-    """Ask first if the device leaves a person, or opens a guarded address to its new one."""
-    request = PortalAssign(visit.secret, device.peer.public_key, visit.form["who"], keep_key=True)
+    """Ask first if the device has a person, or opens a guarded address to its new one."""
+    request = PortalAssign(visit.secret, visit.query("name"), visit.form["who"], keep_key=True)
     kept = await visit.site.ask(replace(request, dry_run=True))
     assert kept.handover is not None
     dropped = await _with_group_dropped(visit, request)
     effects = [*kept.regroupings, *(dropped.regroupings if dropped else ())]
-    needs_answer = kept.handover.former_person or any(each.guarded for each in effects)
+    needs_answer = device.person or visit.form["confirmed"] or any(it.guarded for it in effects)
     leavers = gains.leavers_among([kept.handover])
     has_answer = gains.is_confirmed(visit, effects) and visit.form["leavers"] == leavers
-    if needs_answer and not has_answer:
+    if needs_answer and not has_answer and not await visit.is_repeat():
         person = None
         if request.who:
             person = (await visit.site.ask(PortalPerson(request.who, secret=visit.secret))).person
@@ -50,13 +50,11 @@ async def _give(visit: Visit, device: Device) -> Response:
             digest=gains.digest_of(effects),
             leavers=leavers,
         )
-    # A form that is sent again must not end a key that the new person has got meanwhile.
-    if (device.person or "") != request.who:
-        request.drop_group = bool(visit.form["drop_group"])
-        request.end_key = bool(visit.form["end_key"])
+    request.drop_group = bool(visit.form["drop_group"])
+    request.end_key = bool(visit.form["end_key"])
     # Only a box that was shown ticked, and was then cleared, keeps a leaver's key.
     request.keep_key = kept.handover.leaves_inactive_person and not request.end_key
-    given = await visit.site.ask(request)
+    given = await visit.change(request)
     return visit.done(
         f"/device?{urlencode({'name': given.device.peer.name})}",
         f"{given.device.label} now belongs to {given.device.person_name or 'nobody'}.",

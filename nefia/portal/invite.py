@@ -56,9 +56,9 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
             asked = _request(visit, person)
             effects = await _effects(visit, asked, detail)
             back = f"/invitations/new?{urlencode(visit.request.query_params)}"
-            if question := gains.question(visit, effects, back):
+            if question := await gains.question(visit, effects, back):
                 return question
-            invited = await visit.site.ask(asked)
+            invited = await visit.change(asked)
             changes_person = asked.person_group or asked.person_expires or asked.person_unset
             affected = [each.name for each in devices] if changes_person else []
             return visit.page("invited", invited=invited, affected=affected)
@@ -131,6 +131,7 @@ def _request(visit: Visit, person: api.Person | None) -> api.PortalInvitePerson:
         person_group=given["group"],
         person_expires=visit.expires() if given["expires"] else None,
         person_unset=unset,
+        is_namesake=bool(visit.form["namesake"]),
         secret=visit.secret,
         new_secret=grants.link_secret(visit, name),
     )

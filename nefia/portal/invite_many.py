@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from attrs import evolve
 from starlette.responses import Response
 
-from nefia.api.hub.people import PortalInvitePerson
-from nefia.api.hub.portal import PortalGroups
-from nefia.portal import downloads, gains, grants, guest_list, words
+from nefia.api.hub import guests as api
+from nefia.api.hub.portal import Groups, PortalGroups
+from nefia.portal import downloads, grants, guest_list, words
 from nefia.portal.guest_list import Guest
 from nefia.portal.visit import Visit
 
@@ -17,52 +15,57 @@ from nefia.portal.visit import Visit
 async def invite_many(visit: Visit) -> Response:
     known = await visit.site.ask(PortalGroups(visit.secret))
     with words.mistakes() as wrong:
-        if step := visit.form["step"]:
-            listed = guest_list.read(visit.form["list"])
-            group = visit.form["group"]
-            guests = [evolve(each, group=each.group or group) for each in listed.guests]
-            visit.expires()  # A wrong day is shown before the preview.
-            effects = await gains.of_newcomers(visit, {each.name: each.group for each in guests})
-            if step == "invite" and not gains.needs_answer(visit, effects):
-                return await _invite(visit, guests)
-            return visit.seeded_page(
-                "guests",
-                {},
-                guests=guests,
-                listed=listed,
-                known=known,
-                regroupings=effects,
-                digest=gains.digest_of(effects),
-            )
+        if visit.form["step"]:
+            return await _preview_or_invite(visit, known)
     return visit.page(
         "invite_many",
         wrong=wrong,
         warnings=await visit.warnings(),
         groups=known.groups,
         valid=grants.VALID_DAYS,
-        most=guest_list.MAX_GUESTS,
+        most=api.MAX_GUESTS,
     )
 
 
-async def _invite(visit: Visit, guests: list[Guest]) -> Response:
-    links, refused = await grants.make_links(visit, guests, partial(_request, visit))
-    rows = [(each.full_name, each.email, made.url) for each, made in links.items()]
+async def _preview_or_invite(visit: Visit, known: Groups) -> Response:
+    listed = guest_list.read(visit.form["list"])
+    guests = [evolve(each, group=each.group or visit.form["group"]) for each in listed.guests]
+    request = api.PortalInviteMany(
+        visit.secret,
+        tuple([_asked(visit, row, each) for row, each in enumerate(guests)]),
+        valid=grants.days(visit, "valid", grants.VALID_DAYS),
+        person_expires=visit.expires(),
+        confirmed=visit.form["confirmed"],
+    )
+    answer = await visit.change(request)
+    rows = [*zip(guests, answer.results, strict=True)]
+    if not answer.changed:
+        return visit.seeded_page(
+            "guests", {}, rows=rows, preview=answer, listed=listed, known=known
+        )
+    made = [(guest, result) for guest, result in rows if result.url]
+    table = [(guest.full_name, guest.email, result.url) for guest, result in made]
     return visit.page(
         "invited_many",
-        links=[(each.full_name or each.email, made) for each, made in links.items()],
-        refused=[f"{each.name} was not invited. {why}" for each, why in refused.items()],
-        file=downloads.offer_table("invitations.csv", [("Name", "Email", "Link"), *rows]),
+        links=[grants.Link(guest.label, "", it.url, it.replaces_link) for guest, it in made],
+        expires_at=answer.expires_at,
+        refused=[_why_no_link(guest, result) for guest, result in rows if not result.url],
+        file=downloads.offer_table("invitations.csv", [("Name", "Email", "Link"), *table]),
     )
 
 
-def _request(visit: Visit, guest: Guest) -> PortalInvitePerson:
-    return PortalInvitePerson(
-        name=guest.name,
-        valid=grants.days(visit, "valid", grants.VALID_DAYS),
-        new_person=guest.name,
-        person_name=guest.full_name or guest.email,
-        person_group=guest.group,
-        person_expires=visit.expires(),
-        secret=visit.secret,
-        new_secret=grants.link_secret(visit, guest.name),
+def _asked(visit: Visit, row: int, guest: Guest) -> api.Guest:
+    return api.Guest(
+        guest.name,
+        guest.label,
+        guest.group,
+        is_namesake=bool(visit.form[f"namesake_{row}"]),
+        new_secret=grants.link_secret(visit, guest.name) if visit.form["confirmed"] else "",
     )
+
+
+def _why_no_link(guest: Guest, result: api.GuestResult) -> str:
+    if result.is_invited:
+        return f"{guest.name} was invited, but that link has ended since."
+    why = result.problem or f"It may be {', '.join(result.alike)}"
+    return f"{guest.name} was not invited. {words.sentence(why)}"

@@ -30,10 +30,8 @@ async def add(visit: Visit) -> Response:
         raise refusal("not_allowed")
     with words.mistakes() as wrong:
         if visit.submitted:
-            name = " ".join(visit.form["name"].split())
-            if not name or not name.isprintable():
-                raise words.Invalid("name", "Enter a name in ordinary text.")
-            added = await visit.site.ask(api.PortalAddPerson(visit.secret, name))
+            asked = api.PortalAddPerson(visit.secret, _name(visit), bool(visit.form["namesake"]))
+            added = await visit.change(asked)
             if added.existed:
                 devices = listed([each.name for each in added.devices]) or "none"
                 raise words.Invalid(
@@ -82,12 +80,14 @@ async def _save(visit: Visit) -> Response:
     )
     if request.group or "group" in unset:
         preview = await visit.site.ask(replace(request, dry_run=True))
-        if question := gains.question(visit, preview.regroupings, back=_url(preview.person)):
+        if question := await gains.question(visit, preview.regroupings, back=_url(preview.person)):
             return question
-    return _done(visit, await visit.site.ask(request), "was saved")
+    return _done(visit, await visit.change(request), "was saved")
 
 
 async def suspend(visit: Visit) -> Response:
+    if not visit.submitted:
+        return await _question(visit, "suspend_person")
     detail = await visit.site.ask(api.PortalSuspendPerson(_who(visit), secret=visit.secret))
     return _done(visit, detail, "is suspended")
 
@@ -99,10 +99,42 @@ async def resume(visit: Visit) -> Response:
 
 async def remove(visit: Visit) -> Response:
     if not visit.submitted:
-        detail = await _detail(visit)
-        return visit.page("remove_person", person=detail.person, detail=detail)
+        return await _question(visit, "remove_person")
     detail = await visit.site.ask(api.PortalRemovePerson(_who(visit), secret=visit.secret))
     return _done(visit, detail, "is suspended, and has no devices left")
+
+
+async def rename(visit: Visit) -> Response:
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            is_namesake = bool(visit.form["namesake"])
+            asked = api.PortalRenamePerson(
+                _who(visit), _name(visit), is_namesake, secret=visit.secret
+            )
+            return _done(visit, await visit.change(asked), "was renamed")
+    person = (await _detail(visit)).person
+    return visit.page(
+        "rename_person", person=person, form=visit.editor(name=person.name), wrong=wrong
+    )
+
+
+async def delete(visit: Visit) -> Response:
+    if not visit.submitted:
+        return await _question(visit, "delete_person")
+    detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
+    return visit.site.redirect("/people", f"{detail.person.name} was deleted.")
+
+
+async def _question(visit: Visit, template: str) -> Response:
+    detail = await _detail(visit)
+    return visit.page(template, person=detail.person, detail=detail)
+
+
+def _name(visit: Visit) -> str:
+    name = " ".join(visit.form["name"].split())
+    if not name or not name.isprintable():
+        raise words.Invalid("name", "Enter a name in ordinary text.")
+    return name
 
 
 def _who(visit: Visit) -> str:

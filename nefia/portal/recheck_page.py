@@ -28,6 +28,8 @@ async def _confirm(visit: Visit) -> Response:
         done = await visit.site.ask(api.PortalConfirmLosses(visit.secret, visit.form["digest"]))
     except Conflict:
         notice = "The list has changed, so nothing was confirmed. Check it again."
+        if not (await visit.site.ask(api.PortalRechecks(visit.secret, 1))).held:
+            notice = "No change is held any longer. Each was applied, or has been withdrawn."
         return visit.site.redirect("/rechecks", notice, "warn")
     notice = f"Applied {words.count(done.confirmed, 'held change')}."
     return visit.done("/rechecks", notice, in_effect=done.in_effect)

@@ -6,10 +6,13 @@ With such a one-time link, a device's owner gets a new key and a new WireGuard f
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from starlette.responses import Response
 
 from nefia.api.hub import portal as api
 from nefia.api.hub.grants import Invited
+from nefia.base.errors import NefiaError
 from nefia.portal import downloads, grants, words
 from nefia.portal.visit import Visit
 
@@ -107,14 +110,45 @@ async def _reissue_all(visit: Visit) -> Response:
         raise api.refusal("not_allowed")
     pairs = (each.partition(":") for each in visit.form["devices"].split()[:MAX_AT_ONCE])
     names = {key: name for key, _, name in pairs}
-    links, refused = await grants.make_links(visit, names, lambda key: _request(visit, key))
-    rows = [(made.invitation.name, _whose(made), made.url) for made in links.values()]
+    links, refused = await _make_links(visit, names)
+    rows = [(made.invitation.name, _whose(made), made.url) for made in links]
     return visit.page(
         "invited_many",
-        links=[(_whose(made) or made.invitation.name, made) for made in links.values()],
+        links=[*map(_link, links)],
+        expires_at=min((made.invitation.expires_at for made in links), default=None),
         refused=[f"{names[key]} got no link. {why}" for key, why in refused.items()],
         file=downloads.offer_table("new-files.csv", [("Device", "Person", "Link"), *rows]),
     )
+
+
+async def _make_links(visit: Visit, keys: Iterable[str]) -> tuple[list[Invited], dict[str, str]]:
+    """Return the links, and why the other keys have none. Raises Invalid.
+
+    A refusal concerns one device. After any other error, a retry makes the same links again.
+    """
+    links: list[Invited] = []
+    refused = {}
+    for key in keys:
+        request = _request(visit, key)
+        try:
+            with words.mistakes() as wrong:
+                links.append(await visit.site.ask(request))
+        except NefiaError as error:
+            if (reason := words.reason_of(error)) in ("no_such_peer", "not_allowed"):
+                refused[key] = words.refusal(reason)
+                continue
+            if links:
+                error.changed = "unknown"
+            raise
+        if wrong:
+            refused[key] = " ".join(wrong.values())
+    return links, refused
+
+
+def _link(made: Invited) -> grants.Link:
+    device = made.invitation.name
+    person = _whose(made) or device
+    return grants.Link(person, "" if person == device else device, made.url, made.replaced)
 
 
 def _whose(made: Invited) -> str:

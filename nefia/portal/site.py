@@ -96,6 +96,7 @@ class Site:
             "path": request["path"],
             "asked": request.query_params,
             "csrf": self._csrf_token(request),
+            "form_id": secrets.token_hex(16),
             "notice": notice and (tone, notice),
             "form": getattr(request.state, "form", Form()),
             "wrong": {},

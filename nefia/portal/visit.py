@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, time
-from typing import Any
+from hashlib import sha256
+from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 from attrs import field, frozen
@@ -25,6 +27,8 @@ MAX_WARNINGS = 3
 """A notice travels in a cookie, which a browser drops if it exceeds 4 KiB."""
 MAX_ACCESS_DAYS = 10 * 365 - 1
 """The cluster stores no longer lifetime."""
+
+R = TypeVar("R")
 
 
 @frozen
@@ -55,6 +59,20 @@ class Visit:
         if self.me.person:
             return person.id == self.me.person
         return person.issuer is None and person.subject == self.me.name
+
+    async def change(self, request: api.PortalRequest[R]) -> R:
+        """Ask for the change of this form. If the form was sent before, it is not made again.
+
+        Each page gives its forms a random `form_id`. So a double click, a reload and "Try again"
+        have the same request id on any node, and the same wish on a later page has another.
+        """
+        sent = json.dumps([self.request["path"], self.request.url.query, sorted(self.form.items())])
+        request_id = sha256(sent.encode()).hexdigest() if self.form["form_id"] else ""
+        return await self.site.ask(request, request_id)
+
+    async def is_repeat(self) -> bool:
+        """Tell whether this form has made its change already, which has outdated its preview."""
+        return (await self.change(api.PortalForm(self.secret))).is_repeat
 
     def done(
         self, to: str, notice: str, *, in_effect: bool, warnings: Sequence[str] = ()

@@ -35,6 +35,10 @@ LOST_GROUP = (
     "It has lost its group, as when it changes hands, and reaches nothing until it or its person "
     "gets a group."
 )
+LOST_GROUPS = (
+    "A device loses its group when it changes hands. The access rules then open nothing to it, "
+    "until it or its person gets a group."
+)
 _NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
 _OF_FIELDS = {
     "bad_name": ("name", f"Use a short name of {_NAME_RULE}"),
@@ -74,6 +78,7 @@ STANDINGS = {
     "suspended": "Suspended",
     "refused": "Refused",
     "expired": "Expired",
+    "deleted": "Deleted",
 }
 ROLES = {"hub": "Hub", "standby": "Standby", "witness": "Witness", "joining": "Joining"}
 BARRED = {
@@ -81,6 +86,7 @@ BARRED = {
     "sign-ins or invitations works.",
     "refused": "The company account is no longer admitted. Access returns once it is.",
     "expired": "This person's last day has passed. A later day brings their access back.",
+    "deleted": "This person is deleted, and stays refused. Resume brings them back.",
 }
 _GROUP_SOURCES = {
     "person": "is set for the person",
@@ -137,6 +143,11 @@ def mistakes() -> Iterator[dict[str, str]]:
         field, text = _OF_FIELDS.get(reason) or ("", refusal(reason))
         if reason == "bad_policy":
             text = in_full(error)
+        if reason == "known_person":
+            text = f"{error.message}. Look under People. For somebody else, enter another name."
+        if reason == "alike":
+            field = "namesake"
+            text = f"{error.message}, so nothing was changed."
         if free_name := error.details.get("free_name"):
             text = f"{text.removesuffix('.')}, such as {free_name}."
         if person := error.details.get("person"):
@@ -146,6 +157,11 @@ def mistakes() -> Iterator[dict[str, str]]:
 
 def state(device: Device) -> tuple[str, str]:
     """Return the tone and the name of a device's state."""
+    if device.person_state:
+        return (
+            "warn" if device.person_state == "expired" else "bad",
+            f"Person {device.person_state}",
+        )
     if device.is_lost and device.peer.state == "active":
         return "warn", "Lost"
     if device.needs_file and device.peer.state == "active":

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from nefia.api.hub.plain_settings import plain_settings
 from nefia.state.commands import NewTask, OpenSession, PutValue
 from nefia.state.records import (
+    AnswerOutcome,
     ApplicationOutcome,
     Grant,
     Identity,
@@ -132,8 +133,9 @@ def of_grant(grant: Grant) -> int:
 
 
 def of_person(person: Person) -> int:
-    texts = person.name, person.group, person.claimed_group or ""
-    return _of_identity(person.identity) + weighted(sum(map(of_text, texts)))
+    texts = person.name, person.group, person.claimed_group or "", *person.former_names
+    fixed_bytes = _of_identity(person.identity) + LABEL_BYTES * len(person.former_names)
+    return fixed_bytes + weighted(sum(map(of_text, texts)))
 
 
 def of_logged_connection(entry: LoggedConnection) -> int:
@@ -161,7 +163,7 @@ def of_outcome(outcome: Outcome) -> int:
             return REQUEST_BYTES + of_session(session)
         case TunnelOutcome(peer):
             return REQUEST_BYTES + NETWORK_BYTES + LABEL_BYTES * len(peer.allowed_ips)
-        case ApplicationOutcome(result):
+        case ApplicationOutcome(result) | AnswerOutcome(result):
             return REQUEST_BYTES + weighted(len(result))
         case Refusal(_, message):
             return REQUEST_BYTES + LABEL_BYTES + weighted(of_text(message))

@@ -40,6 +40,7 @@ from nefia.state.queue.schedules import Job, scheduled_jobs
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
     KINDS,
+    AnswerOutcome,
     ApplicationPart,
     ApplicationState,
     Counters,
@@ -77,6 +78,7 @@ from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.secrets import reseal, store_secret
+from nefia.state.tunnels.together import take_all
 from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
 from nefia.state.watch_events import WatchEvent, session_event, task_event
@@ -248,6 +250,7 @@ class Machine:
             commands.ChangePerson: people.change,
             commands.VouchForPerson: people.vouch,
             commands.AssignDevice: people.assign,
+            commands.ChangeTogether: _weakly(self._change_together),
             commands.AddPasskey: passkeys.add,
             commands.UsePasskey: passkeys.use,
             commands.RevokePasskeys: passkeys.revoke,
@@ -421,6 +424,13 @@ class Machine:
         self.tunnels.connection_log.shrink_to(room_bytes(self.budget.limit_bytes))
         return outcome
 
+    def _change_together(self, command: commands.ChangeTogether, now: int) -> Outcome:
+        if objection := take_all(self.tunnels, command.steps, now):
+            return objection
+        for event in command.events:
+            self._record_event(event, now)
+        return AnswerOutcome(command.answer)
+
     def _release_claim(self, command: commands.ReleaseClaim, now: int) -> Outcome:
         return self._queue.release(self._requests.withdraw(command), now)
 
@@ -570,6 +580,10 @@ class Machine:
     def remembers(self, request_id: str) -> bool:
         """Return whether an answer to this request id is stored."""
         return request_id in self._requests
+
+    def first_outcome(self, request_id: str, command: commands.ChangeTogether) -> Outcome | None:
+        """Return what a retry with this request id would get, or None if it is no retry."""
+        return self._requests.first_outcome(request_id, command, self.time_ms)
 
     def get_session(self, session_id: str) -> Session:
         """Return the session with this id, or the only one with this prefix of 8 or more digits.

@@ -52,7 +52,7 @@ async def test_a_change_is_previewed_confirmed_and_recorded(web, admin):
     what, by = (await web.office.history())[-1]
     assert what == "the group office of wg0 may reach office except payroll"
     assert by.startswith("desk (portal")
-    assert "The rules are so already" in (await admin.press(preview, "Confirm")).text
+    assert "The access rules were changed" in (await admin.press(preview, "Confirm")).text
 
 
 async def test_a_preview_that_opens_payroll_says_so_and_is_not_green(admin):

@@ -13,7 +13,7 @@ from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.portal import audit, devices, downloads
 from tests.hub.actions.office import new_key
 from tests.hub.actions.restoring import restore, save
-from tests.portal.visits import ODD, add, in_days, person_page
+from tests.portal.visits import ODD, add, end_all_access, in_days, person_page
 from tests.portal.visits import _without_nftables as _without_nftables
 from tests.portal.web import *  # noqa: F403
 from tests.portal.web import Web
@@ -26,13 +26,13 @@ async def all_rows(admin, url):
     return [row for page in pages for row in page.rows]
 
 
-async def test_one_button_ends_a_persons_access_and_lists_whom_they_let_in(web):
+async def test_ending_a_persons_access_lists_whom_they_let_in(web):
     admin, leaver = await web.admin(), await web.office.sign_in("ida", "it")
     own = (await leaver.add_device("phone"))["name"]
     await leaver("add", name="kiosk", public_key=new_key())
     await leaver("invite", name="friend")
 
-    page = await admin.press(await person_page(admin, "Ida"), "End all access")
+    page = await end_all_access(admin, await person_page(admin, "Ida"))
     assert "phone" in page.rows[0]
     assert "nothing The person is suspended." in page.text
     assert "Sign-ins0 Open invitationsNone" in page.text
@@ -42,10 +42,10 @@ async def test_one_button_ends_a_persons_access_and_lists_whom_they_let_in(web):
 
     page = await admin.press(page, "Resume")
     assert (await web.office.peer(own))["state"] == "active"
-    page = await admin.press(page, "End all access")
+    page = await end_all_access(admin, page)
     await admin.press(await admin.follow(page, "Remove devices"), "Remove devices")
     assert await web.names() == {"kiosk"}
-    assert not (await person_page(admin, "desk")).named("button", "End all access")
+    assert not (await person_page(admin, "desk")).named("a", "End all access")
 
 
 async def test_a_persons_page_says_what_they_reach_and_why(web):
@@ -147,7 +147,7 @@ async def test_beside_an_older_member_the_pages_show_but_refuse_what_it_cannot_s
     await cluster.form("n1")
     admin, *_ = await web.admin(), await add(web), await web.staff("anna")
     renamed = await admin.press(await admin.open("/device/rename?name=tablet"), "Rename", name="x")
-    ended = await admin.press(await person_page(admin, "Anna"), "End all access")
+    ended = await end_all_access(admin, await person_page(admin, "Anna"))
     assert all("needs a newer version" in page.text for page in (renamed, ended))
     assert await web.names() == {"tablet"}
 
@@ -185,11 +185,12 @@ async def test_a_pasted_list_is_previewed_and_invited_once_despite_a_lost_answer
     form = await admin.open("/invitations/many")
     assert (await admin.press(form, "Preview", list="\tName\tGroup\r\n1\tZoe")).rows == ["Zoe"]
     preview = await admin.press(form, "Preview", list=pasted, group="guests")
-    assert preview.rows == ["=1+1", "printer", "Tom Roe"]
+    assert preview.rows == ["=1+1", "Tom Roe"]
+    assert "printer: A device has this name" in preview.text
     assert (await admin.press(preview, "Edit the list")).one("textarea").text == pasted
     assert not (await web.office.tunnel("invitations"))["invitations"]
 
-    web.loses.add("portal_invite_person")
+    web.loses.add("portal_invite_many")
     page = await admin.press(await admin.press(preview, "Create links"), "Try again")
     assert "printer was not invited. A device has this name" in page.text
     assert "earlier link" not in page.text

@@ -222,6 +222,7 @@ async def test_inviting_and_revoking(web):
     assert (await web.browser().open(link)).status == 200
     assert (await admin.press(question, "Revoke link")).rows == []
     assert (await web.browser().open(link)).status == 410
+    question = await admin.open(question.url)
     assert "no longer open" in (await admin.press(question, "Revoke link")).text
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from nefia.node.replication.replica import Replica
 from tests.hub.actions.payroll_policy import POLICY
-from tests.portal.visits import _without_nftables, add, invite, person_page  # noqa: F401
+from tests.portal.visits import _without_nftables, add, end_all_access, invite, person_page  # noqa: F401
 from tests.portal.web import *  # noqa: F403
 
 pytestmark = pytest.mark.slow
@@ -43,7 +43,7 @@ async def group_of(web, device):
 @pytest.mark.parametrize("button", ["Give it to Ivy", "Give it to nobody"])
 async def test_a_leavers_laptop_loses_its_group_and_key_unless_that_is_unticked(web, admin, button):
     key = (await web.office.peer("laptop"))["public_key"]
-    await admin.press(await person_page(admin, "Lea"), "End all access")
+    await end_all_access(admin, await person_page(admin, "Lea"))
 
     question = await admin.press(await admin.open("/device/assign?name=laptop"), button)
     assert ticked(question) == ["drop_group", "end_key"]
@@ -150,7 +150,7 @@ async def test_a_confirmation_holds_only_for_the_gains_that_were_shown(web, admi
 async def test_a_list_of_invitations_names_the_gain(web, admin):
     form = await admin.open("/invitations/many")
     preview = await admin.press(form, "Preview", list="zoe@example.com", group="finance")
-    assert f"{OPENS} the new device zoe@example.com" in preview.text
+    assert f"{OPENS} the invited zoe@example.com" in preview.text
     assert "Gains payroll" in preview.text
     assert "zoe@example.com" in (await admin.press(preview, "Create links")).text
     assert (await web.office.tunnel("invitations"))["invitations"]

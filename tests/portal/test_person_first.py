@@ -9,6 +9,7 @@ from tests.hub.actions.restoring import access
 from tests.portal.visits import (
     _without_nftables,  # noqa: F401
     add,
+    end_all_access,
     in_days,
     invite,
     person_page,
@@ -30,7 +31,7 @@ async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day
     laptop, phone = await office.peer("laptop"), await office.peer("phone")
     for setting in ("person", "group", "expires_at", "owner"):
         assert phone[setting] == laptop[setting] is not None
-    await admin.press(await person_page(admin, "Gina Roe"), "End all access")
+    await end_all_access(admin, await person_page(admin, "Gina Roe"))
     assert not access(office).keys() & {laptop["public_key"], phone["public_key"]}
 
 
@@ -43,8 +44,8 @@ async def test_a_refused_invitation_changes_nobody(web):
         ("person=Gina", {"name": "laptop", "group": "office"}, "A device has this name"),
         ("person=Gina", {"name": "pad", "group": "a", "device_group": "b"}, "person's group"),
         ("new=Tom", {"name": "pad", "device_group": "a b"}, "Use up to 40"),
-        ("new=Gina", {"name": "pad", "group": "office"}, "A person has this name"),
-        ("new=GINA", {"name": "pad"}, "A person has this name"),
+        ("new=Gina", {"name": "pad", "group": "office"}, "is known already as Gina"),
+        ("new=GINA", {"name": "pad"}, "is known already as Gina"),
     ):
         assert text in (await invite(admin, search, **typed)).text
     assert await office.ask("person_list") == before
@@ -64,7 +65,8 @@ async def test_a_list_makes_no_unrestricted_twin_of_a_contractor(web):
     before = await web.office.ask("person_list")
     for pasted in ("Name\ngina roe", "Email,Name\ngina@example.com,Gina Roe"):
         preview = await admin.press(await admin.open("/invitations/many"), "Preview", list=pasted)
-        assert "was not invited" in (await admin.press(preview, "Create links")).text
+        assert "Create 0 invitations" in preview.text
+    assert "was not invited" in (await admin.press(preview, "Create links")).text
     assert await web.office.ask("person_list") == before
 
 

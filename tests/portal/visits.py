@@ -36,6 +36,10 @@ async def person_page(admin, name):
     return await admin.follow(await admin.open("/people"), name)
 
 
+async def end_all_access(admin, page):
+    return await admin.press(await admin.follow(page, "End all access"), "End all access")
+
+
 ODD = '"><script>x</script>{{7*7}} & Co'
 
 

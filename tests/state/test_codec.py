@@ -184,6 +184,13 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     c.AssignDevice("wg0", "k=", None, "", True, False, True, "n=", b"s"),
+    c.ChangePerson(wire_records.IDENTITY, "Anna", new_name="Anne", deletes=True),
+    c.ChangeTogether(
+        "5e",
+        (c.AssignDevice("wg0", "k=", None, drops_owner=True), c.AddGrant(wire_records.GRANT, 7)),
+        (c.RecordEvent("tunnel", "n1", 2, "moved", "", 7),),
+        b"{}",
+    ),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

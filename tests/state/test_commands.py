@@ -120,6 +120,7 @@ GOOD: list[Command] = [
     commands.RecordLifetime(LIFETIME),
     commands.MovePerson(Identity("https://a", "1"), Identity("https://b", "1"), "Anna"),
     commands.ChangePerson(GRANT.holder, "Anna"),
+    commands.ChangeTogether("5e", (commands.ChangePerson(GRANT.holder, "Anna"),)),
     commands.VouchForPerson(GRANT.holder, "Anna", None),
     commands.AssignDevice("wg0", "A" * 43 + "=", None),
     commands.RenewDevices(GRANT.hash, (), 1, ""),

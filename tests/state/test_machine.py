@@ -313,6 +313,7 @@ STRANGE: list[Command] = [
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
+    commands.ChangeTogether(NO_TEXT, (commands.AssignDevice(NO_TEXT, NO_TEXT, None),) * 2),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),
     commands.AssignDevice(NO_TEXT, NO_TEXT, None),
     commands.RenewDevices(GRANT.hash, (NO_TEXT,), HUGE, NO_TEXT),

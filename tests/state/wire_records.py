@@ -7,6 +7,7 @@ from typing import Any
 from nefia.state.records import (
     AccessPolicy,
     AccessRule,
+    AnswerOutcome,
     ApplicationOutcome,
     ApplicationPart,
     ApplicationState,
@@ -137,6 +138,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     Denial("used"),
     KvOutcome(7),
     KvRefusal("not_found", 'There is no key "a/b".'),
+    AnswerOutcome(b"{}"),
 )
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
@@ -170,6 +172,7 @@ RECORDS: tuple[Record, ...] = (
     LoggedConnection("wg0", "A" * 43 + "=", 2, "192.0.2.7:1", 3, 4, 5, 6, "pc", ("10.8.0.2/32",)),
     SealedSecret("acme/account", b"\x04" * 17),
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
+    Person("local", "Jon", "John", is_suspended=True, former_names=("Jon",), is_deleted=True),
     UncheckedPerson(IDENTITY, 9, True),
     PERIOD,
     LIFETIME,

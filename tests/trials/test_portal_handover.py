@@ -37,6 +37,7 @@ def test_a_leavers_file_stops_working_when_her_laptop_is_handed_on(tmp_path, tim
         desk = Desk(browser, "phone")
 
         desk.follow("People", "Lea")
+        desk.follow("End all access")
         click(desk.page, "End all access")
         desk.follow("laptop", "Give to a person")
         click(desk.page, "Give it to Ivy")

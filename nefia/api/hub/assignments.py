@@ -90,9 +90,9 @@ class Assigned(Struct):
 
 
 class PersonAssignMany(Change[Assigned]):
-    """Give peers to people, and add the people who are missing. If one assignment has a `problem`,
-    none is made. A request that was interrupted can be repeated: a peer that has its person already
-    keeps its group and its key."""
+    """Give peers to people, and add the people who are missing. It is one change, so if one
+    assignment has a `problem`, none is made. A peer that has its person already keeps its group and
+    its key."""
 
     action = "person_assign_many"
 

@@ -111,8 +111,8 @@ class PortalNewcomers(WithSecret[GroupEffects]):
 
 
 class PortalMovePeople(WithSecret[GroupEffects]):
-    """Like `portal_set_person` with a group, for several people. If one of them cannot be changed,
-    nobody is. A request that was interrupted can be repeated. For administrators. Internal."""
+    """Like `portal_set_person` with a group, for several people. It is one change, so if one of
+    them cannot be changed, nobody is. For administrators. Internal."""
 
     action = "portal_move_people"
 

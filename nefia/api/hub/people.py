@@ -34,7 +34,7 @@ LOST = "(lost)"
 """Shown as the group of a device that has lost the source of its group. It is no valid name, so no
 access rule can open anything to it."""
 
-Standing: TypeAlias = Literal["active", "suspended", "refused", "expired"]
+Standing: TypeAlias = Literal["active", "suspended", "refused", "expired", "deleted"]
 GroupSource: TypeAlias = Literal["person", "device", "provider"]
 PersonSetting: TypeAlias = Literal["group", "expires", "device_limit"]
 DropGroup: TypeAlias = Annotated[
@@ -58,6 +58,10 @@ KeepKey: TypeAlias = Annotated[
         "person's copy of its file then works again."
     ),
 ]
+IsNamesake: TypeAlias = Annotated[
+    bool,
+    Meta(description="This is somebody else than the known people whose names are alike."),
+]
 ShortText: TypeAlias = Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)]
 
 
@@ -71,10 +75,10 @@ class Person(Struct, kw_only=True):
     issuer: str | None
     """The provider. Null for a guest, and for an administrator who signs in by a link."""
     subject: str
-    """The person's `sub` there, or else the name."""
+    """The person's `sub` there, or else the name or email address under which they were added."""
     state: Standing
     """Only an `active` person has access. A suspension comes from an administrator, and a refusal
-    from the provider."""
+    from the provider. A `deleted` person is suspended, and listed only on request."""
     group: str | None
     """The group that an administrator has set for all of the person's devices."""
     claimed_group: str | None
@@ -85,6 +89,8 @@ class Person(Struct, kw_only=True):
     """The maximum number of devices, if an administrator has set one."""
     devices: int
     """How many the person has."""
+    former_names: tuple[str, ...] = ()
+    """The names from which an administrator has renamed the person, newest last."""
 
 
 class PersonDevice(Struct, kw_only=True):
@@ -152,9 +158,9 @@ class PersonPage(ReadResult):
 
 class PersonFilter(Params):
     search: ShortText = ""
-    """Only people with this text in their name, subject or id."""
+    """Only people with this text in their name, a former name, their subject or id."""
     state: Standing | None = None
-    """Only the people in this state."""
+    """Only the people in this state. By default all who are not `deleted`."""
     limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
     cursor: Cursor = ""
 
@@ -194,7 +200,8 @@ class PersonShow(Who, Read[PersonDetail]):
 
 
 class PersonAdd(Change[PersonDetail]):
-    """Add a person who has neither signed in nor been invited. A known one stays unchanged."""
+    """Add a person who has neither signed in nor been invited. A known one stays unchanged. A name
+    that stands for somebody else, or is alike theirs, is refused with `conflict`."""
 
     action = "person_add"
 
@@ -202,6 +209,7 @@ class PersonAdd(Change[PersonDetail]):
     """The person's name."""
     subject: ShortText = ""
     """The person's `sub` at the portal's provider. Without it, the person has no provider."""
+    is_namesake: IsNamesake = False
 
 
 class PersonSet(PersonSettings, Change[PersonDetail]):
@@ -219,7 +227,7 @@ class PersonSuspend(Who, Change[PersonDetail]):
 
 
 class PersonResume(Who, Change[PersonDetail]):
-    """End an administrator's suspension of a person."""
+    """End an administrator's suspension of a person, also of a deleted one."""
 
     action = "person_resume"
 
@@ -228,6 +236,27 @@ class PersonRemove(Who, Change[PersonDetail]):
     """Suspend a person, and revoke the keys of their devices permanently."""
 
     action = "person_remove"
+
+
+class NewName(Who):
+    name: PersonName
+    """The person's new name."""
+    is_namesake: IsNamesake = False
+
+
+class PersonRename(NewName, Change[PersonDetail]):
+    """Give a person another name, which no sign-in changes. They keep their id and their access.
+    While they are not active, nobody is added or invited under a former name either."""
+
+    action = "person_rename"
+
+
+class PersonDelete(Who, Change[PersonDetail]):
+    """Take a person who has no devices off the list, and end their sign-ins and invitations. An
+    active guest is forgotten. Anybody else stays refused under their subject and their names, until
+    `person_resume`."""
+
+    action = "person_delete"
 
 
 class PersonAssign(OnPeer, kw_only=True):
@@ -260,6 +289,7 @@ class PortalAddPerson(WithSecret[PersonDetail]):
 
     name: PersonName
     """The person's name."""
+    is_namesake: IsNamesake = False
 
 
 class PortalInvitePerson(PortalInvite, kw_only=True):
@@ -278,6 +308,7 @@ class PortalInvitePerson(PortalInvite, kw_only=True):
     """How long from now until all of the person's access ends."""
     person_unset: tuple[Literal["group", "expires"], ...] = ()
     """Settings of the person to delete."""
+    is_namesake: IsNamesake = False
 
     def check(self) -> Self:
         if bool(self.person) == bool(self.new_person):
@@ -324,6 +355,20 @@ class PortalRemovePerson(PortalOnPerson):
     """Like `person_remove`. For administrators."""
 
     action = "portal_remove_person"
+
+
+class PortalRenamePerson(NewName, PortalRequest[PersonDetail], kw_only=True):
+    """Like `person_rename`. For administrators."""
+
+    action = "portal_rename_person"
+
+    secret: Secret
+
+
+class PortalDeletePerson(PortalOnPerson):
+    """Like `person_delete`. For administrators."""
+
+    action = "portal_delete_person"
 
 
 class PortalAssign(OnDevice[Changed]):

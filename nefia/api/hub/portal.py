@@ -13,7 +13,7 @@ from typing import Annotated, Literal, Self, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 
-from nefia.api.action import Access, Done, Request
+from nefia.api.action import Access, Done, Params, Request
 from nefia.api.history import LastFailover
 from nefia.api.hub.access import DryRun, Rule
 from nefia.api.hub.access_answers import Advice, Regroupings
@@ -114,6 +114,9 @@ Reason: TypeAlias = Literal[
     "no_room",
     "person_exists",
     "known_person",
+    "alike",
+    "has_devices",
+    "often_renamed",
     "bad_device_group",
     "name_invited",
     "maintenance_off",
@@ -161,6 +164,9 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "no_room": (errors.Conflict, "This person has as many devices as they may. Remove one first."),
     "person_exists": (errors.Conflict, "A person with a group has this name already."),
     "known_person": (errors.Conflict, "A person has this name already. Invite from their page."),
+    "alike": (errors.Conflict, "This may be somebody who is known already."),
+    "has_devices": (errors.Conflict, "This person has devices. Hand them on, or remove them."),
+    "often_renamed": (errors.TooLarge, "This person has had too many names to get another."),
     "bad_device_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
     "name_invited": (errors.Conflict, "Another person's open invitation has this name."),
     "maintenance_off": (
@@ -186,17 +192,24 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
 
 def refusal(reason: Reason) -> errors.NefiaError:
     kind, message = REFUSALS[reason]
-    is_of_person = reason in ("suspended", "bound", "no_room")
+    is_of_person = reason in ("suspended", "bound", "no_room", "has_devices")
     return kind(message, reason=reason, hint="see nefia person show" if is_of_person else "")
 
 
-def _check_secret(text: str, name: str = "new_secret") -> None:
+def check_secret(text: str, name: str = "new_secret") -> None:
     if text and not _SECRET.fullmatch(text):
         raise errors.InvalidArgument(f'"{name}" must be 22 to 128 letters, digits and _-')
 
 
+class PortalOptions(Params):
+    request_id: Annotated[str, Meta(min_length=1, max_length=64)] = ""
+    """Identifies a form with its fields. For an hour, a change of people, or of a device's
+    settings, with the same id and sign-in is not made again."""
+
+
 class PortalRequest(Request[R]):
     access = Access.PORTAL
+    options = PortalOptions
     members_may_ask = False
 
 
@@ -264,7 +277,7 @@ class PortalUseInvitation(WithSecret[Handout]):
     retry_secret: RetrySecret = ""
 
     def check(self) -> Self:
-        _check_secret(self.retry_secret, "retry_secret")
+        check_secret(self.retry_secret, "retry_secret")
         return self
 
 
@@ -313,7 +326,7 @@ class PortalUseLink(WithSecret[SignedIn]):
     new_secret: NewSecret = ""
 
     def check(self) -> Self:
-        _check_secret(self.new_secret)
+        check_secret(self.new_secret)
         return self
 
 
@@ -340,6 +353,18 @@ class PortalMe(WithSecret[Me]):
     """Return the person who is signed in."""
 
     action = "portal_me"
+    reads_only = True
+
+
+class FormState(Struct):
+    is_repeat: bool
+    """The change with this `request_id` has been made."""
+
+
+class PortalForm(WithSecret[FormState]):
+    """Tell whether a form was sent before. For administrators. Internal."""
+
+    action = "portal_form"
     reads_only = True
 
 
@@ -382,6 +407,8 @@ class Device(Struct, kw_only=True):
     """Its key was ended when it changed hands, and it has got no new one since."""
     reaches_nothing: bool = False
     """The access rules open nothing to its group."""
+    person_state: str | None = None
+    """The `state` of its person, if that is not `active`."""
 
 
 class OwnDevices(Struct):
@@ -414,7 +441,7 @@ class PortalAddDevice(WithSecret[Handout]):
     retry_secret: RetrySecret = ""
 
     def check(self) -> Self:
-        _check_secret(self.retry_secret, "retry_secret")
+        check_secret(self.retry_secret, "retry_secret")
         return self
 
 
@@ -600,7 +627,7 @@ class PortalAdd(WithSecret[Handout]):
     retry_secret: RetrySecret = ""
 
     def check(self) -> Self:
-        _check_secret(self.retry_secret, "retry_secret")
+        check_secret(self.retry_secret, "retry_secret")
         check_change(None, (), expires=self.expires)
         return self
 
@@ -660,7 +687,7 @@ class PortalInvite(NewInvitation, PortalRequest[Invited], kw_only=True):
     """Whose device it will be, as in `person_show`. By default a guest's, who is called `name`."""
 
     def check(self) -> Self:
-        _check_secret(self.new_secret)
+        check_secret(self.new_secret)
         return super().check()
 
 
@@ -676,7 +703,7 @@ class PortalReissue(OnDevice[Invited]):
     new_secret: NewSecret = ""
 
     def check(self) -> Self:
-        _check_secret(self.new_secret)
+        check_secret(self.new_secret)
         check_valid(self.valid)
         return self
 

@@ -18,6 +18,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, create_model
 from nefia.admin import verdict
 from nefia.api import cluster, conditions, history, kv, members, queue, services, sessions, status
 from nefia.api.docstrings import field_doc
+from nefia.api.hub import people
 from nefia.base.text import nesting
 
 NOTICE = (
@@ -199,6 +200,9 @@ TaskPage = _listed(queue.TaskPage, "tasks", _Task)
 OneTask = _model(queue.OneTask, Answer, task=_ShownTask)
 SessionPage = _listed(sessions.SessionPage, "sessions", _Session)
 KeyValuePage = _listed(kv.KeyValuePage, "entries", _with_texts(kv.KeyValue, "key", "value"))
+_Person = _with_texts(people.Person, "name", "subject", "former_names")
+PersonPage = _listed(people.PersonPage, "people", _Person)
+OnePerson = _model(people.PersonDetail, Answer, "changed", person=_Person)
 _ShownKeyValue: Any = _with_texts(
     kv.OneKeyValue, "key", "value", max_characters=MAX_SHOWN_CHARACTERS
 )

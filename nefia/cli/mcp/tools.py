@@ -17,6 +17,7 @@ from nefia.admin.client import Answer, CallOptions
 from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api import cluster, conditions, kv, queue, sessions
 from nefia.api.action import Access, Request
+from nefia.api.hub import people
 from nefia.api.members import Transferred
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, Permission
@@ -369,6 +370,35 @@ TOOLS = (
         kv.KvList,
         models.KeyValuePage,
         ("prefix", "limit", "cursor"),
+    ),
+    Tool(
+        "person.list",
+        "The VPN's people",
+        "List the people who own VPN devices, with their id, state, group and number of devices.",
+        people.PersonList,
+        models.PersonPage,
+        ("search", "state", "limit", "cursor"),
+    ),
+    Tool(
+        "person.rename",
+        "Rename a person",
+        "Give a person another name. Their id and their access stay as they are.\n\nSet "
+        "is_namesake only if the operator has said that this is somebody else.",
+        people.PersonRename,
+        models.OnePerson,
+        ("who", "name", "is_namesake"),
+        DESTROYS,
+    ),
+    Tool(
+        "person.delete",
+        "Delete a person",
+        "Take a person who has no devices off the list, and end their sign-ins and invitations."
+        "\n\nAn active guest is forgotten. Anybody else stays refused until the operator runs "
+        "`nefia person resume`.",
+        people.PersonDelete,
+        models.OnePerson,
+        ("who",),
+        DESTROYS,
     ),
 )
 

@@ -23,7 +23,7 @@ _ROW = re.compile(r"([^\t;,]*)(?:([\t;,])(.*))?")
 """A device's name or key has none of the separators, so the first one ends it."""
 
 
-def read(text: str) -> tuple[Assignment, ...]:
+def read(text: str, most: int = MAX_ASSIGNMENTS) -> tuple[Assignment, ...]:
     """Return the rows that name a person. Raises InvalidArgument."""
     found: list[Assignment] = []
     for number, line in enumerate(spreadsheets.lines(text.removeprefix("\ufeff")), 1):
@@ -31,9 +31,9 @@ def read(text: str) -> tuple[Assignment, ...]:
         is_header = not found and f"{device}, {person}".casefold() == HEADER.casefold()
         if person and not is_header:
             found.append(Assignment(device, person))
-    if not 0 < len(found) <= MAX_ASSIGNMENTS:
+    if not 0 < len(found) <= most:
         raise InvalidArgument(
-            f"A list gives 1 to {MAX_ASSIGNMENTS} devices to people. This one gives {len(found)}."
+            f"A list gives 1 to {most} devices to people. This one gives {len(found)}."
         )
     return tuple(found)
 

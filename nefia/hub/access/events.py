@@ -8,6 +8,9 @@ from itertools import groupby
 from operator import attrgetter
 from textwrap import shorten
 
+from msgspec import json
+from msgspec.structs import replace
+
 from nefia.api.history import (
     AccessAllowed,
     AccessChanged,
@@ -30,8 +33,12 @@ MAX_EVENTS = 10
 MAX_CLAUSES = 4
 MAX_CLAUSE_CHARACTERS = 150
 MAX_PLACES_CHARACTERS = 300
-MAX_OPENINGS_CHARACTERS = MAX_CLAUSES * MAX_CLAUSE_CHARACTERS + MAX_PLACES_CHARACTERS
-"""Even if each of these needs an escape in JSON, they fit into an event."""
+"""Even if each character of the clauses and places needs an escape in JSON, they fit an event."""
+MAX_NAMES_BYTES = 1_000
+MAX_OPENINGS_BYTES = 1_800
+"""The JSON of the names in one clause about a group's devices, and of all clauses of an event."""
+MAX_OPENING_EVENTS = 100
+"""That names thousands of devices, and leaves most of the history to other events."""
 
 
 def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[Happening]:
@@ -68,10 +75,42 @@ def opened_by_policy(service: str, effect: Effect) -> AccessOpened | None:
     return _opened(service, gains, moves, has_more=effect.has_more_guarded)
 
 
-def opened_by_groups(service: str, regroupings: Iterable[Regrouping]) -> AccessOpened | None:
-    own = [each for each in regroupings if each.service == service]
-    gains = [(gain, str(each)) for each in own for gain in each.guarded]
-    return _opened(service, gains, [], has_more=any(each.has_more_guarded for each in own))
+def opened_by_groups(
+    service: str, regroupings: Iterable[tuple[list[str], Regrouping]]
+) -> list[AccessOpened]:
+    """Return as many events as it takes to name all who gain, so that a search finds each.
+
+    Each regrouping comes with the labels of all its devices.
+    """
+    clauses = [each for labels, found in regroupings for each in _clauses(labels, found)]
+    texts = ["; ".join(some) for some in _in_portions(clauses, MAX_OPENINGS_BYTES)]
+    if len(texts) > MAX_OPENING_EVENTS:
+        texts[MAX_OPENING_EVENTS - 1 :] = [f"{texts[MAX_OPENING_EVENTS - 1]}; and more"]
+    return [AccessOpened(service, each) for each in texts]
+
+
+def _clauses(labels: list[str], regrouping: Regrouping) -> Iterator[str]:
+    gains = regrouping.guarded
+    if not gains:
+        return
+    addresses = " and ".join(dict.fromkeys(each.what.text for each in gains))
+    what = _shortened(addresses, MAX_PLACES_CHARACTERS)
+    ending = _further_places(gains, [what])
+    if regrouping.has_more_guarded:
+        ending.append("and more")
+    for some in _in_portions(labels, MAX_NAMES_BYTES):
+        yield "; ".join([f"{what} to {replace(regrouping, whom=', '.join(some))}", *ending])
+
+
+def _in_portions(texts: Iterable[str], most_bytes: int) -> Iterator[list[str]]:
+    portion: list[str] = []
+    for text in texts:
+        if portion and len(json.encode([*portion, text])) > most_bytes:
+            yield portion
+            portion = []
+        portion.append(text)
+    if portion:
+        yield portion
 
 
 def _members_of(group: str | None) -> str:
@@ -83,8 +122,7 @@ def _opened(
 ) -> AccessOpened | None:
     """Return one event for these gains, each with who gains it, or None if there are none.
 
-    The first few addresses get a clause. A search of the history is for a guarded name, so the
-    sentence ends with the names that its clauses lack.
+    The first few addresses get a clause.
     """
     gaining: defaultdict[str, list[str]] = defaultdict(list)
     for gain, whom in gains:
@@ -93,13 +131,19 @@ def _opened(
     if not clauses:
         return None
     parts = [_shortened(each, MAX_CLAUSE_CHARACTERS) for each in clauses[:MAX_CLAUSES]]
-    words = {word.strip("(),.") for each in parts for word in each.split()}
-    places = dict.fromkeys(gain.place for gain, _ in gains if gain.place not in words)
-    if places:
-        parts.append(_shortened(f"this concerns {', '.join(places)}", MAX_PLACES_CHARACTERS))
+    parts += _further_places([gain for gain, _ in gains], parts)
     if has_more or len(clauses) > MAX_CLAUSES:
         parts.append("and more")
     return AccessOpened(service, "; ".join(parts))
+
+
+def _further_places(gains: Iterable[GuardedGain], said: Iterable[str]) -> list[str]:
+    """A search of the history is for a guarded name, so an event ends with those that it lacks."""
+    words = {word.strip("(),.") for each in said for word in each.split()}
+    places = dict.fromkeys(gain.place for gain in gains if gain.place not in words)
+    if not places:
+        return []
+    return [_shortened(f"this concerns {', '.join(places)}", MAX_PLACES_CHARACTERS)]
 
 
 def _shortened(text: str, most_characters: int) -> str:

@@ -10,13 +10,14 @@ import trio
 
 from nefia.api.action import Request
 from nefia.api.hub import portal as api
-from nefia.api.hub.people import PortalOnPerson, PortalPeople, PortalSetPerson
+from nefia.api.hub.people import PortalOnPerson, PortalPeople, PortalRenamePerson, PortalSetPerson
 from nefia.api.hub.portal import refusal
 from nefia.base.caller import set_caller
 from nefia.base.errors import OutcomeUnknown
 from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions.grants import GrantActions, hash_of, is_admin
 from nefia.hub.actions.provider import Provider
+from nefia.hub.actions.together import Attempt
 from nefia.hub.actions.visit import Visit
 from nefia.hub.hubs import Hubs
 from nefia.state.records import Grant, GrantKind
@@ -29,7 +30,12 @@ NAME_BYTES_IN_HISTORY = 38
 INVITATIONS = GrantKind.INVITATION, GrantKind.USED_INVITATION
 
 Asked: TypeAlias = (
-    api.WithSecret[Any] | PortalPeople | PortalOnPerson | PortalSetPerson | api.PortalInvite
+    api.WithSecret[Any]
+    | PortalPeople
+    | PortalOnPerson
+    | PortalSetPerson
+    | PortalRenamePerson
+    | api.PortalInvite
 )
 """A request with a secret. A struct can take its fields from only one base."""
 
@@ -85,17 +91,20 @@ class Gate:
         async with self.turn(request):
             # The grant may have ended during the wait, so it is checked again.
             grant, portal = await self.holder(request.secret, *kinds)
-            visit = await self.visit_of(grant, portal)
+            visit = await self.visit_of(grant, portal, Attempt.of_form(self.hubs, request, grant))
             if admin and visit.is_staff:
                 raise refusal("not_allowed")
             yield visit
 
-    async def visit_of(self, grant: Grant, portal: PortalConfig) -> Visit:
+    async def visit_of(
+        self, grant: Grant, portal: PortalConfig, attempt: Attempt | None = None
+    ) -> Visit:
         hubs = self.hubs
         others = await hubs.other_directories(hubs.tunnel(grant.service), strict=False)
         tunnel, directory = await hubs.find(grant.service)
         rules = Visitors(self._node.machine.tunnels)
-        return Visit(grant, portal, tunnel, directory, others, rules, hubs, self.grants)
+        attempt = attempt or Attempt(hubs)
+        return Visit(grant, portal, tunnel, directory, others, rules, hubs, self.grants, attempt)
 
 
 def act_as(grant: Grant) -> None:

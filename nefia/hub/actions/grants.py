@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import secrets
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 from typing import Literal
 
+from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
 from nefia.api.hub import grants as api
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
 from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
@@ -23,15 +25,14 @@ from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
-from nefia.hub.access.events import opened_by_groups
 from nefia.hub.actions import name_servers
-from nefia.hub.actions.regrouping import Move, effects_of
+from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
-from nefia.hub.people import comparison
-from nefia.hub.people.listing import find_person
-from nefia.state.commands import AddGrant, Command, RevokeGrants
+from nefia.hub.people import comparison, namesakes
+from nefia.hub.people.listing import find_person, known_people
+from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
 from nefia.state.tables import page_of
@@ -68,6 +69,13 @@ def other_names(name: str, person: Person) -> list[str]:
     """Return names to propose for a person's device whose name is taken, the best first."""
     numbered = (f"{name}-{number}" for number in range(2, MAX_PROPOSED_NUMBER))
     return [as_name(each) for each in (f"{name}-{person.name}", *numbered)]
+
+
+class _Effects(Struct, frozen=True):
+    """The part of an invitation's answer that a repeat could not work out again."""
+
+    replaced: bool
+    regroupings: Regroupings
 
 
 class GrantActions:
@@ -110,6 +118,7 @@ class GrantActions:
             )
         name = composed(request.name)
         link = Grant(hash_of(secret), GrantKind.LINK, service, name, may_enrol=request.passkey)
+        await self._require_own_identity(link, "give their subject", among_guests=True)
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
         await self._hubs.record(SignInLinkChanged(link.name, "made"))
         url = portal.url + api.LOGIN_PATH + secret
@@ -201,9 +210,12 @@ class GrantActions:
         )
 
     async def prepare_invitation(
-        self, request: api.TunnelInvite, secret: str
+        self, request: api.TunnelInvite, secret: str, beside: Iterable[str] = ()
     ) -> tuple[Grant, tuple[str, ...]]:
-        """Check all but the person. Return the invitation, and the warnings about its file."""
+        """Check all but the person. Return the invitation, and the warnings about its file.
+
+        `beside` has the names of the invitations that are made together with this one.
+        """
         service = self.served(request.service)
         self._hubs.require_level()
         tunnel, directory = await self._hubs.find(service)
@@ -211,7 +223,7 @@ class GrantActions:
         now = self._hubs.now()
         opened = self._node.machine.tunnels.grants.invitations(service, now)
         name = as_stored(request.name)
-        waiting = len([each for each in opened if not each.replaces and each.name != name])
+        waiting = len({*beside, *(each.name for each in opened if not each.replaces)} - {name})
 
         def prepare() -> tuple[tuple[str, ...], Grant]:
             hub = hub_of(tunnel, directory, PROFILES_LEVEL)
@@ -252,42 +264,45 @@ class GrantActions:
         by: str,
         warnings: tuple[str, ...],
         *,
-        is_gain_recorded: bool = False,
+        first: Sequence[Step] = (),
+        attempt: Attempt | None = None,
     ) -> api.Invited:
-        """With `is_gain_recorded`, the history has this request's guarded gains already."""
+        """`first` are the steps that bind the invited person. They are part of the same change."""
         portal, service = self.portal()
+        opened = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
+        replaced = any(_displaces(grant, each) and each.hash != grant.hash for each in opened)
+        plan = await Plan.of(self._hubs, [*first, self.inviting(grant, valid, by)])
+        attempt = attempt or Attempt(self._hubs)
+        effects = await attempt.commit(plan, _Effects(replaced, plan.regroupings_in(service)))
+        if first:
+            await self._hubs.sync_all()
         tunnels = self._node.machine.tunnels
-        if self._hubs.has_people and (sponsor := tunnels.grants.table.records.get(by)):
-            grant = replace(grant, sponsor=sponsor.holder)
-        opened = tunnels.grants.invitations(service, self._hubs.now())
-        before = [each.hash for each in opened if _displaces(grant, each)]
-        grant = await self.add(grant, valid.ms if valid else INVITATION_MS, by)
-        if grant.hash not in before:  # A retry adds no event.
-            await self._hubs.record(InvitationChanged(service, grant.name, "made"))
+        if grant.hash not in tunnels.grants.table.records:  # It was revoked since.
+            raise refusal("bad_link")
+        grant = tunnels.grants.table.records[grant.hash]
         shown = self._invitation(grant)
-        invitee = Move(service, f"the invited {grant.name}", None, shown.group_in_force or "")
-        regroupings = await effects_of(self._hubs, [] if grant.replaces else [invitee])
-        opening = opened_by_groups(service, regroupings)
-        if opening and grant.hash not in before and not is_gain_recorded:
-            await self._hubs.record(opening)
         dropped = await name_servers.of_invitation(self._hubs, grant, shown.group_in_force or "")
         access = tunnels.access.table.records.get(service)
         excesses = () if grant.replaces else comparison.excesses(grant, tunnels, self._hubs.now())
         return api.Invited(
             url=portal.url + api.INVITATION_PATH + secret,
             invitation=shown,
-            replaced=before not in ([], [grant.hash]),
+            replaced=effects.replaced,
             portal_runs=self._runs(portal),
             warnings=warnings + dropped,
             excesses=tuple(excesses),
             may_reach=access.may_reach(shown.group_in_force or "") if access else None,
-            regroupings=regroupings,
+            regroupings=effects.regroupings,
         )
 
     async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
         if who:
             self._hubs.require_people()
             invitation = replace(invitation, invitee=(await find_person(self._hubs, who)).identity)
+        else:
+            await self._require_own_identity(
+                invitation, "to invite them, give --person and their id"
+            )
         tunnels = self._node.machine.tunnels
         person = tunnels.person(invitation.holder)
         if person.group and not who:  # A stranger of the same name would inherit it.
@@ -299,16 +314,41 @@ class GrantActions:
         peer_settings.require_unbound(person, invitation.group)
         return invitation
 
+    async def _require_own_identity(
+        self, grant: Grant, hint: str, *, among_guests: bool = False
+    ) -> None:
+        """Refuse a link whose name would give a known person a second identity.
+
+        A link signs an administrator in while the provider refuses everybody. So for such a link,
+        only the people `among_guests` count.
+        """
+        same, _ = (await known_people(self._hubs)).match(grant.name)
+        if same and same.identity != grant.holder and (same.identity.is_local or not among_guests):
+            raise namesakes.is_known(grant.name, same, self._hubs.now(), hint)
+
+    def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:
+        """Return the command that stores an invitation."""
+        stored = self._node.machine.tunnels.grants.table.records
+        if self._hubs.has_people and by in stored:
+            invitation = replace(invitation, sponsor=stored[by].holder)
+        if first := stored.get(invitation.hash):  # A retry may reach another node.
+            invitation = replace(invitation, invited_by=first.invited_by)
+        return AddGrant(self._with_origin(invitation), valid.ms if valid else INVITATION_MS, by)
+
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
-        """Store a grant, and return it with its times."""
-        if self._hubs.records_origins:
-            # Root on this node could have made up a provider's claims. So a sign-in by OpenID
-            # Connect has this node as its origin, and any other grant has its maker's origin.
-            here = self._node.node_id
-            grant = replace(grant, origin=here if grant.identity else caller_origin(here))
+        """Store a link or a sign-in, and return it with its times."""
+        grant = self._with_origin(grant)
         await self.commit(AddGrant(grant, valid_ms, by))
         # An entry after this one may have revoked it already.
         return self._node.machine.tunnels.grants.table.records.get(grant.hash) or grant
+
+    def _with_origin(self, grant: Grant) -> Grant:
+        if not self._hubs.records_origins:
+            return grant
+        # Root on this node could have made up a provider's claims. So a sign-in by OpenID Connect
+        # has this node as its origin, and any other grant has its maker's origin.
+        here = self._node.node_id
+        return replace(grant, origin=here if grant.identity else caller_origin(here))
 
     async def revoke(self, command: RevokeGrants, request_id: str = "") -> api.Revoked:
         is_retry = self._node.machine.remembers(request_id)

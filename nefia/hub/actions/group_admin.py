@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
 from nefia.admin.actions.action import performs
 from nefia.api.hub import groups as api
 from nefia.api.hub.portal import refusal
-from nefia.base.errors import NefiaError, Permission
+from nefia.base.errors import Permission
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.actions.person_admin import PersonAdmin
-from nefia.hub.actions.regrouping import GroupChange, Move, effects_of
+from nefia.hub.actions.regrouping import Move, effects_of
+from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.people.groups import Groups
 from nefia.hub.people.listing import Roster
 from nefia.state.commands import ChangePerson
 from nefia.state.records import Person
-from nefia.state.tunnels.people import People
 
 
 class GroupAdmin:
@@ -63,22 +61,14 @@ class GroupAdmin:
             if not group:
                 raise refusal("bad_group")
             people = await self._changeable(visit, request.people)
-            commands = [ChangePerson(each.identity, each.name, group) for each in people]
-            change = GroupChange(self._hubs, people=[each.identity for each in people])
-            in_effect = True
-            if request.dry_run:
-                trial = change.trial()
-                for command in commands:
-                    People(trial).change(command, self._hubs.now())
-                found = await change.effects(trial)
-            else:
-                try:
-                    await self._commit(commands, by=visit.grant.hash)
-                finally:  # Some of the people may have moved.
-                    found = await change.announce()
-                in_effect = await self._hubs.sync_all()
-            own = [each for each in found if each.service == visit.grant.service]
-            return api.GroupEffects(tuple(own), in_effect)
+            by = visit.grant.hash
+            steps = [ChangePerson(each.identity, each.name, group, by=by) for each in people]
+            plan = await Plan.of(self._hubs, steps)
+            effects = api.GroupEffects(plan.regroupings_in(visit.grant.service))
+            if not request.dry_run:
+                effects = await visit.attempt.commit(plan, effects)
+                effects.in_effect = await self._hubs.sync_all()
+            return effects
 
     async def _changeable(self, visit: Visit, ids: Sequence[str]) -> list[Person]:
         """Return these people, or raise a refusal that names one whom the portal cannot change."""
@@ -91,12 +81,3 @@ class GroupAdmin:
                 error.details["person"] = person.name
                 raise
         return people
-
-    async def _commit(self, commands: Sequence[ChangePerson], by: str) -> None:
-        for done, command in enumerate(commands):
-            try:
-                await self._people.commit(replace(command, by=by), "changed")
-            except NefiaError as error:
-                if not done:
-                    raise
-                raise error.with_unknown_outcome() from None

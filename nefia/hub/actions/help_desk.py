@@ -24,6 +24,7 @@ from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import new_secret
 from nefia.hub.actions.machines import public_verdict
 from nefia.hub.actions.peer_lookup import PeerLookup
+from nefia.hub.actions.together import Attempt
 from nefia.hub.actions.visit import check, check_settings
 from nefia.hub.hubs import connected_keys, hub_of
 from nefia.state.commands import RevokeGrants
@@ -75,6 +76,11 @@ class HelpDesk:
                 drained=tuple(sorted(drained)),
             )
 
+    @performs(api.PortalForm)
+    async def portal_form(self, request: api.PortalForm) -> api.FormState:
+        async with self._gate.visit(request, admin=True) as visit:
+            return api.FormState(visit.attempt.is_repeat)
+
     @performs(api.PortalList)
     async def portal_list(self, request: api.PortalList) -> api.DevicePage:
         async with self._gate.visit(request, admin=True) as visit:
@@ -122,6 +128,8 @@ class HelpDesk:
     async def portal_set(self, request: api.PortalSet) -> api.Changed:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
+            if visit.attempt.is_repeat:  # Another `expires` would move the end by a moment.
+                return api.Changed(visit.device(peer), await visit.tunnel.sync_peers())
             changer = visit.changer(peer)
             if visit.directory.only_in_file(peer.public_key):
                 raise refusal("in_file")
@@ -202,7 +210,8 @@ class HelpDesk:
         async with self._gate.turn(request):
             grant = await self._gate.admin(request.secret)
             command = RevokeGrants(as_stored(request.name), grant.service, grant.hash)
-            return await self._grants.revoke(command)
+            attempt = Attempt.of_form(self._hubs, request, grant)
+            return await self._grants.revoke(command, attempt.request_id)
 
     @performs(api.PortalSignIns)
     async def portal_sign_ins(self, request: api.PortalSignIns) -> grants.SignInPage:

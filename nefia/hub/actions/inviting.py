@@ -1,23 +1,29 @@
-"""The action with which the help desk invites a person, and says what binds that person."""
+"""The actions with which the help desk invites one person or a list, and says what binds them."""
 
 from __future__ import annotations
 
-from functools import partial
+from hashlib import sha256
 
+from msgspec import json
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.hub import grants
+from nefia.api.hub import grants, guests
 from nefia.api.hub.people import PortalInvitePerson
 from nefia.api.hub.portal import Reason, refusal
+from nefia.base.errors import Conflict, InvalidArgument, Permission
+from nefia.base.text import MAX_LISTED_KEYS
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.grants import new_secret, other_names
+from nefia.hub.actions.grants import INVITATION_MS, hash_of, new_secret, other_names
 from nefia.hub.actions.person_admin import PersonAdmin
+from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_unbound
-from nefia.hub.people.listing import Roster, find_person
-from nefia.state.commands import ChangePerson
+from nefia.hub.people import namesakes
+from nefia.hub.people.listing import find_person, known_people
+from nefia.hub.people.namesakes import KnownPeople
+from nefia.state.commands import ChangePerson, Step
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule, validation
 from nefia.state.tunnels.people import People, changed
@@ -27,78 +33,187 @@ class Inviting:
     def __init__(self, gate: Gate, people: PersonAdmin) -> None:
         self._gate = gate
         self._hubs = gate.hubs
+        self._grants = gate.grants
         self._people = people
 
     @performs(PortalInvitePerson)
     async def portal_invite_person(self, request: PortalInvitePerson) -> grants.Invited:
-        """Everything is checked first, and the person is bound before any link of theirs works."""
         async with self._gate.visit(request, admin=True) as visit:
             self._hubs.require_people()
-            check("bad_name", validation.check_name, as_stored(request.name))
-            check_settings("", request.person_group)
-            check(
-                "bad_device_group", validation.check_owner_and_group, "", as_stored(request.group)
-            )
-            person = await self._invitee(request)
-            change = _change(request, person, by=visit.grant.hash)
-            is_changed = change != ChangePerson(person.identity, person.name, by=change.by)
-            if is_changed:
-                self._people.require_changeable(visit, person)
-            self._require_room(changed(person, change, self._hubs.now()), as_stored(request.group))
+            if request.new_person:
+                person, alike = self._new_guest(request, await known_people(self._hubs))
+                if alike and not request.is_namesake:
+                    raise namesakes.is_in_doubt(person.name, alike, self._hubs.now())
+            else:
+                person = await find_person(self._hubs, request.person)
+            change = await self._checked_change(visit, request, person)
             asked = grants.TunnelInvite(
                 request.name, request.valid, request.expires, person.name, request.group
             )
-            await self._require_free_name(visit, as_stored(request.name), person)
             secret = request.new_secret or new_secret()
-            invitation, warnings = await self._gate.grants.prepare_invitation(asked, secret)
-            has_gained = False
-            if is_changed or request.new_person:
-                is_known = self._hubs.node.machine.tunnels.person(person.identity).name
-                detail = await self._people.change(change, "changed" if is_known else "added")
-                has_gained = any(each.guarded for each in detail.regroupings)
-            invitation = replace(invitation, invitee=person.identity)
-            return await self._gate.grants.store_invitation(
-                invitation,
+            invitation, warnings = await self._grants.prepare_invitation(asked, secret)
+            return await self._grants.store_invitation(
+                replace(invitation, invitee=person.identity),
                 secret,
                 request.valid,
                 visit.grant.hash,
                 warnings,
-                is_gain_recorded=has_gained,
+                first=[change] if request.new_person or _decides(change) else [],
+                attempt=visit.attempt,
             )
 
-    async def _invitee(self, request: PortalInvitePerson) -> Person:
-        """Return the known person whom the administrator has chosen, or else a new guest.
+    @performs(guests.PortalInviteMany)
+    async def portal_invite_many(self, request: guests.PortalInviteMany) -> guests.InvitedMany:
+        async with self._gate.visit(request, admin=True) as visit:
+            self._hubs.require_people()
+            secrets = [each.new_secret or new_secret() for each in request.guests]
+            answer = visit.attempt.first_answer(guests.InvitedMany)
+            answer = answer or await self._invite_many(visit, request, secrets)
+            # The state remembers the answer, and must not have the secrets.
+            for result, secret in zip(answer.results, secrets, strict=True):
+                if (
+                    result.is_invited
+                    and hash_of(secret) in visit.rules.tunnels.grants.table.records
+                ):
+                    result.url = visit.portal.url + grants.INVITATION_PATH + secret
+            return answer
+
+    async def _invite_many(
+        self, visit: Visit, request: guests.PortalInviteMany, secrets: list[str]
+    ) -> guests.InvitedMany:
+        """The preview has the gains of the rows in doubt too, since these may be ticked."""
+        known = await known_people(self._hubs)
+        rows = [await self._row(visit, request, each, known) for each in request.guests]
+        results = [result for result, _ in rows]
+        changes = {at: change for at, (_, change) in enumerate(rows) if change}
+        steps, warnings = await self._steps(visit, request, changes, secrets)
+        plan = await Plan.of(self._hubs, [step for both in steps.values() for step in both])
+        promised = [(each.problem, each.alike) for each in results]
+        gains = [each.openings for each in plan.regroupings if each.guarded]
+        valid_ms = request.valid.ms if request.valid else INVITATION_MS
+        preview = guests.InvitedMany(
+            results=results,
+            digest=sha256(json.encode((promised, gains))).hexdigest(),
+            expires_at=self._grants.instant(self._hubs.now() + valid_ms),
+            regroupings=plan.regroupings_in(visit.grant.service),
+            warnings=warnings,
+        )
+        if request.confirmed != preview.digest and not visit.attempt.is_repeat:
+            return preview
+        chosen = [at for at in steps if request.guests[at].is_namesake or not results[at].alike]
+        for at in chosen:
+            results[at].is_invited = True
+        plan = await Plan.of(self._hubs, [step for at in chosen for step in steps[at]])
+        regroupings = plan.regroupings_in(visit.grant.service)
+        answer = replace(preview, changed=True, regroupings=regroupings)
+        answer = await visit.attempt.commit(plan, answer)
+        await self._hubs.sync_all()
+        return answer
+
+    async def _row(
+        self, visit: Visit, many: guests.PortalInviteMany, guest: guests.Guest, known: KnownPeople
+    ) -> tuple[guests.GuestResult, ChangePerson | None]:
+        """Check a row like a single invitation. Return no change if it has a problem."""
+        request = PortalInvitePerson(
+            name=guest.name,
+            new_person=guest.name,
+            person_name=guest.person_name,
+            person_group=guest.group,
+            person_expires=many.person_expires,
+            secret=many.secret,
+        )
+        try:
+            person, alike = self._new_guest(request, known)
+            change = await self._checked_change(visit, request, person)
+        except (Conflict, InvalidArgument, Permission) as error:
+            return guests.GuestResult(problem=error.message), None
+        known.add(person)
+        now = self._hubs.now()
+        opened = visit.rules.tunnels.grants.invitations(visit.grant.service, now)
+        result = guests.GuestResult(
+            alike=tuple([namesakes.described(each, now) for each in alike[:MAX_LISTED_KEYS]]),
+            replaces_link=any(each.name == as_stored(guest.name) for each in opened),
+        )
+        return result, change
+
+    async def _steps(
+        self,
+        visit: Visit,
+        request: guests.PortalInviteMany,
+        changes: dict[int, ChangePerson],
+        secrets: list[str],
+    ) -> tuple[dict[int, tuple[Step, Step]], tuple[str, ...]]:
+        """Return the steps for each of these rows, and the warnings about all their links."""
+        if not changes:
+            return {}, ()
+        names = {at: as_stored(request.guests[at].name) for at in changes}
+        first, *others = names.values()
+        asked = grants.TunnelInvite(first, request.valid)
+        pattern, warnings = await self._grants.prepare_invitation(asked, "", beside=others)
+        steps: dict[int, tuple[Step, Step]] = {}
+        for at, change in changes.items():
+            invitation = replace(
+                pattern,
+                hash=hash_of(secrets[at]),
+                name=names[at],
+                owner=change.name,
+                invitee=change.identity,
+            )
+            steps[at] = change, self._grants.inviting(invitation, request.valid, visit.grant.hash)
+        return steps, warnings
+
+    def _new_guest(
+        self, request: PortalInvitePerson, known: KnownPeople
+    ) -> tuple[Person, list[Person]]:
+        """Return the guest, and the known people who may be the same human.
 
         A new guest must not get the group or the devices of a stranger with the same name. A guest
         who is only invited so far can be entered again, for example to correct their group.
         """
-        if not request.new_person:
-            return await find_person(self._hubs, request.person)
         subject = composed(request.new_person)
         name = composed(request.person_name) or subject
         check("bad_owner", validation.check_person, subject, name)
         check_settings(name, "")
+        identity = Identity.local(subject)
+        same, alike = known.match(subject, name)
+        if same is None:
+            return Person(identity.issuer, subject, name), alike
         tunnels = self._hubs.node.machine.tunnels
-        person = tunnels.person(Identity.local(subject))
-        has_namesake = await self._has_namesake(subject, name)
-        inherits_group = person.group and not request.person_group
-        if has_namesake or inherits_group or People(tunnels).devices(person.identity):
-            raise refusal("known_person")
-        return replace(person, name=person.name or name)
+        now = self._hubs.now()
+        is_only_invited = rule.standing(same, now) == "active" and not People(tunnels).devices(
+            identity
+        )
+        inherits_group = same.group and not request.person_group
+        if same.identity != identity or inherits_group or not is_only_invited:
+            raise namesakes.is_known(name, same, now)
+        stored = tunnels.person(identity)
+        return same if stored.name and not stored.is_forgotten else replace(same, name=name), []
 
-    async def _has_namesake(self, subject: str, name: str) -> bool:
-        """Tell whether another guest is identified by this subject or name, ignoring case.
-
-        A pasted list identifies a guest by the device's name, and the form by the name as it is
-        typed. So one human may be known under either.
-        """
-        roster = Roster.of(self._hubs)
-        for text in dict.fromkeys((subject, name)):
-            for other in await self._hubs.in_thread(partial(roster.alike, text)):
-                is_another_guest = other.identity.is_local and other.subject != subject
-                if is_another_guest and other.subject.casefold() == text.casefold():
-                    return True
-        return False
+    async def _checked_change(
+        self, visit: Visit, request: PortalInvitePerson, person: Person
+    ) -> ChangePerson:
+        """Return what the request decides about the person. Refuse a link that could not work."""
+        check("bad_name", validation.check_name, as_stored(request.name))
+        check_settings("", request.person_group)
+        check("bad_device_group", validation.check_owner_and_group, "", as_stored(request.group))
+        change = ChangePerson(
+            person.identity,
+            person.name,
+            group=as_stored(request.person_group),
+            lifetime_ms=duration_ms("expires", request.person_expires),
+            unset=tuple(sorted(set(request.person_unset))),
+            by=visit.grant.hash,
+        )
+        if _decides(change):
+            self._people.require_changeable(visit, person)
+        afterwards = changed(person, change, self._hubs.now())
+        if rule.standing(afterwards, self._hubs.now()) != "active":
+            raise refusal("suspended")
+        require_unbound(afterwards, as_stored(request.group))
+        if not People(self._hubs.node.machine.tunnels).has_room(person.identity):
+            raise refusal("no_room")
+        await self._require_free_name(visit, as_stored(request.name), person)
+        return change
 
     async def _require_free_name(self, visit: Visit, name: str, person: Person) -> None:
         """Refuse a name that a peer or another person's invitation has, and propose a free name.
@@ -122,21 +237,6 @@ class Inviting:
 
         await self._hubs.in_thread(look)
 
-    def _require_room(self, person: Person, device_group: str) -> None:
-        """Refuse a link that could not be used. `person` is as the request would leave them."""
-        if rule.standing(person, self._hubs.now()) != "active":
-            raise refusal("suspended")
-        require_unbound(person, device_group)
-        if not People(self._hubs.node.machine.tunnels).has_room(person.identity):
-            raise refusal("no_room")
 
-
-def _change(request: PortalInvitePerson, person: Person, by: str) -> ChangePerson:
-    return ChangePerson(
-        person.identity,
-        person.name,
-        group=as_stored(request.person_group),
-        lifetime_ms=duration_ms("expires", request.person_expires),
-        unset=tuple(sorted(set(request.person_unset))),
-        by=by,
-    )
+def _decides(change: ChangePerson) -> bool:
+    return bool(change.group or change.lifetime_ms or change.unset)

@@ -8,31 +8,53 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Literal, TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import evolve
+from msgspec import Struct
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.history import PersonChanged, new_settings
 from nefia.api.hub import people as api
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.errors import InvalidConfiguration, NefiaError
+from nefia.base.errors import InvalidConfiguration, NefiaError, NewerFormat
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.regrouping import GroupChange
+from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.peer_settings import duration_ms
-from nefia.hub.people.listing import Roster, find_person
+from nefia.hub.people import namesakes
+from nefia.hub.people.listing import Roster, find_person, known_people
 from nefia.state.commands import ChangePerson
-from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer, unless_refused
+from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
 from nefia.state.tunnels import group_sources, rule
+from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 
-Verb: TypeAlias = Literal["added", "changed", "suspended", "resumed", "removed"]
+OperatorAsked: TypeAlias = (
+    api.PersonSet
+    | api.PersonSuspend
+    | api.PersonResume
+    | api.PersonRemove
+    | api.PersonRename
+    | api.PersonDelete
+)
+VisitorAsked: TypeAlias = api.PortalOnPerson | api.PortalSetPerson | api.PortalRenamePerson
+
+
+class _Effects(Struct, frozen=True):
+    """The part of an answer that a repeat could not work out again."""
+
+    identity: Identity
+    name: str
+    changed: bool
+    existed: bool
+    regrouped: tuple[str, ...]
+    regroupings: Regroupings
 
 
 class PersonAdmin:
@@ -54,31 +76,39 @@ class PersonAdmin:
 
     @performs(api.PersonAdd)
     async def person_add(self, request: api.PersonAdd) -> api.PersonDetail:
-        await self._node.replica.read()
-        name = composed(request.name)
-        identity = Identity.local(name)
-        if request.subject:
-            if (openid := self._grants.portal()[0].openid) is None:
-                hint = "leave out the subject, or add openid to the portal"
-                raise InvalidConfiguration("the portal has no provider", hint=hint)
-            identity = Identity(openid.issuer, request.subject)
-        return await self._add(ChangePerson(identity, name), request.request_id)
+        async with self._gate.turn(request):
+            await self._node.replica.read()
+            identity = Identity.local(composed(request.name))
+            if request.subject:
+                if (openid := self._grants.portal()[0].openid) is None:
+                    hint = "leave out the subject, or add openid to the portal"
+                    raise InvalidConfiguration("the portal has no provider", hint=hint)
+                identity = Identity(openid.issuer, request.subject)
+            return await self._add(request, identity, Attempt.of(self._hubs, request), by="")
 
     @performs(api.PersonSet)
     async def person_set(self, request: api.PersonSet) -> api.PersonDetail:
-        return await self._for_operator(request, "changed", request.request_id)
+        return await self._for_operator(request, **_settings(request))
 
     @performs(api.PersonSuspend)
     async def person_suspend(self, request: api.PersonSuspend) -> api.PersonDetail:
-        return await self._for_operator(request, "suspended", request.request_id)
+        return await self._for_operator(request, is_suspended=True)
 
     @performs(api.PersonResume)
     async def person_resume(self, request: api.PersonResume) -> api.PersonDetail:
-        return await self._for_operator(request, "resumed", request.request_id)
+        return await self._for_operator(request, is_suspended=False)
 
     @performs(api.PersonRemove)
     async def person_remove(self, request: api.PersonRemove) -> api.PersonDetail:
-        return await self._for_operator(request, "removed", request.request_id)
+        return await self._for_operator(request, is_suspended=True, removes_devices=True)
+
+    @performs(api.PersonRename)
+    async def person_rename(self, request: api.PersonRename) -> api.PersonDetail:
+        return await self._for_operator(request, new_name=composed(request.name))
+
+    @performs(api.PersonDelete)
+    async def person_delete(self, request: api.PersonDelete) -> api.PersonDetail:
+        return await self._for_operator(request, deletes=True)
 
     @performs(api.PortalPeople)
     async def portal_people(self, request: api.PortalPeople) -> api.PersonPage:
@@ -94,57 +124,114 @@ class PersonAdmin:
     @performs(api.PortalAddPerson)
     async def portal_add_person(self, request: api.PortalAddPerson) -> api.PersonDetail:
         async with self._gate.visit(request, admin=True) as visit:
-            name = composed(request.name)
-            command = ChangePerson(Identity.local(name), name, by=visit.grant.hash)
-            return _within(visit.grant.service, await self._add(command))
+            identity = Identity.local(composed(request.name))
+            added = await self._add(request, identity, visit.attempt, visit.grant.hash)
+            return _within(visit.grant.service, added)
 
     @performs(api.PortalSetPerson)
     async def portal_set_person(self, request: api.PortalSetPerson) -> api.PersonDetail:
         check_settings("", request.group)
-        return await self._for_visitor(request, "changed")
+        return await self._for_visitor(request, **_settings(request))
 
     @performs(api.PortalSuspendPerson)
     async def portal_suspend_person(self, request: api.PortalSuspendPerson) -> api.PersonDetail:
-        return await self._for_visitor(request, "suspended")
+        return await self._for_visitor(request, is_suspended=True)
 
     @performs(api.PortalResumePerson)
     async def portal_resume_person(self, request: api.PortalResumePerson) -> api.PersonDetail:
-        return await self._for_visitor(request, "resumed")
+        return await self._for_visitor(request, is_suspended=False)
 
     @performs(api.PortalRemovePerson)
     async def portal_remove_person(self, request: api.PortalRemovePerson) -> api.PersonDetail:
-        return await self._for_visitor(request, "removed")
+        return await self._for_visitor(request, is_suspended=True, removes_devices=True)
 
-    async def _add(self, command: ChangePerson, request_id: str = "") -> api.PersonDetail:
-        """A person may exist without a record, so `changed` does not tell whether they are new."""
-        roster = Roster.of(self._hubs)
-        is_retry = self._node.machine.remembers(request_id)
-        known = await self._hubs.in_thread(lambda: {each.identity for each in roster.everybody})
-        detail = await self.change(command, "added", request_id)
-        return replace(detail, existed=command.identity in known and not is_retry)
+    @performs(api.PortalRenamePerson)
+    async def portal_rename_person(self, request: api.PortalRenamePerson) -> api.PersonDetail:
+        return await self._for_visitor(request, new_name=composed(request.name))
 
-    async def _for_operator(self, asked: api.Who, verb: Verb, request_id: str) -> api.PersonDetail:
-        await self._node.replica.read()
-        person = await find_person(self._hubs, asked.who)
-        command = _command(person, asked, verb)
-        if isinstance(asked, api.PersonSettings) and asked.dry_run:
-            return await self._try(command)
-        return await self.change(command, verb, request_id)
+    @performs(api.PortalDeletePerson)
+    async def portal_delete_person(self, request: api.PortalDeletePerson) -> api.PersonDetail:
+        return await self._for_visitor(request, deletes=True)
 
-    async def _for_visitor(
-        self, asked: api.PortalOnPerson | api.PortalSetPerson, verb: Verb
+    async def _add(
+        self,
+        request: api.PersonAdd | api.PortalAddPerson,
+        identity: Identity,
+        attempt: Attempt,
+        by: str,
     ) -> api.PersonDetail:
-        async with self._gate.visit(asked, admin=True) as visit:
+        self._hubs.require_people()
+        if first := attempt.first_answer(_Effects):
+            return await self._answer(first)
+        name = composed(request.name)
+        roster = Roster.of(self._hubs)
+        known = await self._hubs.in_thread(lambda: roster.with_identity(identity))
+        if known and known.is_deleted and known.is_suspended:
+            raise namesakes.is_known(name, known, roster.now)
+        if identity.is_local and not known:
+            await self._require_own_name(name, identity, is_namesake=request.is_namesake)
+        command = ChangePerson(identity, name, by=by)
+        return await self._change(command, attempt, existed=bool(known) and not attempt.is_repeat)
+
+    async def _require_own_name(self, name: str, who: Identity, *, is_namesake: bool) -> None:
+        """Refuse a name that stands for another person, or may."""
+        known = await known_people(self._hubs, but=who)
+        same, alike = known.match(name)
+        if same:
+            raise namesakes.is_known(name, same, self._hubs.now())
+        if alike and not is_namesake:
+            hint = "if it is somebody else, add --namesake"
+            raise namesakes.is_in_doubt(name, alike, self._hubs.now(), hint)
+
+    async def _for_operator(self, asked: OperatorAsked, **decided: Any) -> api.PersonDetail:
+        """`decided` has the fields of a `ChangePerson`."""
+        async with self._gate.turn(asked):
+            await self._node.replica.read()
+            attempt = Attempt.of(self._hubs, asked)
+            if first := self._first_answer(asked, attempt):
+                return await self._answer(first)
             person = await find_person(self._hubs, asked.who)
+            command = ChangePerson(person.identity, person.name, **decided)
+            return await self._decide(asked, command, attempt)
+
+    async def _for_visitor(self, asked: VisitorAsked, **decided: Any) -> api.PersonDetail:
+        async with self._gate.visit(asked, admin=True) as visit:
             grant = visit.grant
+            if first := self._first_answer(asked, visit.attempt):
+                return _within(grant.service, await self._answer(first))
+            person = await find_person(self._hubs, asked.who)
             # A suspension opens nothing and destroys nothing, so it may reach locked peers too.
-            suspends_another = verb == "suspended" and person.identity != grant.holder
-            if not suspends_another:
+            is_suspension = isinstance(asked, api.PortalSuspendPerson)
+            if not is_suspension or person.identity == grant.holder:
                 self.require_changeable(visit, person)
-            command = replace(_command(person, asked, verb), by=grant.hash)
-            if isinstance(asked, api.PersonSettings) and asked.dry_run:
-                return _within(grant.service, await self._try(command))
-            return _within(grant.service, await self.change(command, verb))
+            command = ChangePerson(person.identity, person.name, by=grant.hash, **decided)
+            return _within(grant.service, await self._decide(asked, command, visit.attempt))
+
+    def _first_answer(self, asked: api.Who, attempt: Attempt) -> _Effects | None:
+        """A repeat may not find the person, who has another name by now or is deleted."""
+        return None if _is_dry_run(asked) else attempt.first_answer(_Effects)
+
+    async def _decide(
+        self, asked: api.Who, command: ChangePerson, attempt: Attempt
+    ) -> api.PersonDetail:
+        self._hubs.require_people()
+        if self._node.replica.feature_level < command.needed_level:
+            raise NewerFormat(
+                "a member runs nefia 0.9 or older, which cannot rename or delete a person",
+                changed=False,
+                hint="upgrade all members",
+            )
+        if isinstance(asked, api.NewName) and command.new_name != command.name:
+            who = command.identity
+            await self._require_own_name(command.new_name, who, is_namesake=asked.is_namesake)
+        if not _is_dry_run(asked):
+            return await self._change(command, attempt)
+        plan = await Plan.of(self._hubs, [command])
+        return replace(
+            await self._detail(plan.after.person(command.identity)),
+            regrouped=self._regrouped(command.identity, plan.after),
+            regroupings=plan.regroupings,
+        )
 
     def require_changeable(self, visit: Visit, person: Person) -> None:
         """Refuse a change that an administrator must not make in the portal."""
@@ -160,60 +247,41 @@ class PersonAdmin:
     def _people(self) -> People:
         return People(self._node.machine.tunnels)
 
-    async def change(
-        self, command: ChangePerson, verb: Verb, request_id: str = ""
+    async def _change(
+        self, command: ChangePerson, attempt: Attempt, *, existed: bool = False
     ) -> api.PersonDetail:
-        """Commit the command, update the tunnels, and announce a guarded gain."""
-        self._hubs.require_people()
         who = command.identity
         old_devices = self._people.devices(who)
-        old_groups = self._groups_of_devices(who, self._people)
         registries = {name: it.store.registry() for name, it in self._hubs.tunnels().items()}
-        changes_group = bool(command.group) or "group" in command.unset
-        is_retry = changes_group and self._node.machine.remembers(request_id)
-        change = GroupChange(self._hubs, people=[who], is_retry=is_retry)
-        changed = await self.commit(command, verb, request_id)
-        regroupings = await change.announce()
+        plan = await Plan.of(self._hubs, [command])
+        regrouped = self._regrouped(who, plan.after)
+        effects = _Effects(
+            who, command.name, bool(plan.events), existed, regrouped, plan.regroupings
+        )
+        detail = await self._answer(await attempt.commit(plan, effects))
+        return replace(detail, warnings=await self._lost_upstreams(old_devices, registries))
+
+    async def _answer(self, effects: _Effects) -> api.PersonDetail:
+        """Bring the hubs up to date, and describe the person as they are now."""
         in_effect = await self._hubs.sync_all()
+        person = self._people.tunnels.person(effects.identity)
+        detail = await self._detail(person)
+        if person.is_forgotten and not detail.devices:
+            detail.person = replace(detail.person, name=effects.name, state="deleted")
         return replace(
-            await self._detail(self._people.tunnels.person(who)),
-            changed=changed,
+            detail,
+            changed=effects.changed,
             in_effect=in_effect,
-            regrouped=_regrouped(old_groups, self._groups_of_devices(who, self._people)),
-            warnings=await self._lost_upstreams(old_devices, registries),
-            regroupings=regroupings,
+            existed=effects.existed,
+            regrouped=effects.regrouped,
+            regroupings=effects.regroupings,
         )
 
-    async def commit(self, command: ChangePerson, verb: Verb, request_id: str = "") -> bool:
-        """Return whether the command has changed anything. Only then does the history get it."""
-        who = command.identity
-        old = self._people.tunnels.person(who)
-        old_devices = self._people.devices(who)
-        await self._grants.commit(command, request_id)
-        new = self._people.tunnels.person(who)
-        if new == old and self._people.devices(who) == old_devices:
-            return False
-        roster = Roster.of(self._hubs)
-        was = roster.shown(old, 0)
-        now = roster.shown(new, 0)
-        settings = new_settings(was, now, "group", "expires_at", "device_limit")
-        await self._hubs.record(PersonChanged(new.name, new.id, verb, settings))
-        return True
-
-    async def _try(self, command: ChangePerson) -> api.PersonDetail:
-        """Return the answer to a dry run."""
-        self._hubs.require_people()
-        command.check()
-        who = command.identity
-        change = GroupChange(self._hubs, people=[who])
-        trial = People(change.trial())
-        unless_refused(trial.change(replace(command, by=""), self._hubs.now()))
-        old_groups = self._groups_of_devices(who, self._people)
-        return replace(
-            await self._detail(trial.tunnels.person(who)),
-            regrouped=_regrouped(old_groups, self._groups_of_devices(who, trial)),
-            regroupings=await change.effects(trial.tunnels),
-        )
+    def _regrouped(self, who: Identity, after: Tunnels) -> tuple[str, ...]:
+        """Return the names of the person's devices that get another group."""
+        old = self._groups_of_devices(who, self._people)
+        new = self._groups_of_devices(who, People(after))
+        return tuple([peer.name for peer, group in new.items() if old.get(peer, group) != group])
 
     async def _lost_upstreams(
         self, devices: Sequence[TunnelPeer], registries: Mapping[str, PeerRegistry]
@@ -278,23 +346,17 @@ class PersonAdmin:
         )
 
 
-def _command(person: Person, asked: api.Who, verb: Verb) -> ChangePerson:
-    """Removing a person suspends them and also removes their devices."""
-    command = ChangePerson(person.identity, person.name)
-    if not isinstance(asked, api.PersonSettings):
-        return replace(command, is_suspended=verb != "resumed", removes_devices=verb == "removed")
-    return replace(
-        command,
-        group=as_stored(asked.group),
-        lifetime_ms=duration_ms("expires", asked.expires),
-        device_limit=asked.device_limit,
-        unset=tuple(sorted(set(asked.unset))),
-    )
+def _settings(asked: api.PersonSettings) -> dict[str, Any]:
+    return {
+        "group": as_stored(asked.group),
+        "lifetime_ms": duration_ms("expires", asked.expires),
+        "device_limit": asked.device_limit,
+        "unset": tuple(sorted(set(asked.unset))),
+    }
 
 
-def _regrouped(old: Mapping[TunnelPeer, str], new: Mapping[TunnelPeer, str]) -> tuple[str, ...]:
-    """Return the names of the devices that have another group. The mappings have their groups."""
-    return tuple([peer.name for peer, group in new.items() if old.get(peer, group) != group])
+def _is_dry_run(asked: api.Who) -> bool:
+    return isinstance(asked, api.PersonSettings) and asked.dry_run
 
 
 def _within(service: str, detail: api.PersonDetail) -> api.PersonDetail:

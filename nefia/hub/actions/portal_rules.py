@@ -27,8 +27,11 @@ async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) ->
         raise needs_policies()
     async with visit.hubs.changing_policy:
         survey = await survey_of(visit.hubs, visit.grant.service)
+        # The second half of a preview's digest is that of the policy after the change.
+        is_repeat = request.confirmed.endswith(survey.directory.policy.digest)
+        edit = PolicyEdit() if is_repeat else request.edit
         with shown_to_visitor():
-            plan = await rules.plan(survey, partial(_edited, request.edit), is_from_portal=True)
+            plan = await rules.plan(survey, partial(_edited, edit), is_from_portal=True)
             preview = AccessPreview(
                 effect=plan.effect,
                 digest=plan.before.digest + plan.after.digest,
@@ -36,6 +39,8 @@ async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) ->
                 changed=False,
                 in_effect=True,
             )
+            if is_repeat:
+                return replace(preview, changed=True, in_effect=await visit.tunnel.sync_peers())
             if request.confirmed != preview.digest or plan.after == plan.before:
                 return preview
             command = SetAccess(plan.service, plan.after, plan.before.digest, by=visit.grant.hash)

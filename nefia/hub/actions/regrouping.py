@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeAlias
 from attrs import evolve
 from msgspec.structs import replace
 
+from nefia.api.history import AccessOpened
 from nefia.api.hub import access_answers as answers
 from nefia.api.hub.access import in_other_case
 from nefia.api.hub.people import LOST, GroupSource
@@ -31,13 +32,16 @@ from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.state.records import AccessPolicy, Identity, TunnelRecord, flatten
+from nefia.state.records import AccessPolicy, Identity, flatten
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
+from nefia.state.tunnels.together import excerpt
 
 Place: TypeAlias = tuple[str, str]
 """A tunnel's name, and a device's public key or the id of a person without devices."""
+_Labelled: TypeAlias = tuple[list[str], answers.Regrouping]
+"""A regrouping with the labels of all its devices."""
 
 
 class Member(NamedTuple):
@@ -55,6 +59,13 @@ class Move(NamedTuple):
     old_group: str | None
     """None for a newcomer, whose holder has reached nothing with this device before."""
     group: str
+
+
+class Findings(NamedTuple):
+    regroupings: answers.Regroupings
+    """What an answer has room for."""
+    openings: list[AccessOpened]
+    """The events for the history, which name everybody."""
 
 
 class GroupChange:
@@ -98,29 +109,20 @@ class GroupChange:
 
     def trial(self, *more_people: Identity) -> Tunnels:
         """Return a copy of the records that the change is about, with all of `more_people`'s."""
-        tunnels = self._present
-        further = [peer for who in more_people for peer in People(tunnels).devices(who)]
-        places = {*self._places, *((each.service, each.public_key) for each in further)}
-        peers = [tunnels.table.records[at] for at in places if at in tunnels.table.records]
-        profiles = [tunnels.profiles.of(each.service, each.public_key) for each in peers]
-        people = {*more_people, *self._without_devices, *(each.identity for each in profiles)}
-        records: list[TunnelRecord] = [*peers, *profiles]
-        records += [tunnels.person(who) for who in people if who]
-        return Tunnels(records)
+        return excerpt(self._present, [*more_people, *self._without_devices], self._places)
 
     async def effects(self, after: Tunnels) -> answers.Regroupings:
         """Return who gains and loses what if the state becomes `after`."""
-        return await effects_of(self._hubs, [*self._moves(after)])
+        return await effects_of(self._hubs, [*self.moves(after)])
 
     async def announce(self) -> answers.Regroupings:
         """Return the effects of the committed change, and record its guarded gains."""
-        found = await self.effects(self._present)
-        for service in dict.fromkeys(each.service for each in found):
-            if event := opened_by_groups(service, found):
-                await self._hubs.record(event)
-        return found
+        found = await findings_of(self._hubs, [*self.moves(self._present)])
+        for event in found.openings:
+            await self._hubs.record(event)
+        return found.regroupings
 
-    def _moves(self, after: Tunnels) -> Iterator[Move]:
+    def moves(self, after: Tunnels) -> Iterator[Move]:
         for place, new in self._members(after).items():
             service, _ = place
             old = self._before.get(place)
@@ -158,6 +160,10 @@ def _cause(old: Member, new: Member) -> str:
 
 
 async def effects_of(hubs: Hubs, moves: Iterable[Move]) -> answers.Regroupings:
+    return (await findings_of(hubs, moves)).regroupings
+
+
+async def findings_of(hubs: Hubs, moves: Iterable[Move]) -> Findings:
     """Return what these moves gain and lose under the present rules.
 
     It may run after a commit, and so raises no error.
@@ -166,17 +172,20 @@ async def effects_of(hubs: Hubs, moves: Iterable[Move]) -> answers.Regroupings:
     for each in moves:
         by_service[each.service].append(each)
     found: list[answers.Regrouping] = []
+    openings: list[AccessOpened] = []
     for service, of_service in by_service.items():
-        found += await _effects_in(hubs, service, of_service)
+        labelled = await _effects_in(hubs, service, of_service)
+        found += [regrouping for _, regrouping in labelled]
+        openings += opened_by_groups(service, labelled)
     found.sort(key=lambda each: not each.guarded)
     first = found[: answers.MAX_REGROUPINGS]
     if len(first) < len(found):
         has_more_guarded = first[-1].has_more_guarded or bool(found[len(first)].guarded)
         first[-1] = replace(first[-1], has_more_differences=True, has_more_guarded=has_more_guarded)
-    return tuple(first)
+    return Findings(tuple(first), openings)
 
 
-async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[answers.Regrouping]:
+async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[_Labelled]:
     policy = hubs.node.machine.tunnels.access.policy_of(service)
     if not policy.is_restricted:
         return []
@@ -184,12 +193,12 @@ async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[answe
     for each in moves:
         labels[each.old_group, each.group].append(each.label)
 
-    def work(terrain: Terrain) -> list[answers.Regrouping]:
+    def work(terrain: Terrain) -> list[_Labelled]:
         found = (
-            _regrouping(terrain, policy, Move(service, listed(whom), *groups))
+            (whom, _regrouping(terrain, policy, Move(service, listed(whom), *groups)))
             for groups, whom in labels.items()
         )
-        return [each for each in found if not each.is_newcomer or _is_notable(each)]
+        return [(whom, it) for whom, it in found if not it.is_newcomer or _is_notable(it)]
 
     if has_guards(policy) or any(each.old_group is not None for each in moves):
         with suppress(InvalidArgument, NotFound, Overloaded, ServiceFailed):

@@ -24,6 +24,7 @@ from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.grants import GrantActions, is_admin
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
+from nefia.hub.actions.together import Attempt
 from nefia.hub.hubs import Hubs, hub_of, is_connected
 from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer, person_name
@@ -31,15 +32,15 @@ from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.service import Tunnel
 from nefia.state import commands
-from nefia.state.records import Grant, GrantKind, Outcome, PeerState
-from nefia.state.tunnels import group_sources, validation
+from nefia.state.records import Grant, GrantKind, Identity, Outcome, PeerState
+from nefia.state.tunnels import group_sources, rule, validation
 from nefia.state.tunnels.visitors import Visitors
 
 
-def check(reason: Reason, rule: Callable[..., None], *values: str) -> None:
+def check(reason: Reason, validate: Callable[..., None], *values: str) -> None:
     """Apply one of the state's rules to what a visitor has typed."""
     try:
-        rule(*values)
+        validate(*values)
     except InvalidArgument:
         raise refusal(reason) from None
 
@@ -69,6 +70,7 @@ class Visit:
     rules: Visitors
     hubs: Hubs
     grants: GrantActions
+    attempt: Attempt
 
     @property
     def is_staff(self) -> bool:
@@ -131,7 +133,12 @@ class Visit:
             person_name=person_name(profile, self.rules.tunnels.people.records) or None,
             needs_file=is_ended_key(peer.public_key),
             reaches_nothing=access is not None and not access.rules_of(shown.group or ""),
+            person_state=self._person_state(profile.identity),
         )
+
+    def _person_state(self, who: Identity | None) -> str | None:
+        state = rule.standing(self.rules.tunnels.person(who), self.hubs.now()) if who else "active"
+        return None if state == "active" else state
 
     def changed(self, result: PeerResult) -> Changed:
         changed = Changed(self.device(result.peer), result.in_effect, result.warnings or ())
@@ -311,7 +318,7 @@ class Visit:
                 is_staff=self.is_staff,
                 names_people=self.hubs.has_people and not is_own_device,
             )
-            return await self.grants.commit(by_grant)
+            return await self.grants.commit(by_grant, self.attempt.request_id)
 
         return PeerAdmin(self.hubs, commit)
 

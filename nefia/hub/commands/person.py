@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any, BinaryIO, get_args
+from typing import Any, get_args
 
 import click
-from msgspec.structs import replace
 
 from nefia.admin.client import Answer
 from nefia.api.hub import assignments
 from nefia.api.hub import people as api
 from nefia.api.hub.access import described
-from nefia.base import text
-from nefia.base.errors import Conflict
-from nefia.base.spreadsheets import read_list
 from nefia.cli.completion import peer_names
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
-from nefia.cli.options import changing, reading_state, timeout_option
+from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
+from nefia.hub.commands.person_assign_many import (
+    assign_many,
+    drop_group_option,
+    end_key_option,
+    keep_key_option,
+)
 from nefia.hub.commands.person_move import move
 from nefia.hub.commands.regrouping import (
     AS_IF_DONE,
@@ -29,27 +32,17 @@ from nefia.hub.commands.regrouping import (
 )
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
-from nefia.hub.commands.tunnel.requests import note_obstacles, require_in_effect, send
+from nefia.hub.commands.tunnel.requests import note_obstacles, require_in_effect
 
 _who = click.argument("who")
 _device = click.argument("device", shell_complete=peer_names)
-_drop_group = click.option(
-    "--drop-group",
-    is_flag=True,
-    help="Delete the device's own group, so that only its person's counts.",
-)
-_end_key = click.option(
-    "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
-)
-_keep_key = click.option(
-    "--keep-key",
-    is_flag=True,
-    help="Keep the key of a device whose person is not active. Their copy of its file then works.",
+_namesake = click.option(
+    "--namesake", is_flag=True, help="This is somebody else than the people with a similar name."
 )
 _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.PersonSetting)])
 
 
-@click.group(cls=Group, commands=[move])
+@click.group(cls=Group, commands=[assign_many, move])
 def person() -> None:
     """Set and end the VPN access of people, with all their devices.
 
@@ -88,11 +81,12 @@ def show_person(setup: Setup, who: str) -> None:
 @person.command(cls=NefiaCommand)
 @click.argument("name")
 @click.option("--subject", default="", metavar="SUB", help="Their subject at the provider.")
+@_namesake
 @changing
 @pass_setup
-def add(setup: Setup, name: str, subject: str) -> None:
+def add(setup: Setup, name: str, subject: str, namesake: bool) -> None:
     """Add a person to assign devices to. A sign-in or an invitation adds one by itself."""
-    answer = setup.answer(api.PersonAdd(name, subject))
+    answer = setup.answer(api.PersonAdd(name, subject, namesake))
     _report(answer)
     if answer.result.existed:
         known = answer.result.person
@@ -163,7 +157,7 @@ def suspend(setup: Setup, who: str) -> None:
 @changing
 @pass_setup
 def resume(setup: Setup, who: str) -> None:
-    """Admit a suspended or removed person again."""
+    """Admit a suspended, removed or deleted person again."""
     answer = setup.answer(api.PersonResume(who))
     _report(answer)
     require_in_effect(setup, in_effect=answer.result.in_effect)
@@ -187,10 +181,41 @@ def remove(setup: Setup, who: str) -> None:
 
 @person.command(cls=NefiaCommand)
 @_who
+@click.argument("name")
+@_namesake
+@changing
+@pass_setup
+def rename(setup: Setup, who: str, name: str, namesake: bool) -> None:
+    """Give a person another name. Their id and their access stay as they are.
+
+    While they are not active, nobody is added or invited under a former name either.
+    """
+    _report(setup.answer(api.PersonRename(who, name, namesake)))
+
+
+@person.command(cls=NefiaCommand)
+@_who
+@yes_option
+@changing
+@pass_setup
+def delete(setup: Setup, who: str, yes: bool) -> None:
+    """Take a person who has no devices off the list, and end their sign-ins and invitations.
+
+    An active guest is forgotten. Anybody else stays refused under their subject and their names,
+    until resume. So run remove first for somebody who has left.
+    """
+    confirm(f"Delete {who}, with their sign-ins, passkeys and invitations?", yes=yes)
+    answer = setup.answer(api.PersonDelete(who))
+    deleted = answer.result.person
+    show(answer, f"{deleted.name} ({deleted.id}) is deleted.")
+
+
+@person.command(cls=NefiaCommand)
+@_who
 @_device
-@_drop_group
-@_end_key
-@_keep_key
+@drop_group_option
+@end_key_option
+@keep_key_option
 @service_option
 @dry_run_option
 @changing
@@ -241,89 +266,11 @@ def unassigned(setup: Setup, service: str) -> None:
             note(f"There are {more} more. Assign these, and run the command again.")
 
 
-@person.command("assign-many", cls=NefiaCommand)
-@click.argument("file", type=click.File("rb"))
-@_drop_group
-@_end_key
-@_keep_key
-@service_option
-@click.option("--dry-run", is_flag=True, help="Only show what would change.")
-@timeout_option
-@pass_setup
-def assign_many(
-    setup: Setup, /, file: BinaryIO, service: str, dry_run: bool, **options: bool
-) -> None:
-    """Give up to 200 peers to people, and add the people who are missing.
-
-    Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
-    A line without a person is skipped. If any other cannot be assigned, nothing changes.
-    A device that leaves a person who is not active loses its key. --drop-group, --end-key and
-    --keep-key apply only to the devices that leave another person.
-    """
-    from nefia.config.tunnel import assignment_list
-
-    listed = assignment_list.read(read_list(file))
-    answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
-    if any(options.values()):
-        listed = tuple(
-            replace(asked, **options) if _leaves_person(it) else asked
-            for asked, it in zip(listed, answer.result.results, strict=True)
-        )
-        answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
-    wrong = [each for each in answer.result.results if each.problem]
-    if not wrong and not dry_run:
-        answer = send(setup, assignments.PersonAssignMany(listed, service))
-    if not show_data(answer):
-        rows = (_row_of(each) for each in answer.result.results if not each.problem)
-        show_records("DEVICE PERSON ID FROM STATE GROUP EXPIRES-AT", "ISSUER", rows)
-    if dry_run and any(map(_leaves_person, answer.result.results)):
-        note(AS_IF_DONE)
-    note_regroupings(answer.result.regroupings)
-    for each in filter(_leaves_person, answer.result.results):
-        assert each.handover is not None
-        note_handover(each.device, each.person_id or "", each.handover)
-    settled = [it.device for it in answer.result.results if not it.problem and not it.changes]
-    if settled and any(options.values()):
-        note(
-            f"warning: the options do not apply to {text.listed(settled)}, whose person stays the "
-            "same. For such a device, give them to nefia person assign WHO DEVICE."
-        )
-    for each in wrong:
-        note(f"{each.device}: {each.problem}")
-    if wrong:
-        raise Conflict(f"{len(wrong)} of the devices cannot be assigned", changed=False)
-    if not answer.result.changed:
-        note("Nothing was changed.")
-    require_in_effect(setup, in_effect=answer.result.in_effect)
-
-
-def _leaves_person(result: assignments.AssignmentResult) -> bool:
-    return result.handover is not None and result.handover.former_person is not None
-
-
-def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:
-    before = result.before
-    after = result.after
-    assert before is not None
-    assert after is not None
-
-    def change(old: str | None, new: str | None) -> str | None:
-        return new if old == new else f"{old or 'none'} -> {new or 'none'}"
-
-    who = "new" if result.is_new_person else result.person_id
-    rights = (
-        change(before.state, after.state),
-        change(before.group, after.group),
-        change(before.expires_at, after.expires_at),
-    )
-    return (result.device, after.person, who, before.person, *rights), (result.issuer,)
-
-
 @person.command(cls=NefiaCommand)
 @_device
-@_drop_group
-@_end_key
-@_keep_key
+@drop_group_option
+@end_key_option
+@keep_key_option
 @service_option
 @dry_run_option
 @changing
@@ -344,6 +291,7 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
         by_whom = " by the provider" if who.state == "refused" else ""
         line(f"{who.name} ({who.id}) is {who.state}{by_whom}.")
         facts = {
+            "Formerly": ", ".join(who.former_names) or None,
             "Group": who.group,
             "Expires": who.expires_at,
             "Device limit": who.device_limit,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import BinaryIO
 
 import click
@@ -62,7 +63,7 @@ def move(
     if issuer == new_issuer and subjects is None:
         raise click.UsageError("The issuers are the same. To change subjects, give --subjects.")
     given = _read_subjects(subjects) if subjects else None
-    plan = _plan(all_pages(setup, PersonList()).result.people, issuer, new_issuer, given)
+    plan = _plan(_everybody(setup), issuer, new_issuer, given)
     for text in _preview(plan, issuer):
         line(text)
     for each in plan.moves:
@@ -84,6 +85,14 @@ def move(
     in_effect = _perform(setup, plan.moves, issuer, new_issuer)
     show(plan, f"People moved to {new_issuer}: {len(plan.moves)}.")
     require_in_effect(setup, in_effect=in_effect)
+
+
+def _everybody(setup: Setup) -> list[Person]:
+    """The deleted people move too, or they could sign in at the new issuer."""
+    people = all_pages(setup, PersonList()).result.people
+    with suppress(InvalidArgument):  # A leader of 0.9 or older has no deleted people.
+        people += all_pages(setup, PersonList(state="deleted")).result.people
+    return people
 
 
 def _effects(setup: Setup, dry_run: PersonMove) -> Regroupings:
@@ -153,7 +162,7 @@ def _plan(people: list[Person], issuer: str, new_issuer: str, given: dict[str, s
             hint="give both the same with nefia person set",
         )
     # If the command is interrupted, a suspension is what must have moved.
-    moves.sort(key=lambda each: each.person.state != "suspended")
+    moves.sort(key=lambda each: each.person.state not in ("suspended", "deleted"))
     return Plan(moves, [each for subject, each in old.items() if subject not in subjects])
 
 

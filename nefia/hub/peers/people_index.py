@@ -81,7 +81,8 @@ class PeopleIndex:
         The best source of names comes first: records, then sign-ins, then owner labels.
         """
         for person in self.records.values():
-            yield person.identity, person.name
+            if not person.is_forgotten:
+                yield person.identity, person.name
         for grant in self.grants.values():
             if grant.kind is not GrantKind.USED_INVITATION and self.now < grant.expires_ms:
                 name = grant.name if grant.identity else ""
@@ -92,8 +93,9 @@ class PeopleIndex:
                 # A local identity comes from no OpenID provider. Its subject is a name already.
                 name = "" if profile.identity.is_local else profile.owner
                 yield profile.identity, name
-            if profile.admitted_by:
-                yield profile.admitted_by, ""
+            admitter = profile.admitted_by
+            if admitter and not rule.person_of(admitter, self.records).is_forgotten:
+                yield admitter, ""
 
     @cached_property
     def in_order(self) -> list[Person]:
@@ -102,6 +104,14 @@ class PeopleIndex:
     @cached_property
     def by_id(self) -> dict[str, list[Person]]:
         return _grouped(self.everybody, lambda person: person.id)
+
+    @cached_property
+    def by_name(self) -> dict[str, list[Person]]:
+        return _grouped(self.everybody, lambda person: person.name)
+
+    @cached_property
+    def by_subject(self) -> dict[str, list[Person]]:
+        return _grouped(self.everybody, lambda person: person.subject)
 
     @cached_property
     def device_counts(self) -> Counter[Identity | None]:

@@ -1,7 +1,7 @@
 """Works out what a list of assignments would do, and which peers still need a person.
 
 An *assignment* gives a device to a person, such as `anns-laptop` to Ann. The device's group and
-expiry may change by that, so each `Step` of the plan shows them before and after. A device's *owner
+expiry may change by that, so each `Row` of the plan shows them before and after. A device's *owner
 label* is only free text, from which a person is suggested.
 
 Call it in a thread, since it goes through all peers and people.
@@ -10,7 +10,8 @@ Call it in a thread, since it goes through all peers and people.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 
 from attrs import define, field, frozen
 from msgspec.structs import replace
@@ -18,23 +19,25 @@ from msgspec.structs import replace
 from nefia.api.hub import assignments as api
 from nefia.api.hub.portal import refusal
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people.handover import handover_of, settling_key
+from nefia.hub.people import namesakes
+from nefia.hub.people.handover import handover_of, require_known_to_all, settling_key
 from nefia.hub.people.listing import Roster
-from nefia.state.commands import AssignDevice
+from nefia.hub.people.namesakes import KnownPeople
+from nefia.state.commands import AssignDevice, ChangePerson, Step
 from nefia.state.records import Identity, PeerProfile, PeerState, Person
 from nefia.state.tunnels import group_sources, rule, validation
 
 
 @frozen
-class Step:
+class Row:
     result: api.AssignmentResult
-    command: AssignDevice | None = None
-    """None if the assignment has a problem, or changes nothing."""
-    person: Person | None = None
+    steps: Sequence[Step] = ()
+    """Empty if the assignment has a problem, or changes nothing."""
 
 
 @define
@@ -47,22 +50,32 @@ class Planner:
     """The feature level in force."""
     _keys: set[str] = field(init=False, factory=set)
     _added: dict[str, Person] = field(init=False, factory=dict)
-    """The people whom earlier rows add, by their names without case."""
+    """The people whom earlier rows add, by their names."""
+    _named_after_devices: set[Identity | None] = field(init=False, factory=set)
+    """The guests whom an invitation has named after a listed device. The list replaces them."""
     _counts: Counter[Identity | None] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._counts = self.roster.device_counts()
 
-    def plan(self, assignments: Iterable[api.Assignment]) -> list[Step]:
-        steps = []
+    def plan(self, assignments: Sequence[api.Assignment]) -> list[Row]:
+        for each in assignments:
+            guest = self.roster.named(Identity.local(each.device))
+            if guest.name == each.device and rule.standing(guest, self.roster.now) == "active":
+                self._named_after_devices.add(guest.identity)
+        rows = []
         for each in assignments:
             try:
-                steps.append(self._step(each))
+                rows.append(self._row(each))
             except (Conflict, InvalidArgument, NotFound, Permission) as error:
-                steps.append(Step(api.AssignmentResult(device=each.device, problem=_text(error))))
-        return steps
+                rows.append(Row(api.AssignmentResult(device=each.device, problem=_text(error))))
+        return rows
 
-    def _step(self, asked: api.Assignment) -> Step:
+    @cached_property
+    def _known(self) -> KnownPeople:
+        return self.roster.known_people(but=self._named_after_devices)
+
+    def _row(self, asked: api.Assignment) -> Row:
         peer = require_in_cluster(self.directory, asked.device)
         if peer.public_key in self._keys:
             raise Conflict("it is in the list twice")
@@ -91,7 +104,12 @@ class Planner:
             if command
             else None,
         )
-        return Step(result, command, person)
+        steps: list[Step] = []
+        if is_new and person.name not in self._added:
+            self._added[person.name] = person
+            self._known.add(person)
+            steps.append(ChangePerson(person.identity, person.name))
+        return Row(result, [*steps, command] if command else [])
 
     def _command(self, asked: api.Assignment, peer: KnownPeer, person: Person) -> AssignDevice:
         # The device stays in the same hands if it goes from the guest "anns-laptop", whom an
@@ -105,7 +123,9 @@ class Planner:
             is_same_human=is_owner and peer.identity == Identity.local(peer.name),
             drops_group=asked.drop_group,
         )
-        return settling_key(command, asked, peer, self.directory, self.roster.now, self.level)
+        command = settling_key(command, asked, peer, self.directory, self.roster.now, self.level)
+        require_known_to_all(command, self.level)
+        return without_stale_owner(command, peer, person, self.level)
 
     def _person(self, who: str) -> tuple[Person, bool]:
         """Return a person, and whether they have to be added."""
@@ -113,15 +133,16 @@ class Planner:
             return self.roster.find(who), False
         except NotFound:
             name = composed(who)
+        if name in self._added:
+            return self._added[name], True
         validation.check_person(name)
-        person = replace(rule.person_of(Identity.local(name), {}), name=name)
-        similar = [*self.roster.alike(name), self._added.setdefault(name.casefold(), person)]
-        if similar[0] != person:
-            raise Conflict(
-                f"{name} differs from the person {similar[0].name} only in case",
-                hint="use one spelling",
-            )
-        return person, True
+        same, alike = self._known.match(name)
+        if same:
+            raise namesakes.is_known(name, same, self.roster.now, "use one spelling")
+        if alike:
+            hint = "give the id of that person, or first add a namesake as a person"
+            raise namesakes.is_in_doubt(name, alike, self.roster.now, hint)
+        return replace(rule.person_of(Identity.local(name), {}), name=name), True
 
     def _after(self, command: AssignDevice, person: Person) -> api.Rights:
         registry = self.directory.registry
@@ -135,6 +156,16 @@ class Planner:
         state = PeerState.DISABLED if command.public_key in registry.disabled else terms.state
         expires_at = self.roster.instant(terms.expires_ms)
         return api.Rights(person.name, state.value, terms.group or None, expires_at)
+
+
+def without_stale_owner(
+    command: AssignDevice, peer: KnownPeer, person: Person | None, level: int
+) -> AssignDevice:
+    """Let a device that leaves a person lose its owner label, unless that names the new one."""
+    leaves_person = peer.identity not in (None, command.identity)
+    names_new_person = person is not None and peer.owner.casefold() == person.name.casefold()
+    is_stale = leaves_person and bool(peer.owner) and not names_new_person
+    return replace(command, drops_owner=is_stale and level >= SAFE_DEFAULTS_LEVEL)
 
 
 def _text(error: NefiaError) -> str:

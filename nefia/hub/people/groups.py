@@ -48,7 +48,7 @@ class Groups:
         for person in self._roster.index.in_order:
             groups = groups_of[person.identity]
             own = person.group or (None if groups else person.claimed_group)
-            if own and not person.has_moved:
+            if own and not person.is_deleted:
                 groups = groups | {own}
             for group in groups:
                 by_group[group].append(person)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from itertools import islice
 
 from attrs import frozen
@@ -16,6 +16,7 @@ from nefia.base.text import format_instant, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
+from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.records import Identity, PeerProfile, Person
 from nefia.state.tunnels import rule
 
@@ -43,9 +44,10 @@ class Roster:
 
     def find(self, who: str) -> Person:
         """An id comes first, since people choose their names. Raises NotFound and Conflict."""
-        found = self.index.by_id.get(who) or [
-            each for each in self.everybody if composed(who) == each.name or who == each.subject
-        ]
+        index = self.index
+        called = {*index.by_name.get(composed(who), ()), *index.by_subject.get(who, ())}
+        listed_ones = [each for each in called if self.standing(each) != "deleted"]
+        found = index.by_id.get(who) or listed_ones or [*called]
         if not found:
             hint = "see nefia person list, or run nefia person add"
             raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
@@ -56,25 +58,34 @@ class Roster:
 
     def named(self, who: Identity) -> Person:
         """Return a person with a name to show, even if they have no record."""
-        known = next((it for it in self.index.by_id.get(who.id, ()) if it.identity == who), None)
-        return known or replace(rule.person_of(who, self.records), name=who.subject)
+        return self.with_identity(who) or replace(
+            rule.person_of(who, self.records), name=who.subject
+        )
 
-    def alike(self, name: str) -> list[Person]:
-        """Return the people whose name or subject is this one, ignoring case."""
-        folded = name.casefold()
-        return [
-            it for it in self.everybody if folded in (it.name.casefold(), it.subject.casefold())
-        ]
+    def with_identity(self, who: Identity) -> Person | None:
+        return next(
+            (it for it in self.index.by_subject.get(who.subject, ()) if it.identity == who), None
+        )
+
+    def known_people(self, but: Container[Identity | None]) -> KnownPeople:
+        return KnownPeople((it for it in self.everybody if it.identity not in but), self.now)
+
+    def standing(self, person: Person) -> api.Standing:
+        return _standing(person, self.index.device_counts[person.identity], self.now)
 
     def page(self, asked: api.PersonFilter) -> api.PersonPage:
         text = composed(asked.search).casefold()
         in_order = self.index.in_order
         following = in_order[bisect_right(in_order, asked.cursor, key=cursor_of) :]
+
+        def is_wanted(state: api.Standing) -> bool:
+            return state == asked.state if asked.state else state != "deleted"
+
         matching = (
             each
             for each in following
-            if asked.state in (None, rule.standing(each, self.now))
-            and any(text in it.casefold() for it in (each.name, each.subject, each.id))
+            if is_wanted(self.standing(each))
+            and any(text in it.casefold() for it in _searched(each))
         )
         found = list(islice(matching, asked.limit + 1))
         page = found[: asked.limit]
@@ -108,16 +119,33 @@ class Roster:
             name=person.name,
             issuer=None if person.identity.is_local else person.issuer,
             subject=person.subject,
-            state=rule.standing(person, self.now),
+            state=_standing(person, devices, self.now),
             group=person.group or None,
             claimed_group=person.claimed_group or None,
             expires_at=self.instant(person.expires_ms),
             device_limit=person.device_limit,
             devices=devices,
+            former_names=person.former_names,
         )
 
     def instant(self, expires_ms: int) -> str | None:
         return format_instant(expires_ms + self.wall_offset_ms) if expires_ms else None
+
+
+def _standing(person: Person, devices: int, now: int) -> api.Standing:
+    """A deleted person who is given a device is listed again, so that nobody overlooks it."""
+    if person.is_deleted and person.is_suspended and not devices:
+        return "deleted"
+    return rule.standing(person, now)
+
+
+def _searched(person: Person) -> tuple[str, ...]:
+    return person.name, person.subject, person.id, *person.former_names
+
+
+async def known_people(hubs: Hubs, but: Identity | None = None) -> KnownPeople:
+    roster = Roster.of(hubs)
+    return await hubs.in_thread(lambda: roster.known_people(but={but}))
 
 
 async def find_person(hubs: Hubs, who: str) -> Person:

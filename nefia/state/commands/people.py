@@ -39,10 +39,13 @@ class ChangePerson(Command, frozen=True, tag=100):
     """True also deletes the person's sign-ins, links and invitations."""
     removes_devices: bool = False
     by: str = ""
+    new_name: Annotated[str, Since(11)] = ""
+    deletes: Annotated[bool, Since(11)] = False
+    """Take a person without devices off the list. See `state.tunnels.people.deleted`."""
 
     def check(self) -> None:
         self.identity.check()
-        validation.check_person(self.name)
+        validation.check_person(self.name, self.new_name or self.name)
         validation.check_owner_and_group("", self.group)
         lasts("expires", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
         between("device_limit", self.device_limit or 0, 0, validation.MAX_DEVICES)
@@ -83,7 +86,7 @@ class AssignDevice(Command, frozen=True, tag=102):
     action = "assign_device"
     level = 5
     may_take_rights = True
-    may_differ = frozenset({"copies_nothing", "placeholder_key", "sealed_key"})
+    may_differ = frozenset({"copies_nothing", "placeholder_key", "sealed_key", "drops_owner"})
 
     service: str
     public_key: str
@@ -101,6 +104,8 @@ class AssignDevice(Command, frozen=True, tag=102):
     """The device's preshared key, sealed for `placeholder_key`."""
     only_leavers_key: Annotated[bool, Since(11)] = False
     """If True, `placeholder_key` is used only if the device leaves a person who is not active."""
+    drops_owner: Annotated[bool, Since(11)] = False
+    """If True, the device loses its owner label, which stands for its former person."""
 
     def check(self) -> None:
         not_empty("service", self.service)

@@ -9,6 +9,7 @@ from typing import ClassVar, TypeAlias, TypeVar
 
 from nefia.api.hub.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.state import limits, validation
 from nefia.state.records.kv import KeyValue
 from nefia.state.records.record import (
@@ -115,6 +116,12 @@ class TunnelOutcome(Value, frozen=True, tag=6):
     changed: bool
 
 
+class AnswerOutcome(Value, frozen=True, tag=12):
+    """The answer that the leader has sent with a `ChangeTogether`, for a retry on any node."""
+
+    answer: bytes
+
+
 class Denial(Value, frozen=True, tag=11):
     """The outcome of a change that the holder of a `Grant` may not make. It had no effect."""
 
@@ -130,6 +137,7 @@ Outcome: TypeAlias = (
     | ApplicationOutcome
     | TunnelOutcome
     | Denial
+    | AnswerOutcome
     | KvOutcome
     | KvRefusal
 )
@@ -175,6 +183,8 @@ class Request(Value, Record, frozen=True):
             return self.outcome.peer.level_of_values()
         if isinstance(self.outcome, KvOutcome | KvRefusal):
             return KeyValue.stored.level
+        if isinstance(self.outcome, AnswerOutcome):
+            return SAFE_DEFAULTS_LEVEL
         return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
 
     @property
@@ -193,7 +203,7 @@ class Request(Value, Record, frozen=True):
                 return session.size_bytes
             case TunnelOutcome():
                 return RECORD_OVERHEAD_BYTES
-            case ApplicationOutcome(result):
+            case ApplicationOutcome(result) | AnswerOutcome(result):
                 return OUTCOME_OVERHEAD_BYTES + len(result)
         return OUTCOME_OVERHEAD_BYTES
 

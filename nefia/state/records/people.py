@@ -11,6 +11,8 @@ from nefia.state.records.tunnels import Identity
 from nefia.state.tunnels import validation as tunnel_validation
 from nefia.state.validation import between
 
+MAX_FORMER_NAMES = 20
+
 
 class Person(TunnelRecord, frozen=True):
     """What was decided about the owner of devices and grants (`state.tunnels.rule`).
@@ -39,9 +41,15 @@ class Person(TunnelRecord, frozen=True):
     """`claimed_group` is empty only because the portal mapped no claims to groups at the time."""
     has_moved: Annotated[bool, Since(6)] = False
     """The person has another identity now. This record stays suspended, and is not listed."""
+    former_names: Annotated[tuple[str, ...], Since(11)] = ()
+    """The names before an administrator's changes, newest last. With one, `name` is theirs too."""
+    is_deleted: Annotated[bool, Since(11)] = False
+    """The person is not listed. Unless it is suspended, the record has nothing left of them."""
 
     def check(self) -> None:
         tunnel_validation.check_person(self.issuer, self.subject, self.name)
+        between("former_names", len(self.former_names), 0, MAX_FORMER_NAMES)
+        tunnel_validation.check_person(*self.former_names)
         for group in (self.group, self.claimed_group or ""):
             tunnel_validation.check_owner_and_group("", group)
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
@@ -50,6 +58,11 @@ class Person(TunnelRecord, frozen=True):
     @property
     def identity(self) -> Identity:
         return Identity(self.issuer, self.subject)
+
+    @property
+    def is_forgotten(self) -> bool:
+        """Whether this was an active guest, whose deletion has freed the name."""
+        return self.is_deleted and not self.is_suspended
 
     @property
     def id(self) -> str:

@@ -117,7 +117,7 @@ class Grants:
         if grant.hash in self.table.records:
             return TimeOutcome() if self._is_retry(command, now) else Denial("used")
         if is_invitation:
-            if not self._has_room_for(grant):
+            if not self.has_room_for(grant):
                 return Denial("full")
         elif command.by:  # A sign-in uses up the link from which it comes.
             if self.get(command.by, now, GrantKind.LINK) is None:
@@ -133,12 +133,15 @@ class Grants:
         stored = self.get(command.grant.hash, now, command.grant.kind)
         return stored is not None and replace(stored, created_ms=0, expires_ms=0) == command.grant
 
-    def _has_room_for(self, invitation: Grant) -> bool:
+    def has_room_for(self, *invitations: Grant) -> bool:
         """An invitation may displace another for the same name or key, but no unrelated one."""
-        *own_pools, pool_of_all = (pool for pool, _ in _pools(invitation))
-        if any(self._pools.get(pool) for pool in own_pools):
-            return True
-        return len(self._pools.get(pool_of_all, ())) < MAX_INVITATIONS
+        further = [each for each in invitations if not self._displaces_one(each)]
+        open_now = len(self._pools.get(GrantKind.INVITATION, ()))
+        return open_now + len(further) <= MAX_INVITATIONS
+
+    def _displaces_one(self, invitation: Grant) -> bool:
+        *own_pools, _pool_of_all = (pool for pool, _ in _pools(invitation))
+        return any(self._pools.get(pool) for pool in own_pools)
 
     def replace(self, grant: Grant) -> None:
         """Store a grant. It displaces a grant with its hash, and the oldest of each full pool."""

@@ -1,6 +1,7 @@
 """Stores what administrators and the provider decide about people. `rule` says what follows.
 
-A record is never deleted, since a restore could otherwise bring back a leaver's devices unbound.
+Even a deleted person keeps a record, since a restore could otherwise bring back a leaver's devices
+unbound, and a sign-in the leaver.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from nefia.state.commands import (
     VouchForPerson,
 )
 from nefia.state.records import (
+    MAX_FORMER_NAMES,
     Denial,
     Grant,
     GrantKind,
@@ -89,15 +91,36 @@ class People:
     def change(self, command: ChangePerson, now: int) -> Outcome:
         if self.tunnels.grants.is_signed_out(command.by, now):
             return Denial("signed_out")
-        if refusal := self._store(changed(self.tunnels.person(command.identity), command, now)):
+        old = self.tunnels.person(command.identity)
+        if objection := self._objection(old, command):
+            return objection
+        new = changed(old, command, now)
+        if refusal := self._store(deleted(new, now) if command.deletes else new):
             return refusal
         if command.is_suspended:
             self._end_grants(command.identity, now)
+        if command.deletes:
+            self._end_grants(command.identity, now)
+        if command.new_name:
+            self._relabel(command.identity, old.name or command.name, command.new_name)
         if command.removes_devices:
             for peer in self.devices(command.identity):
                 removal = RemoveTunnelPeerV4(peer.service, peer.name, peer.public_key)
                 self.tunnels.remove(removal, now)
         return TimeOutcome()
+
+    def _objection(self, person: Person, command: ChangePerson) -> Denial | None:
+        if command.deletes and self.devices(person.identity):
+            return Denial("has_devices")
+        if command.new_name and len(person.former_names) >= MAX_FORMER_NAMES:
+            return Denial("often_renamed")  # To forget a name would admit a leaver under it.
+        return None
+
+    def _relabel(self, identity: Identity, old_name: str, new_name: str) -> None:
+        for peer in self.devices(identity):
+            profile = self.tunnels.profiles.of(peer.service, peer.public_key)
+            if profile.owner == old_name:
+                self.tunnels.profiles.put(replace(profile, owner=new_name))
 
     def _end_grants(self, identity: Identity, now: int) -> None:
         for grant in self.grants(identity, now):
@@ -159,6 +182,8 @@ class People:
             profile = replace(profile, admitted_by=by.holder if by else None)
         if command.drops_group:
             profile = without_own_group(profile)
+        if command.drops_owner:
+            profile = replace(profile, owner="")
         tunnels.profiles.put(profile)
         return TimeOutcome()
 
@@ -177,15 +202,21 @@ class People:
 
 
 def vouched(old: Person, command: VouchForPerson) -> Person:
+    name = old.name if old.former_names else command.name
     if command.group is None:
-        return replace(old, name=command.name, is_refused=True)
-    admitted = replace(old, name=command.name, is_refused=False)
+        return replace(old, name=name, is_refused=True)
+    admitted = replace(old, name=name, is_refused=False)
     return replace(admitted, claimed_group=command.group, is_unmapped=command.is_unmapped)
 
 
 def changed(old: Person, command: ChangePerson, now: int) -> Person:
     """Return the person after an administrator's change. What the command leaves out stays."""
+    if old.is_forgotten:
+        old = Person(old.issuer, old.subject)
     new = replace(old, name=old.name or command.name)
+    if command.new_name not in ("", new.name):
+        former_names = (*new.former_names, new.name)
+        new = replace(new, name=command.new_name, former_names=former_names)
     if "group" in command.unset:
         new = replace(new, group="")
     elif command.group:
@@ -200,4 +231,17 @@ def changed(old: Person, command: ChangePerson, now: int) -> Person:
         new = replace(new, device_limit=command.device_limit)
     if command.is_suspended is not None:
         new = replace(new, is_suspended=command.is_suspended)
+    if not new.is_suspended:
+        new = replace(new, is_deleted=False)
     return new
+
+
+def deleted(person: Person, now: int) -> Person:
+    """Return what stays of a person who is deleted.
+
+    An active guest, such as a name with a typo, is forgotten. Anybody else stays suspended: a
+    leaver must not come back with the next list, nor an employee with the next sign-in.
+    """
+    if person.identity.is_local and rule.standing(person, now) == "active":
+        return Person(person.issuer, person.subject, person.subject, is_deleted=True)
+    return replace(person, is_suspended=True, is_deleted=True)

@@ -37,9 +37,9 @@ from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
 from tests.admin.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
 from tests.cli.fake_daemon import TASK, FakeDaemon
-from tests.cli.mcp.tools import MEMBERSHIP, MENDING, READING
+from tests.cli.mcp.tools import MEMBERSHIP, MENDING, OF_PEOPLE, READING
 
-CHANGING = MEMBERSHIP | MENDING
+CHANGING = MEMBERSHIP | MENDING | OF_PEOPLE
 ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_peer": {"id": "node-2", "addr": "10.99.0.2:9700"},
     "remove_peer": {"id": "node-2"},
@@ -115,7 +115,7 @@ async def test_the_tools_describe_themselves() -> None:
         for name, tool in tools.items()
         if tool.annotations and tool.annotations.destructive_hint
     }
-    assert destructive == {"nefia.cluster.remove_peer", *MENDING}
+    assert destructive == {"nefia.cluster.remove_peer", *MENDING, *OF_PEOPLE}
     assert tools["nefia.cluster.add_peer"].input_schema["required"] == ["id", "addr"]
 
 
@@ -251,7 +251,7 @@ async def test_a_tasks_id_may_be_a_number_as_in_a_condition(tool, action) -> Non
 async def test_without_membership_every_other_tool_is_offered() -> None:
     admin = FakeAdmin({})
     server = build(admin, read_only=False, names="dotted", no_membership=True)
-    assert (await tools_of(server)).keys() == READING | MENDING
+    assert (await tools_of(server)).keys() == READING | MENDING | OF_PEOPLE
     for name in ("init", "add_peer", "remove_peer"):
         result = await call(server, name, **ARGUMENTS.get(name, {}))
         assert text_of(result).startswith("permission: ")
@@ -442,7 +442,9 @@ class TestTexts:
         assert "the VPN is down" in text
         named = set(re.findall(r"nefia_\w+", text))
         offered = (await tools_of(server)).keys()
-        changing = {name.replace(".", "_") for name in CHANGING - {"nefia.cluster.init"}}
+        changing = {
+            name.replace(".", "_") for name in CHANGING - OF_PEOPLE - {"nefia.cluster.init"}
+        }
         assert named <= offered
         assert named >= {"nefia_cluster_status"} | (changing & offered)
         assert "nefia.cluster." not in text

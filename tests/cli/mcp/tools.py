@@ -14,6 +14,8 @@ READING = {
     "nefia.session.list",
     "nefia.kv.get",
     "nefia.kv.list",
+    "nefia.person.list",
 }
 MENDING = {"nefia.cluster.transfer_leader", "nefia.service.restart", "nefia.queue.retry"}
+OF_PEOPLE = {"nefia.person.rename", "nefia.person.delete"}
 MEMBERSHIP = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}

@@ -60,8 +60,8 @@ async def test_the_preview_shows_who_gains_or_loses_access(office):
         (("typo", "Tom"), "no such peer"),
         (("printer", "Tom"), "only in the tunnel's file"),
         (("imported", "Ann"), "twice"),
-        (("laptop", "TOM"), "only in case"),
-        (("laptop", "Phone"), "only in case"),
+        (("laptop", "TOM"), "is known already"),
+        (("laptop", "Phone"), "is known already"),
         (("laptop", "phone"), "as many devices"),
     ],
 )

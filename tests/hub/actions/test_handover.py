@@ -8,7 +8,6 @@ from nefia.admin.actions.context import Context
 from nefia.api.hub import access_answers
 from nefia.api.hub.access import Rule, described
 from nefia.base.errors import Conflict, NewerFormat, Overloaded
-from nefia.hub.access.events import MAX_OPENINGS_CHARACTERS
 from nefia.hub.actions import regrouping
 from nefia.hub.actions.regrouping import Move, effects_of
 from nefia.hub.hubs import Hubs
@@ -126,7 +125,7 @@ async def test_a_retry_ends_no_second_key(office):
     again = await give(office, "Ivy", end_key=True, request_id="once")
 
     assert first["changed"]
-    assert not again["changed"]
+    assert again["handover"] == first["handover"]
     assert key in access(office)
 
 
@@ -213,7 +212,7 @@ async def test_two_identities_that_become_one_share_a_group_and_that_is_announce
     assert opened(preview) == opened(done)
 
 
-async def test_an_import_has_one_short_event_however_many_gain(office):
+async def test_an_import_has_one_event_that_names_all_who_gain(office):
     names = {f"server-{n}": [f"10.99.1.{n}"] for n in range(40)}
     rules = [{"group": "finance", "to": "10.99.1.0/24"}]
     only = [{"groups": ["finance"], "to": each} for each in names]
@@ -230,7 +229,7 @@ async def test_an_import_has_one_short_event_however_many_gain(office):
     [event] = await openings(office)
     assert event.endswith("and more")
     assert "server-29" in event
-    assert len(event) < MAX_OPENINGS_CHARACTERS + 100
+    assert all(each["name"] in event for each in peers)
 
 
 async def test_may_reach_has_the_policys_names(office):

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
+from nefia.admin.actions.context import Context
 from nefia.base.errors import InvalidArgument
-from nefia.hub.actions.grants import GrantActions
 from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.node.replication.replica import Replica
-from nefia.state.commands import AssignDevice, ChangePerson
+from nefia.state.commands import ChangePerson
 from nefia.state.records import Identity
 from tests.hub.actions.office import new_key
 from tests.hub.actions.restoring import access
@@ -98,14 +98,13 @@ async def test_a_key_ends_if_the_provider_has_refused_its_person(office):
 
 async def test_a_suspension_just_before_the_commit_counts(office, monkeypatch):
     key = await with_laptop(office)
-    commit = GrantActions.commit
+    commit = Context.commit
 
     async def after_suspension(self, command, *more):
-        if isinstance(command, AssignDevice):
-            await commit(self, ChangePerson(Identity.local("Lea"), "Lea", is_suspended=True))
+        await commit(self, ChangePerson(Identity.local("Lea"), "Lea", is_suspended=True), "")
         return await commit(self, command, *more)
 
-    monkeypatch.setattr(GrantActions, "commit", after_suspension)
+    monkeypatch.setattr(Context, "commit", after_suspension)
     await assign(office)
     assert key not in access(office)
 

@@ -51,6 +51,7 @@ def requests():
     values |= {"digest": "0", "new_person": "guest", "to": "hub", "edit": {}}
     values["assignments"] = [{"device": "printer", "person": "ada"}]
     values["id"] = "n1"
+    values["guests"] = [{"name": "guest"}]
     values |= {"group": "office", "devices": {"pc": "office"}, "people": ["ada"]}
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from nefia.base.errors import EXIT_USAGE
+from nefia.base.errors import EXIT_USAGE, Conflict
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.hub.commands.answers import DETAIL
 
@@ -82,3 +84,51 @@ def test_a_namesake_and_a_change_of_group_name_the_devices(tmp_path):
     assert added.exit_code == 0
     assert "exists already, so nobody was added. Their devices: laptop." in added.stderr
     assert "changed the group of these devices: laptop." in changed.stderr
+
+
+def test_a_person_is_renamed_and_deleted_only_with_yes(tmp_path):
+    with FakeDaemon(tmp_path, person_rename=DETAIL, person_delete=DETAIL) as fake:
+        assert run("person", "rename", "Robert", "Bob", "--namesake").exit_code == 0
+        assert run("person", "delete", "Bob").exit_code != 0
+        assert "is deleted" in run("person", "delete", "Bob", "--yes").stdout
+    renamed, deleted = (each.params for each in fake.requests)
+    assert (renamed.who, renamed.name, renamed.is_namesake) == ("Robert", "Bob", True)
+    assert deleted.who == "Bob"
+
+
+def long_list(tmp_path, *more):
+    file = tmp_path / "list.csv"
+    file.write_text("\n".join([*(f"pc{number},Zoe" for number in range(450)), *more]))
+    return str(file)
+
+
+def assigned(request):
+    results = [ASSIGNED | {"device": each.device} for each in request.params.assignments]
+    return {"results": results, "changed": not request.params.dry_run}
+
+
+def test_a_long_list_is_checked_whole_and_then_assigned_in_parts(tmp_path):
+    with FakeDaemon(tmp_path, person_assign_many=assigned) as fake:
+        result = run("person", "assign-many", long_list(tmp_path), "-o", "json")
+    sent = [(each.params.dry_run, len(each.params.assignments)) for each in fake.requests]
+    assert sent == [(dry_run, size) for dry_run in (True, False) for size in (200, 200, 50)]
+    assert len(json.loads(result.stdout)["results"]) == 450
+
+
+def test_a_device_in_two_parts_of_a_long_list_is_refused(tmp_path):
+    with FakeDaemon(tmp_path, person_assign_many=assigned) as fake:
+        result = run("person", "assign-many", long_list(tmp_path, "pc0,Tom"))
+    assert "pc0 twice" in result.stderr
+    assert all(each.params.dry_run for each in fake.requests)
+
+
+def test_an_interrupted_long_list_says_how_far_it_has_got(tmp_path):
+    def refusing_the_last_part(request):
+        is_last = not request.params.dry_run and len(request.params.assignments) == 50
+        return Conflict("pc449 cannot be assigned", changed=False) if is_last else assigned(request)
+
+    with FakeDaemon(tmp_path, person_assign_many=refusing_the_last_part):
+        result = run("person", "assign-many", long_list(tmp_path))
+    assert result.exit_code
+    assert "The first 400 of 450 devices are assigned" in result.stderr
+    assert "nothing was changed" not in result.stderr.lower()

@@ -1,0 +1,136 @@
+"""Decides whether a name or an email address stands for somebody who is known already.
+
+One human must not get two identities, since a suspension ends the access of only one. But two
+humans must not get one identity either, since they would share its group. So a new guest is either
+certainly a known person, or *alike* some people and in doubt, or new. Everything that can add a
+guest asks `KnownPeople.match`, for its preview and for its change.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator
+from typing import NamedTuple
+
+from nefia.base.errors import Conflict
+from nefia.base.text import listed
+from nefia.state.records import Identity, Person
+from nefia.state.tunnels import rule
+
+_APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
+_ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
+
+
+class Match(NamedTuple):
+    same: Person | None
+    """The known person who is certainly meant."""
+    alike: list[Person]
+    """Otherwise the people who may be meant, which only an administrator can tell."""
+
+
+class KnownPeople:
+    """Build it in a thread, since it goes through all people."""
+
+    def __init__(self, people: Iterable[Person], now: int) -> None:
+        self._now = now
+        self._by_likeness: defaultdict[Hashable, list[Person]] = defaultdict(list)
+        for each in people:
+            self.add(each)
+
+    def add(self, person: Person) -> None:
+        """Let the later rows of a list find the person of an earlier row."""
+        for likeness in {it for text in _texts_of(person) for it in _likenesses_offered(text)}:
+            self._by_likeness[likeness].append(person)
+
+    def match(self, subject: str, name: str = "") -> Match:
+        """`subject` would identify the guest: an email address, or else the name.
+
+        * Somebody who is not active is meant by their subject, their name and each former name.
+        * An active guest is meant by their subject, and by the name that a renaming gave them.
+        * Staff choose their own names, so an active person at the provider is only ever alike.
+
+        Case and the signs between words make no difference. The same words in another order or
+        without accents are alike, and so are Ann Roe and ann.roe@example.com.
+        """
+        sought = {it for text in (subject, name) if text for it in _likenesses_sought(text)}
+        found = {person for it in sought for person in self._by_likeness.get(it, ())}
+        alike = sorted(found, key=lambda person: (self._is_active(person), person.name, person.id))
+        exact = [each for each in alike if each.identity == Identity.local(subject)]
+        same = exact or [each for each in alike if _spelling(subject) in self._spellings(each)]
+        return Match(same[0], []) if same else Match(None, alike)
+
+    def _is_active(self, person: Person) -> bool:
+        return rule.standing(person, self._now) == "active"
+
+    def _spellings(self, person: Person) -> set[str]:
+        if not self._is_active(person):
+            return set(map(_spelling, _texts_of(person)))
+        if not person.identity.is_local:
+            return set()
+        if person.former_names:
+            return {_spelling(person.subject), _spelling(person.name)}
+        return {_spelling(person.subject)}
+
+
+def _texts_of(person: Person) -> set[str]:
+    return {person.subject, person.name, *person.former_names}
+
+
+def _spelling(text: str) -> str:
+    """A list makes the subject Tom-OHara from Tom O'Hara. In an address, every sign counts."""
+    folded = unicodedata.normalize("NFKC", text).casefold()
+    if _ADDRESS.fullmatch(folded):
+        return folded
+    return " ".join(re.split(r"[\s,-]+", _APOSTROPHES.sub("", folded))).strip()
+
+
+def _words(text: str) -> str:
+    letters = unicodedata.normalize("NFKD", _spelling(text))
+    plain = "".join([each for each in letters if not unicodedata.combining(each)])
+    return " ".join(sorted(re.findall(r"[^\W_]+", plain))) or plain
+
+
+def _likenesses_offered(text: str) -> Iterator[Hashable]:
+    yield _words(text)
+    if address := _ADDRESS.fullmatch(text):
+        yield "mailbox", _words(address[1])
+
+
+def _likenesses_sought(text: str) -> Iterator[Hashable]:
+    """A mailbox is alike a name, but not the same mailbox at another company."""
+    yield _words(text)
+    if address := _ADDRESS.fullmatch(text):
+        yield _words(address[1])
+    else:
+        yield "mailbox", _words(text)
+
+
+def described(person: Person, now: int) -> str:
+    """Return enough for an administrator to recognize the person."""
+    facts = [person.id]
+    if person.identity.is_local and _spelling(person.subject) != _spelling(person.name):
+        facts.append(person.subject)
+    if person.former_names:
+        facts.append(f"formerly {person.former_names[-1]}")
+    if (standing := rule.standing(person, now)) != "active":
+        facts.append("deleted" if person.is_deleted else standing)
+    return f"{person.name} ({', '.join(facts)})"
+
+
+def is_known(name: str, person: Person, now: int, hint: str = "") -> Conflict:
+    """Return the error for a name that stands for this person. `hint` is for an active one."""
+    if person.is_suspended:
+        hint = f"nefia person resume {person.id} admits them again"
+    elif rule.standing(person, now) != "active":
+        hint = f"see nefia person show {person.id}"
+    hints = filter(None, (hint, "for somebody else, choose another name"))
+    message = f"{name} is known already as {described(person, now)}"
+    return Conflict(message, changed=False, hint="; ".join(hints), reason="known_person")
+
+
+def is_in_doubt(name: str, alike: Iterable[Person], now: int, hint: str = "") -> Conflict:
+    people = listed([described(each, now) for each in alike])
+    message = f"{name} may be the same person as {people}"
+    return Conflict(message, changed=False, hint=hint, reason="alike")

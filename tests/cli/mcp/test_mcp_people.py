@@ -1,0 +1,26 @@
+"""An agent lists, renames and deletes people. Their names are somebody else's text."""
+
+from __future__ import annotations
+
+import pytest
+
+from nefia.cli.framework import Setup
+from nefia.cli.mcp.server import build
+from tests.cli.fake_daemon import FakeDaemon
+from tests.hub.commands.answers import DETAIL
+
+
+@pytest.mark.parametrize(
+    ("tool", "arguments"),
+    [("rename", {"who": "Robert", "name": "Bob"}), ("delete", {"who": "Bob"})],
+)
+async def test_a_change_of_a_person_reaches_the_daemon(tmp_path, tool, arguments):
+    setup = Setup()
+    setup.state_dir = str(tmp_path)
+    with FakeDaemon(tmp_path, **{f"person_{tool}": DETAIL}) as daemon:
+        server = build(setup, read_only=False, names="dotted")
+        result = await server.call_tool(f"nefia.person.{tool}", arguments)
+    asked = daemon.requests[-1].params
+    assert {name: getattr(asked, name) for name in arguments} == arguments
+    assert "name" not in result.structured_content["person"]
+    assert result.structured_content["person"]["untrusted"]["name"] == "Bob"
