@@ -263,7 +263,7 @@ DEBIAN = (
     ),
     trial(
         "compose-life",
-        "compose/test_life.py compose/test_projects.py",
+        "compose/test_life.py compose/test_projects.py compose/test_leftovers.py",
         CONTAINERS,
         sample="first_push or deployment or local_data",
     ),
