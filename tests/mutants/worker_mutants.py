@@ -40,8 +40,8 @@ WORKER_MUTANTS = (
     _mutant(
         "SIGTERM ends it in the middle of a task",
         WORKER,
-        "with sigterm_deferred(self.stop):",
-        "if True:",
+        ", sigterm_deferred(self.stop):",
+        ":",
         "tests/admin/test_worker.py::TestSigterm"
         "::test_the_task_is_finished_and_the_signal_then_ends_even_a_loop",
     ),
@@ -192,5 +192,40 @@ WORKER_MUTANTS = (
         "return self.may_have_begun",
         "return True",
         "tests/cli/test_queue_work_ssh.py::test_a_host_that_has_not_answered_never_gets_the_command",
+    ),
+    _mutant(
+        "a command runs on its host again after a crash",
+        COMMAND,
+        "if self.is_ssh and is_lease_expiry(task.error):",
+        "if False:",
+        "tests/cli/test_queue_work_ssh.py::test_a_command_whose_worker_has_died_is_not_repeated",
+    ),
+    _mutant(
+        "a job that the stop signal has ended is done",
+        COMMAND,
+        "and runner.was_signalled:",
+        "and False:",
+        "tests/end_to_end/test_queue_work.py::test_a_job_is_done_only_if_the_stop_signal_has_spared_it",
+    ),
+    _mutant(
+        "work in the background is killed",
+        COMMAND,
+        "awaits_group=remote is None",
+        "awaits_group=False",
+        "tests/cli/test_queue_work.py::test_an_attempt_lasts_until_its_process_group_is_empty",
+    ),
+    _mutant(
+        "the retention deletes undone work",
+        "nefia/state/queue/tasks.py",
+        "and self.keeping and self.dead.is_outstanding(task):",
+        "and False:",
+        "tests/state/test_dead_tasks.py::test_no_schedule_loses_undone_work_or_keeps_other_tasks",
+    ),
+    _mutant(
+        "the end of a batch is a failure",
+        SUPERVISOR,
+        "if isinstance(failure, BatchEnded):",
+        "if False:",
+        "tests/node/test_node_batches.py::test_batches_cause_no_fault_no_event_and_no_move",
     ),
 )
