@@ -66,7 +66,7 @@ def test_the_service_of_another_user_finds_its_daemon_by_the_file(workdir):
     with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         [daemon] = cluster.daemons
         worker = [python_for_nobody(), "-m", "nefia", "--config", str(daemon.config)]
-        worker += ["queue", "work", "--", "cat", str(daemon.config)]
+        worker += ["queue", "work", "--queue", "default", "--", "cat", str(daemon.config)]
         service = {"name": "worker", "kind": "command", "run": worker, "user": "nobody"}
         service["env"] = {"PYTHONPATH": os.pathsep.join([str(ROOT), sysconfig.get_path("purelib")])}
         daemon.configure(services=[service], admin_group=GROUP, state_dir=str(daemon.state_dir))
