@@ -38,7 +38,7 @@ from nefia.base.text import format_size
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
 from nefia.cli.output import is_data, line, note, show_data
-from nefia.cli.snapshot import current_snapshot
+from nefia.cli.snapshot import current_snapshot, outdated_copy
 from nefia.tls.keystore import CA_KEY, OPERATOR_KEY, OPERATOR_PIN
 
 if TYPE_CHECKING:
@@ -154,6 +154,8 @@ def backup(
     is_recorded = _record(setup, BackupMade(digest, lacks))
     written = {"file": target, "date": summary.date, "files": paths, "sha256": digest}
     show_data(written | {"lacks": lacks, "recorded": is_recorded})
+    if manifest.lacks_push or not saved_ms:
+        raise outdated_copy()
 
 
 def _is_ca_key_expected(

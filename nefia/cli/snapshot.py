@@ -27,6 +27,7 @@ from nefia.api.cluster import (
 )
 from nefia.api.members import SnapshotTaken
 from nefia.base.errors import (
+    Conflict,
     InvalidArgument,
     NefiaError,
     NoDaemon,
@@ -96,7 +97,7 @@ def save(setup: Setup, file: Path) -> None:
     """Back up the replicated state to FILE, and verify it.
 
     The backup has the state that this node has applied. If no daemon is running, it is the newest
-    snapshot on disk.
+    snapshot on disk. The command fails if the file may be out of date, although it has written it.
     """
     from nefia.storage.snapshot.backup import save as write
 
@@ -106,6 +107,17 @@ def save(setup: Setup, file: Path) -> None:
     records = sum(each.count for each in info.kinds)
     done = f"Snapshot {info.id} is in {file}: {records} records, {file.stat().st_size} bytes."
     show(described(summary), done)
+    if not saved_ms:
+        raise outdated_copy()
+
+
+def outdated_copy() -> Conflict:
+    """Return the error for a backup that is written, since it may be the best that is left."""
+    return Conflict(
+        "the backup is written, but may lack acknowledged changes",
+        changed=True,
+        hint="make another on a running node that has caught up",
+    )
 
 
 def current_snapshot(setup: Setup, data_dir: Path) -> tuple[Path, int]:

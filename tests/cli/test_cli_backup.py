@@ -267,7 +267,7 @@ def test_a_killed_restore_can_be_repeated(
     assert repeated.exit_code == 0, repeated.stderr
     assert run("config", "check").exit_code == 0
     assert loaded()[2].get_task("1").payload == b"1"
-    assert not [*machine.etc.glob(".*")]
+    assert [each.name for each in machine.etc.glob(".*")] == [".nefia.yaml.state-dir"]
     machine.refuses(lambda: machine.restore("--yes"), "would overwrite")
 
 
@@ -395,7 +395,8 @@ def test_a_node_that_is_behind_replaces_no_backup(
 ) -> None:
     monkeypatch.setattr("nefia.cli.snapshot.CATCH_UP_SECONDS", 0)
     made = machine.back_up(**answers)
-    assert made.exit_code == 0
+    assert made.exit_code == 1
+    assert "is written, but may lack acknowledged changes" in made.stderr
     assert cause in made.stderr
     first = machine.file.read_bytes()
     assert "may hold newer data" in machine.back_up(**answers).stderr

@@ -278,16 +278,15 @@ def test_a_foreign_file_is_refused_unread(
 
 @pytest.mark.release
 def test_the_commands_work_within_256_mib(machine: Machine) -> None:
-    def limited(*arguments: str) -> None:
+    def limited(*arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["prlimit", f"--as={256 * MIB}", sys.executable, "-m", "nefia", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
+        return subprocess.run(command, capture_output=True, text=True, check=False)
 
     arguments = str(machine.file), *option(machine, b"words")
-    limited("backup", *arguments)
+    assert "the backup is written" in limited("backup", *arguments).stderr  # No daemon runs.
     script = machine.files()[machine.etc / "bin/app.sh"]
     shutil.rmtree(machine.root)
-    limited("restore", *arguments, "--yes")
+    assert limited("restore", *arguments, "--yes").returncode == 0
     assert machine.files()[machine.etc / "bin/app.sh"] == script
 
 

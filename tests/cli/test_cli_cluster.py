@@ -140,15 +140,16 @@ def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path,
     assert (result.exit_code, result.stderr) == (0, "The services may take up to 10m to stop.\n")
 
 
-@pytest.mark.parametrize(
-    ("leader", "awaits_jobs", "warns"),
-    [("node-1", True, True), ("node-1", False, False), ("node-2", True, False)],
-)
-def test_a_drain_warns_while_jobs_hold_it_up(tmp_path, leader, awaits_jobs, warns):
-    listed = {"node_id": leader, "services": [{"name": "report", "awaits_jobs": awaits_jobs}]}
-    with FakeDaemon(tmp_path, service_list=listed, drain={"changed": True}):
-        result = run("cluster", "drain", "node-1")
-    assert ("still waits for its jobs" in result.stderr) == warns
+@pytest.mark.parametrize(("leader", "looks"), [("node-1", 3), ("node-2", 1)])
+def test_a_drain_waits_while_the_nodes_jobs_hold_it_up(tmp_path, leader, looks):
+    awaits_jobs = [True, True, False]
+
+    def listed(request):
+        return {"node_id": leader, "services": [{"name": "a", "awaits_jobs": awaits_jobs.pop(0)}]}
+
+    with FakeDaemon(tmp_path, service_list=listed, drain={"changed": True}) as daemon:
+        assert run("cluster", "drain", "node-1").exit_code == 0
+    assert [each.action for each in daemon.requests] == ["drain", *["service_list"] * looks]
 
 
 # Recovering.

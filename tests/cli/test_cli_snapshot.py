@@ -113,7 +113,7 @@ class TestSaving:
         self, tmp_path: Path, directory: SnapshotDirectory
     ) -> None:
         saved = run("snapshot", "save", str(tmp_path / "f"))
-        assert saved.exit_code == 0
+        assert saved.exit_code == 1, "a script must not take it for the present state"
         assert f"2-{INDEX} is in" in saved.stdout
         assert "No daemon is running here" in saved.stderr
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import socket
 import stat
 import sys
@@ -467,9 +468,11 @@ def _check(setup: Setup, config: Path, answer: JoinAnswer) -> None:
     if not config.parent.stat().st_mode & stat.S_IXOTH and any(
         user for user, _ in (each.account for each in loaded.services)
     ):
-        note(
-            f"warning: a service's user cannot reach its files in {config.parent}, and a push "
-            f"from here would close them on all nodes. Run chmod 0755 {config.parent}."
+        raise Permission(
+            f"a service's user cannot reach its files in {config.parent}, and a push from here "
+            "would close them on all nodes",
+            changed=True,
+            hint=f"run chmod 0755 {shlex.quote(str(config.parent))}, and then start nefia",
         )
     if due := load_credentials(tls_files(loaded.cluster)).warning(datetime.now(UTC)):
         note(f"warning: {due}")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import click
 
 from nefia.api.cluster import CancelTransfer, Drain, Resume, ServiceList, Services, TransferLeader
@@ -13,7 +15,7 @@ from nefia.cli.completion import node_ids
 from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing
 from nefia.cli.output import note, show
-from nefia.cli.service import warn_of_interrupted_jobs
+from nefia.cli.service import POLL_SECONDS, warn_of_interrupted_jobs
 
 LONG_STOP_SECONDS = 60.0
 LOOK_SECONDS = 1.0
@@ -93,14 +95,24 @@ def _transfer(setup: Setup, to: str | None, reason: str) -> None:
 def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     """Take a node out of service for maintenance.
 
-    It keeps voting, but gives up leadership and runs no services until `resume`.
+    It keeps voting, but gives up leadership and runs no services until `resume`. The command
+    waits until its running jobs have ended.
     """
     answer = setup.answer(Drain(node_id, force, reason))
+    # A script reboots the machine next.
+    if _awaits_jobs(setup, node_id):
+        note(f"Waiting for the running jobs of {node_id} to end.")
+        while _awaits_jobs(setup, node_id):
+            time.sleep(POLL_SECONDS)
     done = "is drained" if answer.result.changed else "was drained already"
     show(answer, f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
+
+
+def _awaits_jobs(setup: Setup, node_id: str) -> bool:
     listed = _leaders_services(setup)
-    if listed and listed.node_id == node_id and any(each.awaits_jobs for each in listed.services):
-        note(f"warning: {node_id} still waits for its jobs to end. See nefia service list.")
+    if listed is None or listed.node_id != node_id:
+        return False
+    return any(each.awaits_jobs for each in listed.services)
 
 
 @click.command(cls=NefiaCommand)

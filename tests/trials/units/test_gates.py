@@ -60,8 +60,8 @@ def test_a_reload_reaches_the_unit(site: Site):
     leader, follower = settled(site)
     assert "has been reloaded" in follower.ok("service", "reload", "web")
     assert "Reloaded nginx" in leader.journal("nginx")
-    assert "no ExecReload=" in follower.ok("service", "reload", "echo")
-    assert "nothing to reload" in follower.ok("service", "reload", "hidden")
+    assert "no ExecReload=" in follower.refused("service", "reload", "echo")
+    assert "nothing to reload" in follower.refused("service", "reload", "hidden")
     assert not (leader.root / "usr/bin/kill").exists()
     leader.run("systemctl", "reload", "nefia")
     for each in leader.status()["services"]:

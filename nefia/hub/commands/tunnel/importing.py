@@ -70,13 +70,14 @@ def import_peers(
         server = wg_easy.read(file, **environment)
         status = _from_wg_easy(setup, server, service, dry_run=dry_run, yes=yes)
     else:
-        status = _from_wg_quick(setup, file, service, dry_run=dry_run)
         if wg_easy.is_conf(file):
             note(
-                "Warning: wg-easy has written this file. It lacks the expiries, the firewall's "
-                "limits and the disabled clients, whose addresses count as free. Import wg0.json "
-                "or wg-easy.db from the same directory."
+                "wg-easy has written this file. It lacks the expiries, the firewall's limits and "
+                "the disabled clients, whose addresses count as free. wg0.json or wg-easy.db in "
+                "the same directory has them."
             )
+            confirm("Import the clients without their restrictions?", yes=yes or dry_run)
+        status = _from_wg_quick(setup, file, service, dry_run=dry_run)
     if not dry_run:
         check_imported(setup, service)
     return status
