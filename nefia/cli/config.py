@@ -90,9 +90,6 @@ def check(setup: Setup, file: str | None) -> None:
         notes.append(f"A push from here would be refused: {error.message}.")
     warnings = [*check_scripts.warnings(config)]
     verdict = "is valid, but a check cannot work" if warnings else "is correct"
-    if missing := _links_of_hooks(config):
-        verdict = "is valid, but a hook does not fit this machine"
-        warnings += missing
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
     show(found, f"{config.path} {verdict}.")
@@ -464,8 +461,6 @@ def _show_changes(sender: str, checked: PushChecked) -> None:
 def note_lacking(config: Config) -> None:
     for sentence in _lacking(config):
         note(sentence)
-    for sentence in _links_of_hooks(config):
-        note(f"warning: {sentence}")
 
 
 def _require_usable_env_files(config: Config) -> None:
@@ -502,13 +497,6 @@ def _require_no_machine_faults(setup: Setup, config: Config) -> None:
             status = setup.call(GetStatus(), timeout=STATUS_SECONDS)
             misplaced = placement.uncured(config, status.find(VirtualIpOnOtherLink))
     machine_faults.require_none(config, *misplaced)
-
-
-def _links_of_hooks(config: Config) -> list[str]:
-    from nefia.config.validation.hook_links import missing_links
-
-    services = config.services if config.cluster.may_lead else ()
-    return [f"{each}." for each in missing_links(config.node_id, services)]
 
 
 def _lacking(config: Config) -> Iterator[str]:

@@ -15,7 +15,7 @@ from typing import assert_never
 from attrs import field, frozen
 
 from nefia.api.remarks.remark import KeyMissing
-from nefia.config.queue_worker import undeclared_workers, wrong_stop_signals
+from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
@@ -139,7 +139,6 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case PortalConfig():
             return ConfigKind(
                 checks=(portal.check_portal,),
-                advice=portal.advice,
                 missing_keys=partial(portal.undecided_recheck, service),
                 compared_as=portal.compared_recheck(service),
                 problems=partial(portal.problems, service),
@@ -171,10 +170,8 @@ def advice(config: Config) -> Iterator[str]:
     """Yield notes on settings that are valid but rarely intended."""
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
-    yield from services.env_file_advice(config)
     yield from undeclared_workers(config.services)
     yield from (f"{each}." for each in missing_keys(config.services))
-    yield from wrong_stop_signals(config.services)
 
 
 def rechecks_by_default(config: Config) -> bool:

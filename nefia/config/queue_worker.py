@@ -21,8 +21,6 @@ RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
 LONG_STOP_SECONDS = 30.0
 """A longer `stop_timeout` suggests that the service is a worker."""
-QUEUE_WORKER_SIGNALS = ("TERM", "INT", "HUP")
-"""The signals on which `nefia queue work` finishes its tasks."""
 
 
 class _Stoppable(Protocol):
@@ -96,16 +94,6 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
                 f"If another service fails, the stop of {each.name} can hold up its move for "
                 f"{format_duration(each.stop_timeout)}. If {each.name} only finishes its jobs in "
                 "that time, set finishes_jobs: true; a failure then ends the wait."
-            )
-
-
-def wrong_stop_signals(services: Sequence[ServiceConfig]) -> Iterator[str]:
-    """Yield a note for each `nefia queue work` that does not handle its `stop_signal`."""
-    for each in worker_commands(services):
-        if each.is_queue_worker and each.stop_signal not in QUEUE_WORKER_SIGNALS:
-            yield (
-                f"{each.name} runs nefia queue work, which does not finish its tasks on "
-                f"SIG{each.stop_signal}. Remove its stop_signal."
             )
 
 

@@ -21,7 +21,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config
 from nefia.config.files import sparing
-from nefia.config.validation import loopback_names
+from nefia.config.validation import check_scripts, hook_links, loopback_names, portal
 from nefia.config.validation.public_addresses import public_names
 from nefia.linux import nftables
 from nefia.services import fencing_status, systemd_units
@@ -45,11 +45,20 @@ def weak_fencing(config: Config) -> Iterator[MachineFault]:
             )
 
 
+def of_services(config: Config) -> Iterator[MachineFault]:
+    """Yield the faults of the tunnels' hooks, of the checks and of the portal's port."""
+    services = config.services if config.cluster.may_lead else ()
+    yield from hook_links.missing_links(config.node_id, services)
+    yield from check_scripts.stopping_keepalived(services)
+    yield from portal.unprotected_ports(services)
+
+
 CHECKS: tuple[Callable[[Config], Iterable[MachineFault]], ...] = (
     loopback_names.faults,
     public_names,
     weak_fencing,
     sparing.data_faults,
+    of_services,
 )
 """Each may block. The units are checked apart from these, since systemd is asked asynchronously."""
 

@@ -32,25 +32,22 @@ def script(directory, content, mode=0o755):
 
 
 @pytest.fixture
-def notes(tmp_path, monkeypatch):
+def checked(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)  # Root would run nothing from below /tmp.
 
     def check(*argv):
         service = f"name: vip, kind: address, address: 127.0.0.9/8, can_run: {[*argv]}"
         (file := tmp_path / "nefia.yaml").write_text(f"services: [{{{service}}}]\n")
-        result = run("config", "check", str(file))
-        assert result.exit_code == 0, result.output
-        found = [it for it in result.stderr.splitlines() if it.startswith("warning: can_run")]
-        assert ("is correct" in result.stdout) == (not found)
-        return found
+        return run("config", "check", str(file))
 
     return check
 
 
 @pytest.mark.parametrize(("content", "mode", "remedy"), UNSTARTABLE)
-def test_config_check_names_a_script_that_cannot_be_started(tmp_path, notes, content, mode, remedy):
-    [note] = notes(script(tmp_path, content, mode))
-    assert remedy in note
+def test_config_check_names_a_script_that_cannot_start(tmp_path, checked, content, mode, remedy):
+    result = checked(script(tmp_path, content, mode))
+    assert "is valid, but a check cannot work" in result.stdout
+    assert remedy in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -68,15 +65,18 @@ def test_config_check_names_a_script_that_cannot_be_started(tmp_path, notes, con
         ("killall -0 haproxy 2>>/var/log/keepalived.log", False),
     ],
 )
-def test_config_check_names_the_line_that_stops_keepalived(tmp_path, notes, line, is_named):
+def test_config_check_refuses_a_line_that_stops_keepalived(tmp_path, checked, line, is_named):
     path = script(tmp_path, f"#!/bin/sh\n{line}\n".encode())
     for argv in ([path], ["sh", path]):
-        assert [f"{path}:2" in each for each in notes(*argv)] == ([True] if is_named else [])
+        result = checked(*argv)
+        assert bool(result.exit_code) == is_named
+        assert (f"stops keepalived at {path}:2" in result.stderr) == is_named
 
 
-def test_an_inline_script_is_searched_too(notes):
-    [note] = notes("sh", "-c", "pidof haproxy || systemctl stop keepalived")
-    assert "in its command" in note
+def test_an_inline_script_is_searched_too(checked):
+    result = checked("sh", "-c", "pidof haproxy || systemctl stop keepalived")
+    assert result.exit_code == 2
+    assert "in its command" in result.stderr
 
 
 async def test_status_warns_while_the_kernel_refuses_the_script(tmp_path):

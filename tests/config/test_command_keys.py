@@ -9,7 +9,6 @@ from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.files.reading import collect
-from nefia.config.kinds import advice
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
@@ -250,9 +249,17 @@ def test_config_check_refuses_a_faulty_environment_file(tmp_path, content, said)
     assert "hunter2" not in result.stderr
 
 
-def test_config_check_names_an_environment_file_that_anybody_can_change(tmp_path):
+def test_an_environment_file_that_anybody_can_change_is_a_mistake(tmp_path):
     (tmp_path / "app.env").touch()
-    config = configure(tmp_path, env_file=tmp_path / "app.env")
-    assert [*advice(config)] == []
+    configure(tmp_path, env_file=tmp_path / "app.env")
     (tmp_path / "app.env").chmod(0o666)
-    assert "Any user can change" in next(advice(config))
+    with pytest.raises(InvalidConfiguration, match="env_file: any user can change"):
+        configure(tmp_path, env_file=tmp_path / "app.env")
+
+
+def test_a_signal_that_would_kill_nefias_own_worker_is_a_mistake(tmp_path):
+    worker = ["nefia", "queue", "work"]
+    configure(tmp_path, run=worker, stop_signal="INT")
+    configure(tmp_path, run=["celery"], stop_signal="USR1")
+    with pytest.raises(InvalidConfiguration, match="stop_signal: would kill nefia queue work"):
+        configure(tmp_path, run=worker, stop_signal="USR1")

@@ -7,7 +7,6 @@ from attrs import evolve
 
 from nefia.config.diff import differing
 from nefia.config.kinds import advice
-from nefia.config.queue_worker import wrong_stop_signals
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.config.schema.systemd import SystemdConfig
@@ -57,13 +56,6 @@ def test_a_long_stop_that_can_hold_up_another_service_names_the_key(service):
 )
 def test_no_hint_where_the_key_would_not_help(services):
     assert notes(*services) == []
-
-
-@pytest.mark.parametrize(("name", "is_named"), [("USR1", True), ("INT", False), ("TERM", False)])
-def test_a_signal_that_would_kill_nefias_own_worker_is_named(name, is_named):
-    worker = evolve(COMMAND, run=("nefia", "queue", "work"), stop_signal=name)
-    assert bool([*wrong_stop_signals([worker])]) == is_named
-    assert not [*wrong_stop_signals([evolve(COMMAND, finishes_jobs=True, stop_signal=name)])]
 
 
 def test_the_key_is_drift_only_between_members_that_know_it():

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config.kinds import advice, problems
+from nefia.config.kinds import problems
 from nefia.config.parsing import portal_files
 from nefia.services.checks.eligibility import why_unreadable
 from tests.cli.conftest import environment as environment
@@ -61,11 +61,16 @@ def test_mistakes(hub, keys, error):
         loaded(hub)
 
 
-@pytest.mark.parametrize(("listen", "notes"), [("unix:/run/p.sock", 0), ("127.0.0.1:8080", 1)])
-def test_a_port_for_a_proxy_works_but_gets_a_note(hub, listen, notes):
+@pytest.mark.parametrize(
+    ("listen", "is_refused"),
+    [("unix:/run/p.sock", False), ("127.0.0.1:1023", False), ("127.0.0.1:1024", True)],
+)
+def test_no_other_user_can_take_the_port_for_a_proxy(hub, listen, is_refused):
     result = run("portal", "init", "--config", str(hub), "https://a", "--listen", listen, *USER)
     assert result.exit_code == 0, result.stderr
-    assert sum("visitors' cookies" in each for each in advice(loaded(hub))) == notes
+    checked = run("config", "check", str(hub))
+    assert bool(checked.exit_code) == is_refused
+    assert ("visitors' cookies" in checked.stderr) == is_refused
 
 
 def test_a_second_tunnel_needs_the_portal_to_name_its_own(hub):

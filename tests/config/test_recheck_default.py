@@ -25,7 +25,7 @@ def configure(hub):  # noqa: F811
 
     def with_portal(has_openid=True, **keys):
         portal = {"name": "portal", "kind": "portal", "url": "http://localhost:8000"}
-        portal["listen"] = "127.0.0.1:8000"
+        portal["listen"] = "127.0.0.1:800"
         if has_openid:
             portal["openid"] = OPENID | keys
         hub.write_text(f"{tunnel}  - {json.dumps(portal)}\n")

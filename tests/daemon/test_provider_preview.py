@@ -77,7 +77,7 @@ def configured(tmp_path_factory) -> Path:
     openid = {"issuer": ISSUER, "client_id": "42", "staff": ["a"], "recheck": "1h"}
     portal = {"name": "p", "kind": "portal", "url": "http://localhost:8000", "openid": openid}
     services = [{"name": "wg0", "kind": "wireguard", "config": str(hub)}]
-    services.append(portal | {"listen": "127.0.0.1:8000", "user": "nobody"})
+    services.append(portal | {"listen": "127.0.0.1:800", "user": "nobody"})
     path = Path(member.setup.config)
     path.write_text(json.dumps(json.loads(path.read_text()) | {"services": services}))
     return path

@@ -38,19 +38,23 @@ def test_the_standby_says_so_before_a_failover(site):
     first.install(FILE, text, 0o600)
     first.adopt(CLUSTER + SERVICES)
     first.found()
-    assert WARNING in second.join(first)
-    assert WARNING in second.ok("config", "check")
+    invited = first.json("cluster", "invite", second.node_id)
+    join = ("cluster", "join", invited["address"], "--token", invited["token"])
+    assert WARNING in second.refused(*join)
+    assert WARNING in second.refused("config", "check")
+    second.type("systemctl start nefia")
+    at_leisure(lambda: second.status()["state"] == "Follower", "its daemon joins all the same")
     assert "eth0" not in first.ok("config", "check")
     assert WARNING in second.refused("cluster", "status", "--check")
     at_leisure(lambda: second.status()["evidence"]["fitness"]["fitness"] == "fit", "it is eligible")
-
-    first.install(FILE, f"{text}# An edit.\n", 0o600)
-    assert WARNING in first.ok("config", "push", "--yes")
 
     repaired = text.replace("-o eth0", "-s 10.77.0.0/24 ! -o %i").replace("51820", "51821")
     first.install(FILE, repaired, 0o600)
     assert "its endpoint keeps the port 51820" in first.ok("config", "push", "--yes")
     at_leisure(lambda: WARNING not in str(second.status()), "the warning ends")
+
+    first.install(FILE, text, 0o600)
+    assert WARNING in first.refused("config", "push", "--yes")
 
     # node-1 has no route to the tunnel's network any more, so only NAT gets an answer from it.
     site.cluster.lead_with(second)

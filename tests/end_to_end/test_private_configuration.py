@@ -93,3 +93,4 @@ def test_status_warns_of_a_file_that_cannot_be_closed(workdir):
         daemon.config.chmod(0o600)
         daemon.reload()
         until(lambda: "config_not_private" not in str(daemon.status()), "the warning ends")
+        assert daemon.stop() == 0

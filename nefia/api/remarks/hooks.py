@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import MachineFault, StatusWarning
 
 
-class HookLinkMissing(StatusWarning, tag="hook_link_missing"):
+class HookLinkMissing(MachineFault, tag="hook_link_missing"):
     """A tunnel's `PreUp` or `PostUp` names an interface that this machine does not have."""
 
     says = (
@@ -29,6 +29,20 @@ class HookLinkMissing(StatusWarning, tag="hook_link_missing"):
     hook: Public[str]
     """`PreUp` or `PostUp`."""
     interface: Public[str]
+
+
+class CheckStopsKeepalived(MachineFault, tag="check_stops_keepalived"):
+    """A check stops keepalived to force a failover. nefia goes by its exit status alone."""
+
+    says = "{check} of {service} stops keepalived {place}, which moves nothing"
+    advice = "write exit 1 there instead"
+    headline = "a check of {service} cannot make it fail over"
+    remedy = "Write `exit 1` instead of that command, and push the script."
+    service: Public[str]
+    check: Public[str]
+    """`can_run`, `check` or `ready`."""
+    place: Public[str]
+    """The script and the number of the line, or the check's own command."""
 
 
 class DemotionFailed(StatusWarning, tag="demotion_failed"):

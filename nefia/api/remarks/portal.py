@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import MachineFault, StatusWarning
 
 
 class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
@@ -92,3 +92,20 @@ class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
     says = "{service}: all its connections were in use, and it has dropped requests"
     advice = "look for a flood, or for a slow OpenID provider"
     service: Public[str]
+
+
+class PortalPortUnprotected(MachineFault, tag="portal_port_unprotected"):
+    """The portal's proxy uses a port on loopback that any user of a standby can take."""
+
+    says = (
+        "any user of a standby can listen on {listen}, the port of {service}, and would get the "
+        "visitors' cookies after a failover"
+    )
+    advice = "write unix:/run/nefia-portal.sock or a port below 1024, and point the proxy there"
+    headline = "a local user can take the portal's port"
+    remedy = (
+        "Let the portal listen on a Unix socket or on a port below 1024, and point the proxy "
+        "there. If you trust every local user, add this code to `ignore_warnings` instead."
+    )
+    service: Public[str]
+    listen: Public[str]

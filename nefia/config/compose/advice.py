@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.base.text import format_duration, listed, parse_duration
+from nefia.base.text import format_duration, parse_duration
 from nefia.config.compose.project import Project
-from nefia.config.schema.compose import ComposeConfig, dot_env
+from nefia.config.schema.compose import ComposeConfig
 
 
 def notes_on(service: ComposeConfig, project: Project) -> Iterator[str]:
-    if project.unset:
-        yield (
-            f"{service.file} uses {listed(project.unset)} without a value, so Compose puts in "
-            f"empty text. Set that in {dot_env(service.file)}."
-        )
     needed = max(_stop_seconds(project, part) for part in project.parts)
     if needed >= service.stop_timeout and not service.is_worker:
         yield (

@@ -22,7 +22,7 @@ from nefia.config.compose import engine
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.local_data import local_data
 from nefia.config.compose.project import Project, ProjectInvalid, read_project, recent_project
-from nefia.config.schema.compose import SOCKET, ComposeConfig
+from nefia.config.schema.compose import SOCKET, ComposeConfig, dot_env
 from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
 
 INFO_SECONDS = 60
@@ -54,7 +54,7 @@ def obstacles_of(service: ComposeConfig, *, is_fresh: bool = True) -> Obstacles:
 
 
 def judge(service: ComposeConfig, project: Project) -> Obstacles:
-    mistakes = list(_own_cgroups(service, project))
+    mistakes = [*_own_cgroups(service, project), *_unset_variables(service, project)]
     try:
         lacks = [*_missing_images(service, project), *_missing_paths(service, project)]
         mistakes += _unsuitable_docker(service)
@@ -83,6 +83,15 @@ def _own_cgroups(service: ComposeConfig, project: Project) -> Iterator[str]:
                 f"{name} in {service.file} has a cgroup_parent, but nefia has to set that to fence "
                 "it; take the key out"
             )
+
+
+def _unset_variables(service: ComposeConfig, project: Project) -> Iterator[str]:
+    """Compose puts in empty text, which may become a password or the path of a volume."""
+    if project.unset:
+        yield (
+            f"{service.file} uses {listed(project.unset)} without a value; set that in "
+            f"{dot_env(service.file)}, with a line such as {project.unset[0]}= if it is to be empty"
+        )
 
 
 def _unsuitable_docker(service: ComposeConfig) -> Iterator[str]:

@@ -19,6 +19,7 @@ from typing import Any
 from attrs import evolve, frozen
 from ruamel.yaml.error import YAMLError
 
+from nefia.api.remarks.hooks import HookLinkMissing
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
@@ -193,10 +194,11 @@ class PushPlan:
             _require_writable(path)
         return real
 
-    def validate(self, config: Config) -> tuple[Config, list[str], list[str]]:
+    def validate(self, config: Config) -> tuple[Config, list[str], list[HookLinkMissing]]:
         """Load the plan as the daemon would, from a copy. Raises InvalidConfiguration.
 
-        Returns the result, what it is `lacking` apart from the plan's own files, and warnings.
+        Returns the result, what it is `lacking` apart from the plan's own files, and the
+        interfaces that its hooks miss here.
         """
         assert config.path is not None
         trial = config.state_dir.absolute() / TRIAL_DIRECTORY
@@ -223,7 +225,7 @@ class PushPlan:
             entries = [Path(path) for each in self.file_sets for path in each.entries]
             arriving = {str(path) for path in (*self.files, *entries) if not path.exists()}
             missing = [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
-            return loaded, missing, [*map(str, missing_links(config.node_id, loaded.services))]
+            return loaded, missing, missing_links(config.node_id, loaded.services)
         except InvalidConfiguration as error:
             raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
         except OSError as error:

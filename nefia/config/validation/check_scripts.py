@@ -7,12 +7,12 @@ nefia looks only at the script's exit status, so that line would move nothing.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from nefia.api.remarks.hooks import CheckStopsKeepalived
 from nefia.base.scripts import head_of, why_not_startable
 from nefia.base.secret_files import text_lines
-from nefia.base.text import quoted
 from nefia.config.environment import search_path
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
@@ -31,21 +31,21 @@ _STOPS_KEEPALIVED = re.compile(
 
 
 def warnings(config: Config) -> Iterator[str]:
-    if not config.cluster.may_lead:
-        return
-    for service in config.services:
+    """Name each check that cannot be started. Such a check fails, which status shows."""
+    for service in config.services if config.cluster.may_lead else ():
         for key in KEYS:
-            if not (argv := getattr(service, key, ())):
-                continue
-            check = f"{key} of {service.name}"
-            if why := why_not_startable(argv[0], search_path(service, key)):
-                yield f"{check} can never pass: {argv[0]} cannot be started: {why}."
+            argv = getattr(service, key, ())
+            if argv and (why := why_not_startable(argv[0], search_path(service, key))):
+                yield f"{key} of {service.name} can never pass: {argv[0]} cannot be started: {why}."
+
+
+def stopping_keepalived(services: Iterable[ServiceConfig]) -> Iterator[CheckStopsKeepalived]:
+    """Yield a fault for each line of a check that stops keepalived. Blocks."""
+    for service in services:
+        for key in (key for key in KEYS if getattr(service, key, ())):
             for place, line in _lines(service, key):
                 if _STOPS_KEEPALIVED.search(line):
-                    yield (
-                        f"{check} stops keepalived, {place}: {quoted(line)}. nefia goes by the "
-                        "exit status alone, so nothing would move. Write exit 1 instead."
-                    )
+                    yield CheckStopsKeepalived(service.name, key, place)
 
 
 def _lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:

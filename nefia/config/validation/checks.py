@@ -28,6 +28,7 @@ from nefia.config.validation.public_addresses import check_public_addresses
 from nefia.config.validation.services import (
     check_accounts,
     check_eligibility,
+    check_env_files,
     check_environments,
     check_names,
     check_no_accounts,
@@ -100,6 +101,7 @@ CHECKS: tuple[Check, ...] = (
     check_worker_directory,
     check_eligibility,
     check_role,
+    check_env_files,
     check_environments,
     check_validators,
     check_systemd_run,

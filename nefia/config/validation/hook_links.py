@@ -67,7 +67,7 @@ class _Mention(NamedTuple):
 
 
 def missing_links(node_id: str, services: Sequence[ServiceConfig]) -> list[HookLinkMissing]:
-    """Return one warning for each tunnel and missing interface. Blocks."""
+    """Return one fault for each tunnel and missing interface. Blocks."""
     try:
         links = {name for _, name in socket.if_nameindex()}
     except OSError:

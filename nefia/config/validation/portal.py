@@ -9,16 +9,19 @@ the first of those keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
+from nefia.api.remarks.portal import PortalPortUnprotected
 from nefia.api.remarks.rechecks import RecheckUndecided
 from nefia.base.text import ip_of, is_loopback, parse_address
 from nefia.config.schema.keys import shown
 from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, UNNAMED, PortalConfig
 from nefia.config.schema.service_base import YIELD, ServiceBase
-from nefia.config.schema.top_level import Config
+from nefia.config.schema.top_level import Config, ServiceConfig
 from nefia.config.tunnel.references import tunnel_names
 from nefia.config.validation.findings import Finding, services_of_kind
+
+FIRST_UNPRIVILEGED_PORT = 1024
 
 
 def check_portal(config: Config) -> Iterator[Finding]:
@@ -99,15 +102,14 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
             )
 
 
-def advice(config: Config) -> Iterator[str]:
-    for _, portal in services_of_kind(config, PortalConfig):
+def unprotected_ports(services: Iterable[ServiceConfig]) -> Iterator[PortalPortUnprotected]:
+    """Yield a fault for a portal whose proxy uses a port that any user can take."""
+    for portal in (each for each in services if isinstance(each, PortalConfig)):
         is_proxied = portal.url.startswith("https:") and not portal.has_tls
         if is_proxied and _is_on_loopback(portal):
-            yield (
-                f"{portal.name}: on a standby, another user may be able to listen on "
-                f"{portal.listen}, and would get the visitors' cookies after a failover; write "
-                f'listen: "{PROXY_SOCKET}", and point the proxy there'
-            )
+            _, port = parse_address(portal.listen)
+            if port >= FIRST_UNPRIVILEGED_PORT:
+                yield PortalPortUnprotected(portal.name, portal.listen)
 
 
 def undecided_recheck(portal: PortalConfig) -> Iterator[RecheckUndecided]:

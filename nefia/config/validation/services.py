@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,6 +18,9 @@ from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
+
+QUEUE_WORKER_SIGNALS = ("TERM", "INT", "HUP")
+"""The signals on which `nefia queue work` finishes its tasks."""
 
 
 def check_names(config: Config) -> Iterator[Finding]:
@@ -33,6 +37,11 @@ def check_commands(config: Config) -> Iterator[Finding]:
         if not service.run:
             key = f"services[{number}].run"
             yield Finding((key,), "is empty; write the program and its arguments")
+        if service.is_queue_worker and service.stop_signal not in QUEUE_WORKER_SIGNALS:
+            yield Finding(
+                (f"services[{number}].stop_signal",),
+                "would kill nefia queue work in the middle of its tasks; leave it out",
+            )
 
 
 def sandbox_advice(config: Config) -> Iterator[str]:
@@ -47,12 +56,16 @@ def sandbox_advice(config: Config) -> Iterator[str]:
                 yield from (f"{key} of {service.name} {each}." for each in command_obstacles(argv))
 
 
-def env_file_advice(config: Config) -> Iterator[str]:
-    """Name an environment file that is open to all. A push gives its copies the same mode."""
-    for service in config.services:
+def check_env_files(config: Config) -> Iterator[Finding]:
+    """Refuse an environment file that is open to all, since PATH or LD_PRELOAD can be set there."""
+    for number, service in enumerate(config.services if config.cluster.may_lead else ()):
         with suppress(OSError):
             if (path := service.environment_file) and os.stat(path).st_mode & stat.S_IWOTH:
-                yield f"Any user can change {path}, the env_file of {service.name}; run chmod 600."
+                yield Finding(
+                    (f"services[{number}].env_file",),
+                    f"any user can change {path}, and so choose what the service runs; "
+                    f"chmod o-w {shlex.quote(path)}",
+                )
 
 
 def check_eligibility(config: Config) -> Iterator[Finding]:

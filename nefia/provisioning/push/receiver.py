@@ -295,9 +295,9 @@ class Receiver:
                 f"{spared.found[0].fact()}, and a member's older nefia would not spare it",
                 hint="upgrade all members first, or push the old code",
             )
-        loaded, lacking, warnings = plan.validate(config)
+        loaded, lacking, faults = plan.validate(config)
         present = PushPlan.present(config, plan)
-        found = new_obstacles(config, loaded, lacking, self.loaded.edited(present))
+        found = new_obstacles(config, loaded, lacking, self.loaded.edited(present), faults)
         # A rollback may list data again, since it spares that data.
         if obstacles := [each for each in found if not each.startswith(DataInFiles.code())]:
             is_missing = any(each.endswith("does not exist") for each in obstacles)
@@ -307,8 +307,6 @@ class Receiver:
         if lines:
             lines += dict.fromkeys(f"data {each.path}: stays as it is" for each in spared.found)
         lines += (messages.DOUBT + path for path in spared.doubts[:MAX_NAMED])
-        if lines:  # No lines means that nothing changes here.
-            lines = [*(f"warning: {each}" for each in warnings), *lines]
         if lines and bundle.rollback_of:
             lines += left_out_by_rollback(config, self.bundles.history(), bundle.rollback_of, plan)
         return plan, loaded, lines

@@ -31,12 +31,17 @@ from nefia.services.virtual_ip.interfaces import missing_interfaces
 
 
 def new_obstacles(
-    running: Config, pushed: Config, missing: Sequence[str], edited: Container[Path] = ()
+    running: Config,
+    pushed: Config,
+    missing: Sequence[str],
+    edited: Container[Path] = (),
+    faults: Iterable[MachineFault] = (),
 ) -> list[str]:
     """Return the obstacles that `pushed` adds. `missing` is the result of `lacking` for `pushed`.
 
     An obstacle that the node has already must not block a push that fixes something else. But the
     operator edits files in place, so a fault in the `edited` files is new although it is on disk.
+    `faults` were found in the pushed files, whose trial copies are gone by now.
     """
     known = {*lacking(running), *missing_interfaces(running.services)}
     edited_services = [
@@ -52,7 +57,8 @@ def new_obstacles(
     if os.geteuid() == 0:
         # Loading the plan could not see the PATH in an `env_file` that the push brings.
         found += [f"{each.keys[0]}: {each.message}" for each in check_ownership(pushed)]
-    found += _added(pushed, machine_faults.of_checks(running), machine_faults.of_checks(pushed))
+    after = [*faults, *machine_faults.of_checks(pushed)]
+    found += _added(pushed, machine_faults.of_checks(running), after)
     hint = "first add the service to this node's file, with its own interface"
     interfaces = [each for each in missing_interfaces(pushed.services) if each not in known]
     return found + [f"{each}; {hint}" for each in interfaces]

@@ -31,8 +31,10 @@ from nefia.config.files.sparing import data_in_files
 from nefia.config.kinds import missing_keys, problems
 from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import files_in_keys
+from nefia.config.validation.check_scripts import stopping_keepalived
 from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.hook_links import missing_links
+from nefia.config.validation.portal import unprotected_ports
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
 from nefia.raft.leader_preference import FailedChecks
@@ -415,6 +417,8 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
     return [
         *missing_links(node_id, services),
         *data_in_files(services),
+        *stopping_keepalived(services),
+        *unprotected_ports(services),
         *missing_keys(services),
     ]
 

@@ -102,8 +102,9 @@ def test_what_only_one_machine_has_is_named_before_any_failover(site):
     first.write("srv/site/www/index.html", "hello")
     first.write("srv/site/token", "hunter2")
     set_services(first, "services: [{name: site, kind: compose, file: /srv/site/compose.yaml}]\n")
+    assert "uses GREETING without a value" in first.type("nefia config check", fails=True)
+    first.write("srv/site/.env", "GREETING=\n")
     notes = first.type("nefia config check")
-    assert "uses GREETING without a value" in notes
     assert "may take 1m30s to stop" in notes
     refusal = first.type(PUSH, fails=True)
     assert "site mounts /srv/site/www, which this machine lacks" in refusal
