@@ -459,6 +459,12 @@ def _show_changes(sender: str, checked: PushChecked) -> None:
 
 
 def note_lacking(config: Config) -> None:
+    import trio
+
+    from nefia.services import machine_faults
+
+    for sentence in machine_faults.sentences(config, trio.run(machine_faults.find, config)):
+        note(f"Correct this before the start: {sentence}.")
     for sentence in _lacking(config):
         note(sentence)
 

@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
     from nefia.api.cluster import Via
-    from nefia.api.status import Status
     from nefia.config import Config
 
 
@@ -168,10 +167,10 @@ class Setup:
 
         A running daemon does the work. Without one, this process writes the data directory itself.
         """
-        from nefia.api.cluster import GetStatus, Init
+        from nefia.api.cluster import Init
 
+        self._require_no_machine_fault(timeout)
         try:
-            _require_no_machine_fault(self.call(GetStatus(), timeout=timeout))
             return self.call(Init(force), timeout=timeout).cluster_id
         except NoDaemon:
             config = self.load()
@@ -179,14 +178,18 @@ class Setup:
 
             return daemon.initialize(config, force=force)
 
+    def _require_no_machine_fault(self, timeout: float | None) -> None:
+        """Raise InvalidConfiguration if a daemon that has no cluster yet shows such a fault."""
+        from nefia.api.cluster import GetStatus
+        from nefia.api.remarks import MachineFault, declaration_of
 
-def _require_no_machine_fault(status: Status) -> None:
-    """Raise InvalidConfiguration if a daemon that has no cluster yet shows such a fault."""
-    from nefia.api.remarks import MachineFault, declaration_of
-
-    found = [each for each in status.faults if issubclass(declaration_of(each), MachineFault)]
-    if found and not status.cluster_id:
-        raise InvalidConfiguration("\n".join(f"{each.code}: {each.message}" for each in found))
+        try:
+            status = self.call(GetStatus(), timeout=timeout)
+        except NefiaError:
+            return  # Whatever is wrong with the daemon, the next request reports it.
+        found = [each for each in status.faults if issubclass(declaration_of(each), MachineFault)]
+        if found and not status.cluster_id:
+            raise InvalidConfiguration("\n".join(f"{each.code}: {each.message}" for each in found))
 
 
 def _has_changed(request: Request[T], answer: Answer[T]) -> bool:

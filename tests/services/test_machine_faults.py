@@ -12,6 +12,7 @@ from nefia.api.remarks.fencing import WeakFencing
 from nefia.api.remarks.units import UnitPartsUnlisted
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
+from nefia.cli.config import note_lacking
 from nefia.cli.root import root
 from nefia.config import load
 from nefia.config.validation import loopback_names
@@ -57,7 +58,7 @@ def codes(config):
 
 @pytest.mark.parametrize("command", [("config", "check"), ("cluster", "init")])
 def test_a_name_that_stands_for_loopback_fails_the_command(loaded, monkeypatch, command):
-    monkeypatch.setattr(loopback_names, "_look_up", lambda host: ["127.0.1.1"])
+    monkeypatch.setattr(loopback_names, "system_look_up", lambda host: ["127.0.1.1"])
     config = loaded(bind="a.example.org:9700")
     done = CliRunner().invoke(root, ["--config", str(config.path), *command])
     assert done.exit_code != 0
@@ -65,6 +66,11 @@ def test_a_name_that_stands_for_loopback_fails_the_command(loaded, monkeypatch, 
 
     config = loaded(bind="127.0.0.1:9700")
     assert CliRunner().invoke(root, ["--config", str(config.path), *command]).exit_code == 0
+
+
+def test_a_restore_names_the_fault_and_is_not_refused(loaded, no_nftables, capsys):
+    note_lacking(loaded(ADDRESS))
+    assert "Correct this before the start: weak_fencing" in capsys.readouterr().err
 
 
 def test_only_what_the_kernel_has_to_fence_needs_nftables(loaded, no_nftables):
