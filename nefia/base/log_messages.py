@@ -163,6 +163,7 @@ MESSAGES = {
     "hooks_were_promoted": "These hooks were promoted at the last exit, and are demoted now.",
     "hooks_not_recorded": "Could not record which hooks are promoted; retrying.",
     "promoted_hooks_unknown": "It is unknown which hooks were promoted at the last exit.",
+    "service_ended": "A service has ended without a planned stop.",
     "batch_ended": "A worker has exited with 0 after a batch of jobs, and is started again.",
     "service_failed": "A service failed.",
     "service_fenced": "A service did not stop in time, and was fenced.",

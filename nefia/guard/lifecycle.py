@@ -434,9 +434,12 @@ class Lifecycles:
         self._advance(service)
 
     def _fail(self, service: Lifecycle, detail: str) -> None:
-        """Report that the service has failed, and fence it without a grace period."""
+        """Report that the service has ended unasked, and fence it without a grace period.
+
+        The daemon decides whether that is a failure, since a worker may only have ended a batch.
+        """
         self._out.log(
-            "service_failed", service=service.name, phase=service.phase.value, detail=detail
+            "service_ended", service=service.name, phase=service.phase.value, detail=detail
         )
         service.environment[REASON] = detail.replace("\0", "")  # A variable cannot hold NUL.
         if service.phase is Phase.RUNNING:

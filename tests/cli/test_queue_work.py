@@ -116,7 +116,7 @@ def test_a_command_that_has_exited_is_not_stopped_while_its_output_is_awaited(
     monkeypatch.setattr(task_command, "OUTPUT_SECONDS", 1.0)
     parent = tmp_path / "parent"
     parent.touch()
-    exiting = command(f"sleep 1000 & echo $$ >{parent}")
+    exiting = command(f"setsid sleep 3 & echo $$ >{parent}")
 
     def stop_after_its_exit():
         until(parent.read_text, "the command runs")
@@ -153,10 +153,10 @@ def test_an_attempt_lasts_until_its_process_group_is_empty(tmp_path, capsys):
         "setsid tail -f /dev/null >/dev/null 2>&1 & echo $!"
     )
     result = command(script).run(task(), HELD).whole
-    remaining, last_line = result["output"].split()
+    remaining, *later_lines = result["output"].split()
     os.kill(int(remaining), signal.SIGKILL)
     assert (tmp_path / "sent").exists()
-    assert (result["exit_code"], last_line) == (0, "sent")
+    assert (result["exit_code"], later_lines) == (0, ["sent"])
     assert result["remaining"] == (f"tail (pid {remaining})",)
     assert f"exit code 0; remaining: tail (pid {remaining})" in capsys.readouterr().out
 

@@ -101,7 +101,7 @@ def test_a_stop_that_is_fenced_early_has_not_taken_too_long(machine):
     machine.fence(0.1, "app")
 
     logged = [each.event for each in machine.take() if isinstance(each, LogEvent)]
-    assert logged == ["service_failed"]
+    assert logged == ["service_ended"]
 
 
 INPUTS = {

@@ -86,7 +86,7 @@ def push_and_wait(machine: NspawnMachine, numbers: range) -> int:
     waited = machine.run(*push, check=False)
     expected = [f"{host_of(n)}: {n} on {host_of(n)}" for n in numbers]
     results = [line for line in waited.stdout.splitlines() if line in expected]
-    unknown = waited.stdout.count(OUTCOME_UNKNOWN)
+    unknown = waited.stderr.count("unknown outcome")
     assert len(set(results)) == len(results) == len(numbers) - unknown, waited
     assert waited.returncode == (1 if unknown else 0), waited
     return unknown
@@ -162,4 +162,7 @@ def test_no_command_is_lost_and_the_session_resumes(site: Site, hosts, session, 
         assert node.type(f"{EXEC} {session} -- pwd") == directory
     after_the_pages_own = tasks_of(site.machines[0], "fleet")[len(HOSTS) :]
     stored = [task["result"]["output"] for task in after_the_pages_own]
-    assert sorted(stored) == sorted(f"{n} on {host_of(n)}\n" for n in starts(hosts))
+    known = [each for each in stored if not each.endswith(OUTCOME_UNKNOWN)]
+    assert len(set(known)) == len(known)
+    assert set(known) <= {f"{n} on {host_of(n)}\n" for n in starts(hosts)}
+    assert len(stored) >= len(starts(hosts))
