@@ -1,8 +1,7 @@
 """Warns whom a configuration push affects if it changes the portal's `openid` settings.
 
-A suspension, for example, is stored for a person at one OpenID provider. With a new `issuer`, the
-same human signs in as a new person, and the suspension is *left behind*. Refresh tokens can be left
-behind too, and a shorter `lifetime` ends devices earlier. The leader is asked for the names.
+Another issuer or client leaves the refresh tokens behind, and a shorter `lifetime` ends devices
+earlier. The leader is asked for the names.
 """
 
 from __future__ import annotations
@@ -36,13 +35,8 @@ def _show_people(setup: Setup, request: ProviderPreview) -> None:
     try:
         found = setup.call(request)
     except NefiaError as error:  # The push may be what repairs the leader.
-        note(
-            "Could not ask the leader whose suspensions or refresh tokens this change affects: "
-            f"{error.message}"
-        )
+        note(f"Could not ask the leader whose refresh tokens this change affects: {error.message}")
         return
-    if found.restricted_count:
-        line(f"warning: the suspension or restriction of {found.restricted} will no longer apply")
     if found.without_token_count:
         effect = ", so they have to sign in within recheck_sign_in" if request.rechecks else ""
         line(f"warning: the refresh token of {found.without_token} will no longer be used{effect}")

@@ -106,7 +106,7 @@ from nefia.node.cluster.bootstrap import (
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.monitors.dead_actions import dead_actions
 from nefia.node.monitors.starvation import StarvationMonitor
-from nefia.node.node import Node, open_node
+from nefia.node.node import ChangeCheck, Node, open_node
 from nefia.node.settings import Settings
 from nefia.services import machine_faults
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
@@ -659,21 +659,25 @@ class Daemon:
             await self._credentials.reload("SIGHUP")
         # A reload that is already waiting will read the same file.
         if not self._one_reload.statistics().tasks_waiting:
-            is_loaded = await self._reload_services()
+            # A push is checked before its commit. After that, every node has to install it.
+            check = self._node.check_change if self._node else None
+            is_loaded = await self._reload_services(check=check)
             if is_loaded and self._provisioner is not None:
                 await self._provisioner.note_reload()
 
-    async def _reload_services(self, on_applied: Callable[[], None] = lambda: None) -> bool:
+    async def _reload_services(
+        self, on_applied: Callable[[], None] = lambda: None, check: ChangeCheck | None = None
+    ) -> bool:
         """Apply nefia.yaml, and return whether it was valid. See `Receiver` for `on_applied`."""
         async with self._one_reload:
-            return await self._apply_file(on_applied)
+            return await self._apply_file(on_applied, check)
 
-    async def _apply_file(self, on_applied: Callable[[], None]) -> bool:
+    async def _apply_file(self, on_applied: Callable[[], None], check: ChangeCheck | None) -> bool:
         if self._config.path is None or self._service_factory is None:
             return False
         # An editor may have replaced the file, whether or not it is valid now.
         self._not_private = await in_thread(keep_private, self._config)
-        reloaded = await self._reloader.read(self._config)
+        reloaded = await self._reloader.read(self._config, check)
         if reloaded is None:
             return False
         self._config = reloaded.config

@@ -18,6 +18,7 @@ from nefia.config.diff import differing
 from nefia.config.schema.keys import values_of
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.node.monitors.config_drift import DriftMonitor
+from nefia.node.node import ChangeCheck
 from nefia.node.settings import config_digests, file_digests
 from nefia.services.slow_imports import import_slow_modules
 
@@ -54,15 +55,17 @@ class Reloader:
         self._load_code = load_code
         self.warning: StatusWarning | None = None
 
-    async def read(self, running: Config) -> Reloaded | None:
-        """Read and validate the whole file. Return None if it is invalid, so that nothing
-        changes.
+    async def read(self, running: Config, check: ChangeCheck | None = None) -> Reloaded | None:
+        """Read and validate the whole file. Return None if it is invalid or `check` refuses it, so
+        that nothing changes.
         """
         try:
             # With a large file or a hung disk, this can take longer than the lease.
             reloaded, need_restart = await trio.to_thread.run_sync(
                 _read, running, abandon_on_cancel=True
             )
+            if check is not None:
+                await check(running.services, reloaded.config.services)
             await in_thread(self._load_code, reloaded.config.services)
         except _NeedsRestart as error:
             self.warning = ReloadNeedsRestart(str(error))

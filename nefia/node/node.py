@@ -27,6 +27,7 @@ from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.streams import Network, PeerCertificate
+from nefia.config import ServiceConfig
 from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import (
     FIRST_RELEASE_FEATURES,
@@ -111,6 +112,9 @@ from nefia.state.machine import Machine
 from nefia.storage.interface import LogStore
 from nefia.storage.startup import restore
 
+ChangeCheck = Callable[[Sequence[ServiceConfig], Sequence[ServiceConfig]], Awaitable[None]]
+"""Gets the running services and the new ones. Its error's message says how to go on."""
+
 _log = structlog.get_logger("nefia.node")
 
 
@@ -182,6 +186,8 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.leader_tasks: list[Callable[[], Awaitable[None]]] = []
         """What features run in each leadership scope. An exception in one ends the daemon."""
+        self.change_checks: list[ChangeCheck] = []
+        """What features ask before a push or a reload replaces the services."""
         self.alert_channels: Callable[[], Awaitable[int]] = _no_alert_channels
         """Returns how many channels hear of this node's alerts."""
         self.annotate: Callable[[Status], None] = lambda status: None
@@ -686,6 +692,13 @@ class Node:
                 for member in self._raft.log.configuration.members
             ),
         )
+
+    async def check_change(
+        self, running: Sequence[ServiceConfig], new: Sequence[ServiceConfig]
+    ) -> None:
+        """Raise NefiaError if the new services would lift a restriction in the replicated state."""
+        for check in self.change_checks:
+            await check(running, new)
 
     def _trust(self) -> Trust:
         """Use the committed configuration: a change that may be rolled back revokes nothing."""

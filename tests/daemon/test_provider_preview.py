@@ -27,13 +27,7 @@ NAMES |= {"without_token": "Bob (b)", "without_token_count": 1}
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
-        (
-            NAMES,
-            [
-                "restriction of Anna (a) will no longer apply",
-                "token of Bob (b) will no longer be used",
-            ],
-        ),
+        (NAMES, ["token of Bob (b) will no longer be used"]),
         (NoLeader("there is no leader"), ["Could not ask the leader", "dry run"]),
     ],
 )
@@ -58,7 +52,7 @@ def test_only_a_change_of_the_provider_is_previewed(
     output, _ = preview(path, NAMES)
     assert "dry run" in output
     assert "lifetime" not in output
-    assert ("Anna" in output) == is_told
+    assert ("Bob" in output) == is_told
 
 
 def test_a_push_says_how_many_devices_a_shorter_lifetime_ends(tmp_path_factory):

@@ -31,6 +31,13 @@ RECHECK_MUTANTS = (
         "pass",
         PROPERTY,
     ),
+    _mutant(
+        "a leaver signs in as somebody new",
+        "nefia/hub/actions/portal.py",
+        "            self._refuse_possible_leaver(who)\n",
+        "",
+        MOVE_CASES,
+    ),
     _mutant("a grace never ends", VERDICT, " and grace_left_ms > 0", ""),
     _mutant("each refusal restarts the grace", ROUNDS, "token.refused_ms or ", ""),
     _mutant("a sign-in ends the checks", ROUNDS, "else tokens.get(who)", "else None"),

@@ -119,14 +119,17 @@ class RecheckLapsed(Notice, tag="recheck_lapsed"):
 
 
 class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
-    """Some people are suspended or restricted under another issuer than the portal's."""
+    """Some people are suspended or restricted under another issuer than the portal's.
 
-    headline = "suspensions or restrictions do not apply at the present issuer"
+    They would sign in as new people, so the portal admits nobody new.
+    """
+
+    headline = "nobody new can sign in, since people are left at another issuer"
     remedy = "Carry each suspension or restriction over with `nefia person move`."
     scope = "cluster"
     says = (
-        "the suspension or restriction of {people} belongs to another issuer, so it does not apply "
-        "when they sign in at the present issuer"
+        "the suspension or restriction of {people} belongs to another issuer, so nobody new can "
+        "sign in at the present issuer"
     )
     advice = "carry it over with nefia person move"
 

@@ -13,8 +13,7 @@ _AT_NEXT_ANSWER = (
     "confirm-losses"
 )
 _EFFECTS = {
-    "issuer": "everybody who signs in is a new person, without devices, suspension or refresh "
-    "token, unless you run nefia person move",
+    "issuer": "whoever nefia person move has not moved signs in as a new person, without devices",
     "client_id": "the stored refresh tokens can no longer be used. If the provider gives each "
     "client its own subjects, as Entra ID does, suspensions no longer apply either, unless you run "
     "nefia person move",

@@ -12,6 +12,7 @@ from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
 from nefia.api.hub.portal import refusal
 from nefia.api.values import Duration
+from nefia.base.errors import Permission
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions import name_servers
@@ -22,9 +23,11 @@ from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
 from nefia.hub.peers.lost_keys import is_placeholder
+from nefia.hub.people.left_behind import left_behind
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
 from nefia.state.tunnels import rule, validation
+from nefia.state.tunnels.people import People
 
 SIGN_IN_MS = 12 * 3_600_000
 
@@ -108,6 +111,7 @@ class PortalActions:
             name = name_of(request.name) or name_of(request.subject) or who.id
             grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, identity=who)
             act_as(grant)
+            self._refuse_possible_leaver(who)
             claims = await self._rechecks.sign_in(who, name, request)
             grant = replace(grant, claims=claims)
             if portal.openid is None or not self._grants.counts(grant):
@@ -116,6 +120,17 @@ class PortalActions:
             _log.info("portal_signed_in", name=grant.name, person=grant.person)
             await self._renew(await self._gate.visit_of(grant, portal), portal.openid)
             return self._signed_in(secret, grant, portal)
+
+    def _refuse_possible_leaver(self, who: Identity) -> None:
+        """A restart can bring a new issuer, at which any stranger may be a removed person."""
+        tunnels = self._node.machine.tunnels
+        is_known = tunnels.person(who).name or People(tunnels).devices(who)
+        if not is_known and left_behind(tunnels.people.records, who.issuer):
+            raise Permission(
+                "nobody new is admitted while a suspended or restricted person belongs to another "
+                "issuer; see nefia cluster status",
+                reason="not_admitted",
+            )
 
     async def _renew(self, visit: Visit, openid: OpenIdConfig) -> None:
         devices = [each for each in visit.own_devices() if not visit.lock_of(each)]

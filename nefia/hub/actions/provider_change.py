@@ -1,13 +1,13 @@
 """Previews a change of the portal's OpenID settings, and moves people to a new issuer.
 
-A person is identified by their issuer and subject. If the company changes its provider, a suspended
-Ann signs in as a new person, who is not suspended. Her old record is *left behind*. The preview and
-status name such people, and `person_move` gives them their new identity.
+A new issuer is refused while it would leave restricted people behind (`people.left_behind`).
+`person_move` gives them their new identity.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 from nefia.admin.actions.action import performs
@@ -15,14 +15,17 @@ from nefia.api.history import PersonChanged
 from nefia.api.hub import provider_change as api
 from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
-from nefia.base.errors import NotFound
+from nefia.base.errors import Conflict, NotFound
 from nefia.base.text import listed
+from nefia.config import ServiceConfig
+from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions import lifetimes
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.regrouping import GroupChange
+from nefia.hub.people import left_behind
 from nefia.state.commands import MovePerson
-from nefia.state.records import Identity, Person, unless_refused
+from nefia.state.records import Identity, unless_refused
 from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rule import PersonRecords
@@ -37,6 +40,7 @@ class ProviderChange:
         self._restricted: tuple[PersonRecords, list[Identity]] = ({}, [])
         """A cache for status: the people's records, and the restricted people among them."""
         self._node.conditions.add_source(self._remarks)
+        self._node.change_checks.append(self._require_people_moved)
         self._node.leader_tasks.append(partial(lifetimes.follow_lifetime, gate))
 
     @performs(api.LifetimePreview)
@@ -68,9 +72,23 @@ class ProviderChange:
         """Return who could shed an administrator's restriction by signing in at `issuer`."""
         records = self._node.machine.tunnels.people.records
         if self._restricted[0] is not records:
-            found = [each.identity for each in records.values() if _is_restricted(each)]
-            self._restricted = records, found
+            self._restricted = records, left_behind.restricted(records)
         return [who for who in self._restricted[1] if who.issuer != issuer]
+
+    async def _require_people_moved(
+        self, running: Sequence[ServiceConfig], new: Sequence[ServiceConfig]
+    ) -> None:
+        """Refuse a new issuer. People who were left behind earlier hold up no other change."""
+        issuer = _issuer_in(new)
+        if not issuer or issuer == _issuer_in(running):
+            return
+        if people := self._restricted_outside(issuer):
+            names, _ = self._gate.provider.named(people)
+            move = shlex.join(("nefia", "person", "move", people[0].issuer, issuer))
+            raise Conflict(
+                f"with the issuer {issuer}, the suspension or restriction of {names} would no "
+                f"longer apply; first run: {move} (with --subjects if their subjects change)"
+            )
 
     async def _losing_tokens(self, asked: api.ProviderPreview) -> set[Identity]:
         """Return the people whose refresh token is usable now, but not after the change."""
@@ -122,8 +140,6 @@ class ProviderChange:
             yield PeopleLeftBehind(*self._gate.provider.named(people))
 
 
-def _is_restricted(person: Person) -> bool:
-    if person.identity.is_local or person.has_moved:
-        return False
-    has_limit = person.device_limit is not None
-    return bool(person.is_suspended or person.group or person.expires_ms or has_limit)
+def _issuer_in(services: Sequence[ServiceConfig]) -> str:
+    blocks = (each.openid for each in services if isinstance(each, PortalConfig))
+    return next((each.issuer for each in blocks if each), "")

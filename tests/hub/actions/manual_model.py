@@ -202,6 +202,8 @@ class Model:
 
     def hear_provider(self, who: str, claims: tuple[str, ...]) -> None:
         """Note the claims of a recheck, or of an attempt to sign in."""
+        if who not in self.people and self._is_anybody_left_behind():
+            return
         if self.openid.admits(claims):
             self.add_person(who, self.openid.issuer)
             person = self.people[who]
@@ -211,6 +213,14 @@ class Model:
         elif who in self.people:
             self.people[who].is_refused = True
             self.people[who].is_signed_in = False
+
+    def _is_anybody_left_behind(self) -> bool:
+        """See "Change the provider" in docs/guides/portal-openid.md."""
+        return any(
+            each.is_suspended or each.group or each.end != NEVER or each.device_limit is not None
+            for each in self.people.values()
+            if each.issuer not in ("", self.openid.issuer)
+        )
 
     def sign_in(self, who: str) -> None:
         require(who in self.people and self.is_active(who), "a sign-in needs an active person")

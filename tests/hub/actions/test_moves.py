@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument, NotFound
 from nefia.state.records import Identity
-from tests.hub.actions.office import ISSUER, Office, Visitor, refused, secret_in
+from tests.hub.actions.office import ISSUER, OPENID, PORTAL, Office, Visitor, refused, secret_in
 from tests.hub.actions.restoring import restore, save
 from tests.hub.actions.staff import ON, kept_out, staffed
 
@@ -49,12 +50,26 @@ async def test_a_suspension_and_restrictions_follow_and_status_warns_until_then(
     assert device["peer"]["group"] == "guests"
 
 
-async def test_a_leaver_who_was_quicker_than_the_move_is_cut_off(office):
+async def test_after_a_restart_with_a_new_issuer_a_leaver_is_not_admitted_as_somebody_new(office):
     await staffed(office)
     await office.ask("person_remove", who="anna")
+    await move(office, "bob")
+    office.configure(issuer=NEW)
+    with refused("not_admitted"):
+        await office.sign_in("anna", issuer=NEW)
+    await office.sign_in("bob", issuer=NEW)
+    await move(office, "anna")
+    with refused("not_admitted"):
+        await office.sign_in("anna", issuer=NEW)
+    await office.sign_in("dora", issuer=NEW)
+
+
+async def test_a_leaver_who_was_quicker_than_the_move_is_cut_off(office):
+    await staffed(office)
     office.configure(issuer=NEW)
     anna = await office.sign_in("7", issuer=NEW, name="Anna")
     await anna.add_device("laptop")
+    await office.ask("person_remove", who=Identity(ISSUER, "anna").id)
     new_id = await move(office, "anna", "7")
     assert await kept_out(office) == {"anna"}
     await office.ask("person_resume", who=new_id)
@@ -69,10 +84,10 @@ async def test_two_identities_keep_the_stricter_limits_and_the_new_providers_wor
     await staffed(office)
     await office.recheck("bob")
     await office.recheck("carl")
-    await office.ask("person_set", who="bob", group="guests", expires="1h", device_limit=5)
-    early = (await shown(office, "bob"))["expires_at"]
     office.configure(issuer=NEW)
     await office.sign_in("7", "contractor", issuer=NEW)
+    await office.ask("person_set", who="bob", group="guests", expires="1h", device_limit=5)
+    early = (await shown(office, "bob"))["expires_at"]
     await office.ask("person_set", who="7", group="office", expires="9h", device_limit=2)
     with pytest.raises(Conflict, match="has the group guests"):
         await move(office, "bob", "7")
@@ -146,3 +161,21 @@ async def test_a_preview_names_whose_suspension_or_token_stops_counting(office):
     office.configure(**ON, client_id="protal")
     await directory.round()
     assert await preview() == (0, 0), "a rollback costs nobody a token"
+
+
+async def test_a_new_issuer_is_refused_until_the_restricted_people_have_moved(office):
+    def at(issuer):
+        return [evolve(PORTAL, openid=evolve(OPENID, issuer=issuer))]
+
+    await staffed(office)
+    check = office.cluster.up[await office.cluster.new_leader()].node.check_change
+    await check(at(ISSUER), at(NEW))
+    await office.ask("person_remove", who="anna")
+    for running in (at(ISSUER), [evolve(PORTAL, openid=None)]):
+        with pytest.raises(Conflict, match=f"Anna .* nefia person move {ISSUER} {NEW} "):
+            await check(running, at(NEW))
+    await check(at(NEW), at(NEW))
+    await move(office, "anna")
+    await check(at(ISSUER), at(NEW))
+    with pytest.raises(Conflict, match=f"nefia person move {NEW} {ISSUER} "):
+        await check(at(NEW), at(ISSUER))
