@@ -46,10 +46,10 @@ def weak_fencing(config: Config) -> Iterator[MachineFault]:
 
 
 def of_services(config: Config) -> Iterator[MachineFault]:
-    """Yield the faults of the tunnels' hooks, of the checks and of the portal's port."""
+    """Yield the faults of the tunnels' hooks, of the scripts and of the portal's port."""
     services = config.services if config.cluster.may_lead else ()
     yield from hook_links.missing_links(config.node_id, services)
-    yield from check_scripts.stopping_keepalived(services)
+    yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
 
 

@@ -74,3 +74,22 @@ def test_a_command_cannot_leave_the_fence_by_systemd_run(tmp_path, argv):
 def test_a_word_that_is_not_run_here_is_no_escape(tmp_path):
     service = {"name": "a", "kind": "command", "run": ["ssh", "other", "systemd-run", "true"]}
     assert loaded(tmp_path, services=[service | {"check": ["systemd-run", "true"]}]).services
+
+
+@pytest.mark.parametrize(
+    ("line", "keys", "is_refused"),
+    [
+        ("exec systemd-run --wait --pipe --collect chroot /srv/jail server", {}, True),
+        ("/usr/bin/systemd-run --wait mkdir /srv/x", {"accept_unfenced": True}, False),
+        ("exec server  # not by systemd-run any more", {}, False),
+    ],
+)
+def test_a_script_cannot_leave_the_fence_either(tmp_path, line, keys, is_refused):
+    script = tmp_path / "start"
+    script.touch(0o755)
+    script.write_text(f"#!/bin/sh\n{line}\n")
+    service = {"name": "a", "kind": "command", "run": [str(script)]} | keys
+    config = loaded(tmp_path, services=[service])  # The daemon still starts.
+    checked = run("config", "check", str(config.path), "--state-dir", str(tmp_path))
+    assert bool(checked.exit_code) == is_refused
+    assert (f"runs systemd-run at {script}:2" in checked.stderr) == is_refused

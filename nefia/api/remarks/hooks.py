@@ -45,6 +45,24 @@ class CheckStopsKeepalived(MachineFault, tag="check_stops_keepalived"):
     """The script and the number of the line, or the check's own command."""
 
 
+class ScriptLeavesFence(MachineFault, tag="script_leaves_fence"):
+    """A command's script runs systemd-run, whose program nefia cannot stop."""
+
+    says = "{service} runs systemd-run {place}, so that program may run on two nodes at once"
+    advice = (
+        "write a unit for it, and use kind: systemd. If it leaves nothing running, give the "
+        "service accept_unfenced: true"
+    )
+    headline = "{service} may run on two nodes"
+    remedy = (
+        "Write a unit for that program, and use `kind: systemd`. If the command leaves nothing "
+        "running, give the service `accept_unfenced: true`."
+    )
+    service: Public[str]
+    place: Public[str]
+    """The script and the number of the line."""
+
+
 class DemotionFailed(StatusWarning, tag="demotion_failed"):
     """A hook's `on_demote` has failed after a crash."""
 

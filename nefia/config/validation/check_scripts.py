@@ -1,4 +1,4 @@
-"""Finds health checks that cannot do their job, as often after a move from keepalived.
+"""Finds checks and scripts that cannot do their job, as often after a move from keepalived.
 
 With keepalived, a check script often forces a failover by running `systemctl stop keepalived`.
 nefia looks only at the script's exit status, so that line would move nothing.
@@ -10,7 +10,8 @@ import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from nefia.api.remarks.hooks import CheckStopsKeepalived
+from nefia.api.remarks.hooks import CheckStopsKeepalived, ScriptLeavesFence
+from nefia.api.remarks.remark import MachineFault
 from nefia.base.scripts import head_of, why_not_startable
 from nefia.base.secret_files import text_lines
 from nefia.config.environment import search_path
@@ -28,6 +29,7 @@ _STOPS_KEEPALIVED = re.compile(
     |\bkeepalived\b[^;&]*\|\s*xargs\s+kill\b""",
     re.VERBOSE,
 )
+_RUNS_SYSTEMD_RUN = re.compile(r"(?<![\w.-])systemd-run\s")
 
 
 def warnings(config: Config) -> Iterator[str]:
@@ -39,18 +41,22 @@ def warnings(config: Config) -> Iterator[str]:
                 yield f"{key} of {service.name} can never pass: {argv[0]} cannot be started: {why}."
 
 
-def stopping_keepalived(services: Iterable[ServiceConfig]) -> Iterator[CheckStopsKeepalived]:
-    """Yield a fault for each line of a check that stops keepalived. Blocks."""
+def script_faults(services: Iterable[ServiceConfig]) -> Iterator[MachineFault]:
+    """Yield a fault for each line that stops keepalived, or that leaves the fence. Blocks."""
     for service in services:
         for key in (key for key in KEYS if getattr(service, key, ())):
-            for place, line in _lines(service, key):
+            command = ("in its command", " ".join(getattr(service, key)))
+            for place, line in (command, *_script_lines(service, key)):
                 if _STOPS_KEEPALIVED.search(line):
                     yield CheckStopsKeepalived(service.name, key, place)
+        if getattr(service, "run", ()) and not getattr(service, "accept_unfenced", False):
+            for place, line in _script_lines(service, "run"):
+                if _RUNS_SYSTEMD_RUN.search(line):
+                    yield ScriptLeavesFence(service.name, place)
 
 
-def _lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:
-    """Yield (location, text) for a check's command, and for its scripts' lines without comments."""
-    yield "in its command", " ".join(getattr(service, key))
+def _script_lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:
+    """Yield the location and the text, without a comment, of each line of a command's scripts."""
     found = (program.path() for program in programs_run_by(service) if program.key == key)
     for path in map(Path, dict.fromkeys(filter(None, found))):
         if (content := head_of(path, MAX_SCRIPT_BYTES)).startswith(b"\x7fELF"):

@@ -31,7 +31,7 @@ from nefia.config.files.sparing import data_in_files
 from nefia.config.kinds import missing_keys, problems
 from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import files_in_keys
-from nefia.config.validation.check_scripts import stopping_keepalived
+from nefia.config.validation.check_scripts import script_faults
 from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.portal import unprotected_ports
@@ -417,7 +417,7 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
     return [
         *missing_links(node_id, services),
         *data_in_files(services),
-        *stopping_keepalived(services),
+        *script_faults(services),
         *unprotected_ports(services),
         *missing_keys(services),
     ]
