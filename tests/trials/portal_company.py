@@ -198,7 +198,10 @@ def company_at(
     """Yield a company on a new site. Its cluster is not formed yet."""
     kind = namespaces(raft=RAFT | timeouts, release=release)
     with Site(directory / "nodes", kind, backbone=INSIDE) as site:
-        yield PortalCompany(site, directory, host)
+        company = PortalCompany(site, directory, host)
+        if release is None:  # `Provider` gives no refresh tokens, and 0.3.0 lacks the key.
+            company.portal["openid"]["recheck"] = ""
+        yield company
 
 
 def watch_portal(site: Site) -> None:
