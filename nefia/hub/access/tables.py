@@ -241,8 +241,8 @@ def interfaces_with_copy(configured: Iterable[str]) -> set[str]:
     return {known.get(name, name) for name in names}
 
 
-def probe(layout: Layout) -> None:
+def probe(layout: Layout, *, is_owned: bool = True) -> None:
     """Raise OSError if this kernel cannot have such a table. No packet ever sees it."""
-    table = _Table(f"{PREFIX}_probe", PRIORITY, _OWNER)
+    table = _Table(f"{PREFIX}_probe", PRIORITY, _OWNER if is_owned else 0)
     with closing(_Socket()) as through:
         through.request(nft.batch(*table.replacement(layout), table.delete()))
