@@ -75,6 +75,7 @@ PURE_IMPORTS = {
             "weakref",  # Only for a machine's references to itself, which live as long as it does.
             "bisect",
             "cattrs.Converter",
+            "contextlib.contextmanager",
             "collections",
             "collections.abc",
             "enum",
@@ -269,7 +270,7 @@ def test_the_parts_of_a_package_have_no_import_cycle(package: str) -> None:
     assert import_cycle(graph) == []
 
 
-LEADERS_SWITCH = {"nefia.state.validation": ["contextlib.contextmanager", "contextvars.ContextVar"]}
+LEADERS_SWITCH = {"nefia.state.validation": ["contextvars.ContextVar"]}
 """For `as_older_members_check`, which a leader uses only before it proposes."""
 
 

@@ -17,6 +17,7 @@ from nefia.config.tunnel.nat_source import missing_nat_source
 from nefia.config.tunnel.references import tunnel_names
 from nefia.hub import forwarding_check, port_check
 from nefia.hub.access.enforcer import Enforcers
+from nefia.hub.access.kernel_check import KernelCheck
 from nefia.hub.access.member_ports import MemberPorts, member_ports
 from nefia.hub.actions.acme import AcmeActions
 from nefia.hub.actions.assigning import Assigning
@@ -55,6 +56,7 @@ from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
+from nefia.hub.people import claim_mapping
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import WORKING_KEYS, send_working_keys, stay_prepared, take_working_keys
 from nefia.services.checks.eligibility import Condition
@@ -110,6 +112,7 @@ class HubServices:
         self._foreign_links = foreign = ForeignLinks()
         self._gateways = Gateways(site.clock, foreign_links=foreign)
         self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports, foreign)
+        self._kernel_check = KernelCheck(self._enforcers, site.clock)
         self._watches = Watches(
             site.node.node_id,
             site.clock,
@@ -135,6 +138,7 @@ class HubServices:
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
+            site.nursery.start_soon(claim_mapping.follow, site.node, site.clock)
         if site.has_guard or is_container():
             site.nursery.start_soon(self._exposure.run)
             site.nursery.start_soon(self._diverted.run)
@@ -186,6 +190,8 @@ class HubServices:
         yield from self._foreign_links.conditions(services)
         yield from port_check.conditions(self._site.node, services, self._diverted)
         yield from forwarding_check.conditions(services)
+        if self._site.has_guard:
+            yield from self._kernel_check.conditions(services)
         yield from self._resolvers.conditions(services)
 
     async def _close_uplinks(self) -> None:

@@ -237,6 +237,7 @@ class Machine:
             commands.StoreSecret: lambda command, _: store_secret(tunnels, command),
             commands.Reseal: lambda command, _: reseal(tunnels, command),
             commands.RecordFiles: self.tunnels.record_files,
+            commands.RecordClaimMapping: self.tunnels.record_claim_mapping,
             commands.RecordSightings: _weakly(self._record_sightings),
             commands.RecordSightingsV7: _weakly(self._record_sightings),
             commands.SetLogRetention: self.tunnels.connection_log.set_retention,

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.hosts import Host
+from tests.lab.laptops import Tunnel
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.site import Site
@@ -92,3 +93,38 @@ def test_yesterdays_policy_file_does_not_reopen_payroll(hub):
 
     hub.run(f"tunnel access apply {yesterday} --overwrite")
     until(lambda: hub.opens(STORAGE), "the file is in force")
+
+
+def test_a_contractors_device_without_a_group_does_not_get_the_default(hub):
+    hub.connect(hub.add("phone"))
+    hub.run(f"tunnel access allow contractors {STORAGE}")
+    hub.add("laptop", "--group contractors")
+    for command in ("add Gina", "assign Gina laptop", "assign Gina phone"):
+        hub.run(f"person {command}")
+
+    assert not hub.opens(OFFICE)
+    assert not hub.opens(STORAGE)
+
+    hub.run("person set Gina --group contractors")
+    until(lambda: hub.opens(STORAGE), "the phone has her group")
+
+
+def test_a_node_that_cannot_close_the_members_ports_is_unfit_and_runs_on(workdir):
+    with Site(workdir, namespaces(), count=1) as site:
+        [node] = site.machines
+        tunnel = Tunnel(workdir)
+        laptop = tunnel.add_laptop(site.add_host(21))
+        laptop.connect(endpoint=node.ip)
+        # No other process may touch a table that has an owner.
+        nft = node.host.start("nft", "--interactive")
+        print("add table inet nefia_access_probe { flags owner; }", file=nft.stdin, flush=True)
+        until(lambda: node.host.run("nft", "list", "tables"), "the table is taken")
+        site.configure(services=[tunnel.service()])
+        site.cluster.form()
+
+        told = "nftables refuses to close the members' ports"
+        until(lambda: told in node.cli("cluster", "why").stdout, "the node is unfit")
+        until(lambda: reaches(laptop.host), "its tunnel runs all the same")
+
+        nft.communicate()
+        until(lambda: told not in node.cli("cluster", "why").stdout, "the node is fit again")

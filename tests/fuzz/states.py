@@ -33,6 +33,7 @@ from nefia.state.machine import Machine
 from nefia.state.records import (
     AccessPolicy,
     AccessRule,
+    ClaimMapping,
     ClientSettings,
     DeviceLifetime,
     Grant,
@@ -127,6 +128,8 @@ ONLY: dict[str, Sequence[Any]] = {
     "name_servers": (None, (), ("10.0.0.1",), ("a\nb",)),
     "unset": ((), (), ("dns",), ("expires", "owner"), ("lifetime",), ("",)),
     "claims": ((), ("staff",)),
+    "source": ("", "file", "edit"),
+    "mapping": (ClaimMapping(()), ClaimMapping(("wg0",)), ClaimMapping(("",))),
     "periods": ((), (), (Period(1, "a", 1_000),), (Period(9, "", -1),)),
     "public_keys": ((), tuple(SENSIBLE["public_key"])),
 }

@@ -191,6 +191,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
         (c.RecordEvent("tunnel", "n1", 2, "moved", "", 7),),
         b"{}",
     ),
+    c.SetAccess("wg0", wire_records.POLICY, "3d", "2e", "", "file", "7c"),
+    c.RecordClaimMapping(wire_records.MAPPING),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

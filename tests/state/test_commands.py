@@ -29,7 +29,7 @@ from nefia.state.deduplication import fingerprint
 from nefia.state.machine import Machine
 from nefia.state.records import Identity
 from tests.state.state_driver import NEW_SESSION
-from tests.state.wire_records import GRANT, LIFETIME, PASSKEY, POLICY
+from tests.state.wire_records import GRANT, LIFETIME, MAPPING, PASSKEY, POLICY
 
 CLAIM = ClaimTasks("worker", "default", "", 30_000, 1)
 TASK = NewTask(b"1")
@@ -118,6 +118,7 @@ GOOD: list[Command] = [
     commands.SetTunnelDns("wg0", None),
     commands.SetAccess("wg0", POLICY, POLICY.digest),
     commands.RecordLifetime(LIFETIME),
+    commands.RecordClaimMapping(MAPPING),
     commands.MovePerson(Identity("https://a", "1"), Identity("https://b", "1"), "Anna"),
     commands.ChangePerson(GRANT.holder, "Anna"),
     commands.ChangeTogether("5e", (commands.ChangePerson(GRANT.holder, "Anna"),)),

@@ -41,7 +41,7 @@ from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.busy import busy
 from tests.state.dying import at_level, run
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
-from tests.state.wire_records import GRANT, LIFETIME, PASSKEY, POLICY, RECORDS
+from tests.state.wire_records import GRANT, LIFETIME, MAPPING, PASSKEY, POLICY, RECORDS
 from tests.state.words import Words
 
 # Time.
@@ -306,6 +306,7 @@ STRANGE: list[Command] = [
     commands.SetTunnelDns(NO_TEXT, None),
     commands.SetAccess(NO_TEXT, POLICY, NO_TEXT),
     commands.RecordLifetime(LIFETIME),
+    commands.RecordClaimMapping(MAPPING),
     commands.PutValue(NO_TEXT, NO_TEXT),
     commands.PutValue(NO_TEXT, NO_TEXT, HUGE, -HUGE),
     commands.DeleteValue(NO_TEXT, HUGE, HUGE),

@@ -11,6 +11,7 @@ from nefia.state.records import (
     ApplicationOutcome,
     ApplicationPart,
     ApplicationState,
+    ClaimMapping,
     ClientSettings,
     Counters,
     DeadTaskFate,
@@ -144,6 +145,7 @@ OUTCOMES: tuple[Outcome, ...] = (
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
 ISSUED_FILE = IssuedFile("wg0", "A" * 43 + "=", b"\x01" * 28)
 LIFETIME = DeviceLifetime("wg0", 60_000)
+MAPPING = ClaimMapping(("wg0",))
 PERIOD = Period(3, "report", 604_800_000)
 
 RECORDS: tuple[Record, ...] = (
@@ -185,4 +187,5 @@ RECORDS: tuple[Record, ...] = (
     PolicyBase("wg0", POLICY, "7c"),
     DeadTaskFate(4, is_made_good=True),
     DeadTaskKeeping(dropped=3),
+    MAPPING,
 )

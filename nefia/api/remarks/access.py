@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import ClassVar
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Impact, StatusWarning
-from nefia.api.remarks.tunnels import TunnelListWarning, TunnelWarning
+from nefia.api.remarks.remark import Fault, Impact, StatusWarning
+from nefia.api.remarks.tunnels import TunnelListWarning
 
 
 class AccessNotApplied(StatusWarning, tag="access_not_applied"):
@@ -25,7 +25,7 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
     error: str
 
 
-class PeopleUngrouped(TunnelWarning, tag="access_people_ungrouped"):
+class PeopleUngrouped(Fault, tag="access_people_ungrouped"):
     """The portal maps claims to groups, but some people's own devices have none from before, and
     reach what the tunnel's default opens."""
 
@@ -39,6 +39,7 @@ class PeopleUngrouped(TunnelWarning, tag="access_people_ungrouped"):
         "next sign-in."
     )
     scope = "cluster"
+    service: Public[str]
     people: str
     """The first of them, each with the id that ends the names of the person's devices."""
     count: int
@@ -55,9 +56,15 @@ class _DeviceList(TunnelListWarning):
         return f"{self.service}: {self.problem.format(', '.join(self.first) + more)}"
 
 
+class _OnDefault(_DeviceList):
+    """Devices that get a default which was not meant for them. That cannot be ignored."""
+
+    level = "fault"  # type: ignore[assignment]
+
+
 class GroupLost(_DeviceList, tag="access_group_lost"):
-    """Some devices had their group from a former person or from the claims, and reach nothing
-    until they get another."""
+    """Some devices had their group from a former person or from the claims, or lack one although
+    their person's other devices have one. They reach nothing until they get a group."""
 
     headline = "{service}: devices have lost their group, and reach nothing"
     remedy = (
@@ -70,7 +77,7 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
     problem = "these devices have lost their group, and reach nothing: {}"
 
 
-class GroupPinned(_DeviceList, tag="access_group_pinned"):
+class GroupPinned(_OnDefault, tag="access_group_pinned"):
     """Version 0.4.0 or older has deleted the group of some devices of staff. They ignore the
     claims, and get the tunnel's default."""
 
@@ -98,9 +105,9 @@ class GroupCopied(_DeviceList, tag="access_group_copied"):
     )
 
 
-class GroupMissing(_DeviceList, tag="access_group_missing"):
-    """Some devices get the tunnel's default, although another device of their person has a
-    group."""
+class GroupMissing(_OnDefault, tag="access_group_missing"):
+    """Some devices get the tunnel's default, although another device of their person has a group
+    that reaches less. They are from before 0.10.0, or the rules have changed since."""
 
     headline = "{service}: devices lack their person's group"
     remedy = (

@@ -28,7 +28,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import needs_newer_members, require_in_cluster
 from nefia.hub.people import handover
-from nefia.hub.people.assignment_plan import Planner, suggest, without_stale_owner
+from nefia.hub.people.assignment_plan import Planner, rights_after, suggest, without_stale_owner
 from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice
 from nefia.state.tunnels.peers import Tunnels
@@ -176,6 +176,11 @@ class Assigning:
         if wrong and not request.dry_run:
             raise Conflict(f"{wrong.device} cannot be assigned: {wrong.problem}", changed=False)
         plan = await Plan.of(self._hubs, [replace(it, by=by) for row in rows for it in row.steps])
+        for row in rows:
+            if row.steps and isinstance(command := row.steps[-1], AssignDevice):
+                is_disabled = command.public_key in directory.registry.disabled
+                after = rights_after(command, plan.after, roster, is_disabled=is_disabled)
+                row.result.after = after
         may_reach = _reach_by_group(directory, results)
         answer = api.Assigned(results, regroupings=plan.regroupings, may_reach=may_reach)
         if request.dry_run:

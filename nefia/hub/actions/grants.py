@@ -399,7 +399,7 @@ class GrantActions:
         tunnels = self._node.machine.tunnels
         person = tunnels.person(grant.holder)
         has_person = grant.invitee is not None or not grant.replaces
-        group = comparison.group_of(grant, person)
+        group = comparison.group_of(grant, tunnels)
         if grant.replaces:
             place = grant.service, grant.replaces
             peer = tunnels.table.records.get(place)

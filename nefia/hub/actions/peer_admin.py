@@ -139,11 +139,18 @@ class PeerAdmin:
 
         return await self._hubs.in_thread(complete)
 
+    def _group_change(self, command: AddTunnelPeer, *, is_retry: bool = False) -> GroupChange:
+        """A device's new group can take the default from its person's other devices."""
+        place = command.service, command.public_key
+        person = self._node.machine.tunnels.profiles.of(*place).identity
+        people = [person] if person and not is_retry else []
+        return GroupChange(self._hubs, people=people, devices=[place], is_retry=is_retry)
+
     async def _try(
         self, tunnel: Tunnel, directory: PeerDirectory, command: AddTunnelPeer
     ) -> PeerResult:
         """Return the answer to a dry run."""
-        change = GroupChange(self._hubs, devices=[(command.service, command.public_key)])
+        change = self._group_change(command)
         trial = change.trial()
         unless_refused(trial.add(command, self._hubs.now()))
         peer = peer_in(trial, directory, command.public_key)
@@ -170,8 +177,7 @@ class PeerAdmin:
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
         changes_group = bool(asked.group) or "group" in asked.unset
         is_retry = changes_group and self._node.machine.remembers(request_id)
-        place = command.service, command.public_key
-        change = GroupChange(self._hubs, devices=[place], is_retry=is_retry)
+        change = self._group_change(command, is_retry=is_retry)
         result = await self._change(tunnel, directory, command, request_id, what)
         result.regroupings = await change.announce() or UNSET
         if asked.allowed_ips:

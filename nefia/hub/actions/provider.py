@@ -17,6 +17,7 @@ from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.regrouping import GroupChange
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
+from nefia.hub.people import claim_mapping
 from nefia.hub.people.comparison import covers
 from nefia.hub.people.findings import Loss
 from nefia.state.commands import RevokeGrants, VouchForPerson
@@ -181,6 +182,8 @@ class Provider:
             old_groups = {each.group for each in self._devices(old.identity)}
         else:
             old_groups = {old.claimed_group}
+        # Right after a push that ends the mapping, an empty group must not count as a missing one.
+        await claim_mapping.record(self._node, self._hubs.tunnels())
         change = GroupChange(self._hubs, people=[command.identity])
         await self._grants.commit(command)
         what: Literal["refused", "readmitted", "changed"] = "changed"

@@ -37,6 +37,7 @@ from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.survey import Survey
+from nefia.hub.people import claim_mapping
 from nefia.services.interface import ServiceState
 from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess, SetAccess
 from nefia.state.levels import level_of_fields
@@ -195,8 +196,15 @@ class RuleAdmin:
             routes=own.routes if usual.routes is None else usual.routes,
             dns=own.dns if usual.dns is None else usual.dns,
         )
-        if policy := first_rules.first_policy(rules):
+        policy = first_rules.first_policy(rules)
+        if policy is None:
+            return
+        try:
             await self.apply(api.AccessApply(policy, service))
+        except ServiceFailed as error:
+            error.message = f"a new hub cannot get its first access rules: {error.message}"
+            error.hint = "correct that; for a hub without rules, run nefia tunnel access off"
+            raise
 
     @performs(api.AccessOff)
     async def end(self, request: api.AccessOff) -> api.AccessResult:
@@ -272,6 +280,8 @@ class RuleAdmin:
     async def commit(self, plan: Plan, command: Command, request_id: str = "") -> bool:
         """Return whether the change is in effect."""
         tunnel = self._hubs.tunnel(plan.service)
+        # The first devices of a new hub may come before the leader's next look.
+        await claim_mapping.record(self._node, self._hubs.tunnels())
         outcome = await self._hubs.context.commit(command, request_id)
         if isinstance(outcome, Denial):
             raise refusal(outcome.reason)

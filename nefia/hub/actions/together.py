@@ -74,6 +74,8 @@ def _moves(hubs: Hubs, steps: Sequence[Step], after: Tunnels) -> Iterator[Move]:
     # The invited device stands for a person who has no other.
     only_invited = {it.holder for it in invitations if not People(before).devices(it.holder)}
     changed = [each.identity for each in steps if isinstance(each, ChangePerson)]
+    # A device's group can take the default from the other devices of its new person.
+    changed += [each.identity for each in assignments if each.identity]
     change = GroupChange(
         hubs,
         people=[who for who in changed if who not in only_invited],
@@ -91,7 +93,7 @@ def _moves(hubs: Hubs, steps: Sequence[Step], after: Tunnels) -> Iterator[Move]:
         label = f"the invited {each.name}"
         if person.name not in ("", each.name):
             label += f" of {person.name}"
-        yield Move(each.service, label, None, group_of(each, person))
+        yield Move(each.service, label, None, group_of(each, after))
 
 
 @frozen

@@ -13,6 +13,7 @@ from nefia.api.remarks.access import GroupCopied, GroupLost, GroupMissing, Group
 from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.state.records import Identity, PeerProfile, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import group_sources, rule
+from nefia.state.tunnels.ungrouped import default_opens_more
 
 
 @frozen
@@ -35,7 +36,7 @@ class Review:
         pinned = []
         copied = []
         ungrouped: defaultdict[Identity, list[str]] = defaultdict(list)
-        with_group = set()
+        groups: defaultdict[Identity, set[str]] = defaultdict(set)
         for peer, profile, terms in devices:
             # Nobody can use a device whose key was ended. It may be a spare in a drawer.
             if terms.group == LOST and not is_ended_key(peer.public_key):
@@ -50,11 +51,11 @@ class Review:
                 copied.append(peer.name)
             if not terms.group:
                 ungrouped[profile.identity].append(peer.name)
-            elif terms.group != LOST:
-                with_group.add(profile.identity)
+            groups[profile.identity].add(terms.group)
         missing = []
-        if access.rules_of(""):  # A missing group matters only if the default opens something.
-            missing = [name for who in with_group for name in ungrouped.get(who, ())]
+        for who, names in ungrouped.items():
+            if default_opens_more(access, groups[who]):
+                missing += names
         return cls(tuple(lost), tuple(pinned), tuple(copied), tuple(missing))
 
     def warnings(self, service: str) -> Iterator[Remark]:

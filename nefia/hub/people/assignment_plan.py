@@ -29,8 +29,9 @@ from nefia.hub.people.handover import handover_of, require_known_to_all, settlin
 from nefia.hub.people.listing import Roster
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import AssignDevice, ChangePerson, Step
-from nefia.state.records import Identity, PeerProfile, PeerState, Person
-from nefia.state.tunnels import group_sources, rule, validation
+from nefia.state.records import Identity, PeerState, Person
+from nefia.state.tunnels import rule, validation
+from nefia.state.tunnels.peers import Tunnels
 
 
 @frozen
@@ -99,7 +100,7 @@ class Planner:
             is_new_person=is_new,
             changes=changes,
             before=before,
-            after=self._after(command, person) if command else before,
+            after=before,
             handover=handover_of(command, peer, self.directory, self.roster.now)
             if command
             else None,
@@ -144,18 +145,19 @@ class Planner:
             raise namesakes.is_in_doubt(name, alike, self.roster.now, hint)
         return replace(rule.person_of(Identity.local(name), {}), name=name), True
 
-    def _after(self, command: AssignDevice, person: Person) -> api.Rights:
-        registry = self.directory.registry
-        place = command.service, command.public_key
-        record = registry.peers[place]
-        profile = registry.profiles.get(place) or PeerProfile(*place)
-        profile = group_sources.handed_over(record, profile, person.identity, registry.people)
-        if command.drops_group:
-            profile = group_sources.without_own_group(profile)
-        terms = rule.terms(record, profile, registry.people, self.roster.now)
-        state = PeerState.DISABLED if command.public_key in registry.disabled else terms.state
-        expires_at = self.roster.instant(terms.expires_ms)
-        return api.Rights(person.name, state.value, terms.group or None, expires_at)
+
+def rights_after(
+    command: AssignDevice, after: Tunnels, roster: Roster, *, is_disabled: bool
+) -> api.Rights:
+    """Return what is in force for a device in `after`, the rehearsal of its assignment."""
+    assert command.identity is not None
+    is_key_ended = (command.service, command.placeholder_key) in after.table.records
+    place = command.service, command.placeholder_key if is_key_ended else command.public_key
+    record = after.table.records[place]
+    terms = rule.terms(record, after.profiles.of(*place), after.people.records, roster.now)
+    state = PeerState.DISABLED if is_disabled else terms.state
+    name = after.person(command.identity).name or roster.named(command.identity).name
+    return api.Rights(name, state.value, terms.group or None, roster.instant(terms.expires_ms))
 
 
 def without_stale_owner(

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from attrs import frozen
 
 from nefia.api.hub.access import ANY, Rule, described
+from nefia.api.hub.people import LOST
 from nefia.base.text import listed
 from nefia.state.records import Grant, GrantKind, Person, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import rule
@@ -26,18 +27,23 @@ class _Device:
     """The expiry was set for this device, and does not come from its person."""
 
 
-def group_of(invitation: Grant, person: Person) -> str:
+def group_of(invitation: Grant, tunnels: Tunnels) -> str:
     """Return the group that an invited device would have now.
 
     The claimed group is the one that follows from the claims of the OpenID provider.
     """
-    return person.group or invitation.group or person.claimed_group or ""
+    person = tunnels.person(invitation.holder)
+    if group := person.group or invitation.group or person.claimed_group:
+        return group
+    return LOST if tunnels.needs_group(invitation.service, invitation.holder) else ""
 
 
 def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
     """Yield a sentence for each way in which the new device gets more than all the others."""
     person = tunnels.person(invitation.holder)
-    new = _invited(invitation, person)
+    new = _invited(invitation, tunnels)
+    if new.group == LOST:
+        yield f"{new.name} needs a group, and reaches nothing until it or its person has one."
     others = _others(invitation, person, tunnels, now)
     if not others:
         return
@@ -62,7 +68,7 @@ def _others(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> li
     people = People(tunnels)
     peers = [it for it in people.devices(person.identity) if it.service == invitation.service]
     invited = [
-        _invited(each, person)
+        _invited(each, tunnels)
         for each in people.grants(person.identity, now)
         if each.kind is GrantKind.INVITATION
         and each.holder == person.identity
@@ -72,8 +78,8 @@ def _others(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> li
     return [*map(device, peers), *invited]
 
 
-def _invited(invitation: Grant, person: Person) -> _Device:
-    return _Device(invitation.name, group_of(invitation, person), bool(invitation.lifetime_ms))
+def _invited(invitation: Grant, tunnels: Tunnels) -> _Device:
+    return _Device(invitation.name, group_of(invitation, tunnels), bool(invitation.lifetime_ms))
 
 
 def covers(access: TunnelAccess, group: str, other: str) -> bool:

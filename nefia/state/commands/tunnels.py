@@ -21,6 +21,7 @@ from nefia.state.levels import Since, later_fields, trimmed
 from nefia.state.records import (
     KINDS,
     AccessPolicy,
+    ClaimMapping,
     ClientSettings,
     DeadTaskFate,
     DisabledKey,
@@ -447,3 +448,16 @@ class SetAccess(Command, frozen=True, tag=83):
     @property
     def weight(self) -> int:
         return limits.MAX_PAGE_RECORDS
+
+
+class RecordClaimMapping(Command, frozen=True, tag=104):
+    """Store the `ClaimMapping`. It changes no device."""
+
+    action = "record_claim_mapping"
+    level = 11
+    may_take_rights = False
+
+    mapping: ClaimMapping
+
+    def check(self) -> None:
+        self.mapping.check()

@@ -323,3 +323,20 @@ class PolicyBase(TunnelRecord, frozen=True):
         validation.not_empty("service", self.service)
         validation.printable("file_id", self.file_id or "")
         self.policy.check()
+
+
+class ClaimMapping(TunnelRecord, frozen=True):
+    """The tunnels whose portal gives groups by the provider's claims, as a leader saw them last.
+
+    The first leader at feature level 11 stores it, even if there is no such tunnel. From then on,
+    no device comes to get the default by an oversight (`state.tunnels.ungrouped`).
+    """
+
+    stored = Stored("claim_mapping", type_byte=21, level=11, key=(), restore=Restore.KEEP)
+
+    services: tuple[str, ...]
+
+    def check(self) -> None:
+        between("services", len(self.services), 0, tunnel_validation.MAX_RESTRICTED_TUNNELS)
+        for service in self.services:
+            validation.not_empty("service", service)

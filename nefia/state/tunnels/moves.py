@@ -29,9 +29,10 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
     if refusal := _objection(tunnels, old, there):
         return refusal
     new = _merged(old, there)
-    tunnels.put_person(new)
-    tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
-    _move_devices(tunnels, command)
+    with tunnels.keeping_from_default(command.old, command.new):
+        tunnels.put_person(new)
+        tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
+        _move_devices(tunnels, command)
     _move_grants(tunnels, command)
     tunnels.connection_log.move_person(command.old, command.new)
     if new.is_suspended:  # The person may have signed in under the new identity already.

@@ -144,7 +144,8 @@ class People:
         most = MAX_ALL_KEYS if self.devices(person.identity) else MAX_PEOPLE
         if is_new and len(known) >= most:
             return Refusal("too_large", f"The cluster knows {most} people already.")
-        self.tunnels.put_person(person)
+        with self.tunnels.keeping_from_default(person.identity):
+            self.tunnels.put_person(person)
         return None
 
     def assign(self, command: AssignDevice, now: int) -> Outcome:
@@ -184,7 +185,8 @@ class People:
             profile = without_own_group(profile)
         if command.drops_owner:
             profile = replace(profile, owner="")
-        tunnels.profiles.put(profile)
+        with tunnels.keeping_from_default(identity):
+            tunnels.profiles.put(profile)
         return TimeOutcome()
 
     def _in_new_hands(

@@ -10,7 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, Step
-from nefia.state.records import Denial, Grant, Identity, Outcome, Refusal, TunnelRecord
+from nefia.state.records import (
+    ClaimMapping,
+    Denial,
+    Grant,
+    Identity,
+    Outcome,
+    Refusal,
+    TunnelRecord,
+)
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import MAX_PEOPLE, People
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_KEYS
@@ -63,6 +71,9 @@ def excerpt(
     named.update(each.identity for each in profiles if each.identity)
     records: list[TunnelRecord] = [*peers, *profiles, *grants]
     records += [tunnels.person(who) for who in named]
+    # These decide whether a device without a group gets the default.
+    records += tunnels.access.table.records.values()
+    records += tunnels.of(ClaimMapping).records.values()
     return Tunnels(records)
 
 

@@ -121,9 +121,11 @@ class Visitors:
             return _explained(outcome, "no_address")
         profile = tunnels.profiles.of(grant.service, key)
         if is_own:
-            tunnels.profiles.put(replace(profile, identity=grant.identity))
+            profile = replace(profile, identity=grant.identity)
         elif command.names_people:
-            tunnels.profiles.put(_admitted(profile, grant))
+            profile = _admitted(profile, grant)
+        with tunnels.keeping_from_default(profile.identity):
+            tunnels.profiles.put(profile)
         if is_invited:
             self._use_up(grant, key, now)
         return outcome

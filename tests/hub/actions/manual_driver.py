@@ -297,11 +297,13 @@ class Driver:
         self.model.route(device, is_routed)
 
     async def do_assign(self, device, who) -> None:
-        await self._person("assign", who, name=self.model.devices[device].key, service="wg0")
+        key = self.model.devices[device].key
+        await self._person("assign", who, name=key, service="wg0", keep_key=True)
         self.model.assign(device, who)
 
     async def do_assign_many(self, device, who) -> None:
         row = {"device": self.model.devices[device].key, "person": await self._id(who)}
+        row["keep_key"] = True
         await self.office.ask("person_assign_many", assignments=[row], service="wg0")
         self.model.assign(device, who)
 

@@ -11,9 +11,11 @@ import pytest
 import trio
 
 from nefia.hub.hubs import Hubs
+from nefia.hub.people import claim_mapping
 from nefia.node.node import Node
 from tests.hub.actions.manual_driver import Disagreement, Driver, IsolatedOffice
 from tests.hub.actions.manual_model import DAY, NEVER, RULES
+from tests.hub.actions.office import leader_of
 
 Step = tuple[str, dict]
 
@@ -52,6 +54,8 @@ class Run:
             try:
                 for kind, params in steps:
                     self.steps.append((kind, params))
+                    node = leader_of(office)  # This stands for the leader's next look.
+                    await claim_mapping.record(node, office.tunnels_of(node))
                     if await self.driver.step(kind, **params):
                         self.accepted.append(kind)
             except Disagreement as disagreement:

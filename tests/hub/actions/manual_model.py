@@ -11,6 +11,7 @@ Each public method is something that an administrator, a visitor or the provider
 from __future__ import annotations
 
 from copy import deepcopy
+from functools import wraps
 from math import inf
 
 from attrs import Factory, define, frozen
@@ -29,6 +30,19 @@ class Refused(Exception):
 def require(condition, rule: str) -> None:
     if not condition:
         raise Refused(rule)
+
+
+def may_take_default(change):
+    """A device that this change leaves without a group that it needs loses the default."""
+
+    @wraps(change)
+    def changing(model: Model, *arguments, **named) -> None:
+        before = model.needing_group()
+        change(model, *arguments, **named)
+        for name, _ in model.needing_group() - before:
+            model.devices[name].has_lost_group = True
+
+    return changing
 
 
 @frozen
@@ -126,9 +140,23 @@ class Model:
             return None
         return Access(self._target(device), end)
 
+    def needing_group(self) -> set[tuple[str, str]]:
+        """Return the name and the person of each device that gets a default not meant for it."""
+        found = set()
+        for name, device in self.devices.items():
+            if not device.person or self._group(device) or self._target(device) == "nothing":
+                continue
+            others = {*map(self._group, self._devices_of(device.person).values())}
+            has_narrower = others - {"", self.default.removeprefix("group:")}
+            if has_narrower or (self._person_of(device).issuer and self.openid.groups):
+                found.add((name, device.person))
+        return found
+
+    def _group(self, device: Device) -> str:
+        return self._person_of(device).group or device.group or self._claimed_group(device)
+
     def _target(self, device: Device) -> str:
-        group = self._person_of(device).group or device.group or self._claimed_group(device)
-        if group:
+        if group := self._group(device):
             return RULES.get(group, "nothing")
         if device.has_lost_group or self.default == "none":
             return "nothing"
@@ -174,6 +202,7 @@ class Model:
     def add_person(self, who: str, issuer: str = "") -> None:
         self.people.setdefault(who, Person(issuer))
 
+    @may_take_default
     def set_person_group(self, who: str, group: str) -> None:
         self.people[who].group = group
 
@@ -200,6 +229,7 @@ class Model:
 
     # The provider
 
+    @may_take_default
     def hear_provider(self, who: str, claims: tuple[str, ...]) -> None:
         """Note the claims of a recheck, or of an attempt to sign in."""
         if who not in self.people and self._is_anybody_left_behind():
@@ -228,6 +258,7 @@ class Model:
         for device in self._devices_of(who).values():
             self._renew(device)
 
+    @may_take_default
     def add_own_device(self, who: str, name: str, key: str) -> None:
         self._require_self_service(who)
         self._require_room(who, self.openid.devices)
@@ -265,6 +296,7 @@ class Model:
         require(name not in self.devices, "the name is taken")
         self.devices[name] = Device(key)
 
+    @may_take_default
     def set_group(self, name: str, group: str) -> None:
         self._require_no_other_group(self.devices[name].person, group)
         self.devices[name].group = group
@@ -285,12 +317,17 @@ class Model:
         require(self._can_renew(self.devices[name]), "no sign-in renews this device")
         self.delete_expiry(name)
 
+    @may_take_default
     def route(self, name: str, is_routed: bool) -> None:
+        self._route(name, is_routed)
+
+    def _route(self, name: str, is_routed: bool) -> None:
         device = self.devices[name]
         if is_routed and self._claimed_group(device):
             device.has_lost_group = True
         device.is_routed = is_routed
 
+    @may_take_default
     def assign(self, name: str, who: str) -> None:
         device = self.devices[name]
         if device.person == who:
@@ -341,6 +378,7 @@ class Model:
         require(self.is_active(device.person), "the device of an inactive person gets no link")
         self.links[name] = Link(device.person, maker, self.now + valid, old_key=device.key)
 
+    @may_take_default
     def use_link(self, name: str, key: str) -> None:
         require(name in self.links, "the link has ended")
         link = self.links.pop(name)
@@ -376,7 +414,7 @@ class Model:
                 self.disabled_keys.add(saved.key)
             if saved.end < device.end:
                 device.end = saved.end
-            self.route(name, saved.is_routed)
+            self._route(name, saved.is_routed)
         self.links.clear()
         for person in self.people.values():
             person.is_signed_in = False

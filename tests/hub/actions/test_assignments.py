@@ -93,7 +93,7 @@ async def test_an_invitation_warns_if_it_gives_more_than_the_other_devices_have(
     await restrict(office)
     await (await office.invite("gina", group="contractors", expires="9h")).use()
     both = await excesses("second", person="gina")
-    assert "second may reach more than the person's other devices (gina): any" in both
+    assert "second needs a group, and reaches nothing" in both
     assert "does not bind second" in both
     assert not await excesses("second", person="gina", group="contractors", expires="1h")
     await office.ask("person_set", who="gina", group="office", expires="9h")

@@ -6,9 +6,11 @@ from random import Random
 
 import pytest
 
+from nefia.hub.people import claim_mapping
+from nefia.node.replication.replica import Replica
 from nefia.state.commands import VouchForPerson
 from nefia.state.records import Identity
-from tests.hub.actions.office import ISSUER, OPENID, refused, restrict
+from tests.hub.actions.office import ISSUER, OPENID, leader_of, refused, restrict
 
 pytestmark = pytest.mark.slow
 
@@ -66,18 +68,20 @@ async def test_a_device_before_the_first_sign_in_frees_nobody(office):
 
 async def ungrouped_person(office):
     """Return somebody whom 0.4.0 has left without a group, although he matches no entry."""
-    await restrict(office)
-    office.configure(staff=STAFF)
-    await (await office.sign_in("bob", "intern")).add_device("phone")
-    replica = office.cluster.up[office.cluster.leader].node.replica
-    await replica.change(VouchForPerson(Identity(ISSUER, "bob"), "Bob", ""))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Replica, "feature_level", 10)
+        await restrict(office)
+        office.configure(staff=STAFF)
+        await (await office.sign_in("bob", "intern")).add_device("phone")
+        await leader_of(office).replica.change(VouchForPerson(Identity(ISSUER, "bob"), "Bob", ""))
+    await claim_mapping.record(leader_of(office), office.tunnels_of(leader_of(office)))
     return await office.sign_in("bob", "intern")
 
 
 async def test_an_ungrouped_person_keeps_the_default_until_the_first_match(office):
     bob = await ungrouped_person(office)
     await bob.add_device("laptop")
-    assert await reach_of(bob) == [EVERYTHING] * 2
+    assert await reach_of(bob) == [[], EVERYTHING], "only the old device has the default"
     await office.sign_in("bob", "contractor", "intern")
     await office.sign_in("bob", "intern")
     assert await reach_of(bob) == [[]] * 2

@@ -247,7 +247,8 @@ async def test_an_outdated_file_can_be_kept_from_moving_a_guarded_name(office):
         await office.tunnel("access_apply", policy=POLICY, keep_guarded_names=True)
     with pytest.raises(Conflict, match="delete the guarded name payroll"):
         await office.tunnel("access_apply", policy={"default": "none"}, keep_guarded_names=True)
-    assert (await office.tunnel("access_apply", policy=wider, keep_guarded_names=True))["changed"]
+    flags = {"keep_guarded_names": True, "overwrite": True}
+    assert (await office.tunnel("access_apply", policy=wider, **flags))["changed"]
 
     await office.tunnel("access_apply", policy=POLICY)
     assert "10.99.0.21 (until now payroll) to the group staff" in (await openings(office))[-1]
