@@ -3,7 +3,7 @@
 Beside the cluster it keeps a ledger of what was last granted, by docs/guides/people.md and
 without the code's rule. After each step the hub must admit exactly the ledger's devices, to exactly
 its targets, and the portal must accept exactly its secrets. A step that opens the payroll server to
-a device must have announced that.
+a device must have asked for that, and announced it. Leaders crash in the middle of steps.
 """
 
 from __future__ import annotations
@@ -22,9 +22,20 @@ from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
+from nefia.hub.people import claim_mapping
 from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
-from tests.hub.actions.office import BRANCH, ISSUER, PRINTER, WG0, Office, Visitor, secret_in
+from tests.hub.actions.office import (
+    BRANCH,
+    ISSUER,
+    PRINTER,
+    WG0,
+    Office,
+    Visitor,
+    leader_of,
+    refused,
+    secret_in,
+)
 from tests.hub.actions.restoring import GROUPS, TARGETS, access, restore, save
 from tests.state.peers import key as key_of
 
@@ -36,6 +47,16 @@ PAYROLL = "10.1.0.20"
 """It lies in the office's network, which is the last of the `TARGETS`."""
 STEP_SECONDS = 0.5
 """No step takes longer, except those that wait for an election or for time to pass."""
+ASKING_FOR_NOTHING = (
+    *("export", "apply_old_file", "invite", "invite_namesake", "dismiss", "remove_device"),
+    *("invite_many", "rename", "delete"),
+    *("change_claims", "push", "roll_back", "save", "fail_over", "wait"),
+)
+"""After these steps, no key reaches payroll that did not before."""
+MOST_RENAMES = 3
+FAILOVER_SECONDS = 20
+CRASH_WITHIN_SECONDS = 0.03
+"""A change takes about this long, so a crash can come before, between or after its commits."""
 
 
 @define
@@ -51,6 +72,7 @@ class Human:
     group: str = ""
     end: float = inf
     limit: int | None = None
+    new_names: list[str] = field(factory=list)
 
 
 @define
@@ -73,6 +95,15 @@ class Secret:
     """Its holder, and for an invitation who has made it."""
     group: str = ""
     is_revoked: bool = False
+    name: str = ""
+    """Of the invited device."""
+
+
+@define
+class PolicyFile:
+    marks: dict[str, str]
+    exported: set[tuple[str, str]]
+    rules: set[tuple[str, str]]
 
 
 async def outcome(request, *, is_allowed):
@@ -96,6 +127,15 @@ def guarded_in(answer) -> str:
     return " ".join(map(guarded_in, answer)) if isinstance(answer, list) else ""
 
 
+def policy_with(rules) -> dict:
+    return {
+        "default": "any",
+        "names": {"payroll": [PAYROLL]},
+        "rules": [{"group": group, "to": to} for group, to in sorted(rules)],
+        "expectations": [{"group": "outsiders", "to": "payroll", "reaches": False}],
+    }
+
+
 class Company:
     def __init__(self, office: Office, seed: int) -> None:
         self.office, self.random, self.numbers = office, Random(seed), count()
@@ -108,6 +148,10 @@ class Company:
         self.invitations: list[Secret] = []
         self.snapshots, self.configurations = [], []
         self.answers = []
+        self.files: list[PolicyFile] = []
+        self.last_applied: tuple[PolicyFile, set] | None = None
+        self.has_crashed = False
+        """The leader has crashed in the middle of the present step."""
         ask = office.ask
 
         async def ask_and_keep(action, **params):
@@ -125,6 +169,10 @@ class Company:
             ),
             **dict.fromkeys((self.dismiss, self.accept, self.push, self.route), 2),
             self.assign: 4,
+            self.assign_many: 2,
+            **dict.fromkeys((self.export, self.apply_file, self.apply_old_file), 1.5),
+            self.move_people: 2,
+            **dict.fromkeys((self.invite_namesake, self.invite_many, self.rename, self.delete), 1),
             self.delete_expiry: 2,
             self.save: 3,
             self.restore: 1.5,
@@ -137,18 +185,29 @@ class Company:
                 name = self.random.choice([*STAFF, *self.people])
             print(f"{self.now:.1f} {step.__name__} {name}")
             set_caller("root")  # As a new connection would. The last visitor is still the caller.
-            await self.require_announcement(step, name)
+            await self.take(step, name)
             await self.check()
 
-    async def require_announcement(self, step, name: str) -> None:
+    async def take(self, step, name: str) -> None:
         """Take a step. If a device or its new holder gains payroll, the step must say so."""
+        node = leader_of(self.office)
+        await claim_mapping.record(node, self.office.tunnels_of(node))  # As the leader's next look.
         before = self.with_payroll()
+        keys_before = self.keys_with_payroll()
+        overlooked = self.overlooked()
         last_event = self.events_after(0)[-1].number
         self.answers.clear()
+        self.has_crashed = False
         await step(name)
+        if step not in (self.push, self.roll_back, self.restore):
+            self.lose_default(self.overlooked() - overlooked)
+        if step.__name__ in ASKING_FOR_NOTHING:
+            assert self.keys_with_payroll() <= keys_before, f"{step.__name__} opens payroll"
         # The command that restores a snapshot has a preview of its own.
         if step == self.restore or all(each in before for each in self.with_payroll()):
             return
+        if self.has_crashed and step in (self.change_rule, self.apply_file, self.apply_old_file):
+            return  # A change of the rules names its target itself. Its events follow its commit.
         told = [each.detail for each in self.events_after(last_event) if "payroll" in each.detail]
         assert told, f"{step.__name__} opens payroll without an event"
         assert all(PAYROLL in each for each in told)
@@ -156,7 +215,29 @@ class Company:
         if is_by_administrator:
             said = guarded_in(self.answers)
             assert f"{PAYROLL} (payroll)" in said, f"{step.__name__} opens payroll without a word"
-            assert len(told) == 1
+            assert len(set(told)) == len(told) or self.has_crashed, "a gain is told twice"
+
+    async def through_crash(self, action: str, **params):
+        """Ask as a command does. Its leader may crash meanwhile, and then it asks the next."""
+        ends = [each.end for each in (*self.people.values(), *self.devices.values())]
+        is_calm = not any(self.now < end < self.now + FAILOVER_SECONDS for end in ends)
+        params["request_id"] = f"request {next(self.numbers)}"
+        cluster = self.office.cluster
+        if len(cluster.up) > 1 and is_calm and self.random.random() < 0.5:
+            first = cluster.begin(await cluster.new_leader(), action, **params)
+            await trio.sleep(self.random.uniform(0, CRASH_WITHIN_SECONDS))
+            if first.error:
+                raise first.error
+            if first.result:
+                self.answers.append(first.result)
+                return first.result
+            self.has_crashed = True
+            await self.office.fail_over()
+        return await self.office.ask(action, **params)
+
+    def keys_with_payroll(self) -> set[str]:
+        """Ask the hub, and not the ledger."""
+        return {key for key, (to, _) in access(self.office).items() if TARGETS[-1] in to}
 
     def with_payroll(self) -> list[tuple[int, str | None]]:
         """Return each device whose group reaches payroll, with its holder."""
@@ -172,13 +253,7 @@ class Company:
         office = self.office
         office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/20"))
         office.configure(lifetime=LIFETIME_SECONDS, groups=self.random.choice(((), MAPPINGS)))
-        policy = {
-            "default": "any",
-            "names": {"payroll": [PAYROLL]},
-            "rules": [{"group": group, "to": to} for group, to in sorted(self.rules)],
-            "expectations": [{"group": "outsiders", "to": "payroll", "reaches": False}],
-        }
-        await office.tunnel("access_apply", policy=policy)
+        await office.tunnel("access_apply", policy=policy_with(self.rules))
         await self.save("")
         await office.ask("person_add", name=GUEST)
         await office.ask("person_add", name=HELP_DESK)
@@ -241,6 +316,20 @@ class Company:
     def group_of(self, device: Device) -> str:
         of_person, of_claims = self.sources(device)
         return of_person or device.group or of_claims or ("(lost)" if device.has_lost_group else "")
+
+    def overlooked(self) -> set[tuple[int, str]]:
+        """Return each device that gets the default although it needs a group, with its holder."""
+        found = set()
+        for name in self.people:
+            groups = {it.number: self.group_of(it) for it in self.devices_of(name).values()}
+            needs_claims = name in STAFF and self.openid.groups
+            if needs_claims or {*groups.values()} - {"", "(lost)"}:
+                found |= {(number, name) for number, group in groups.items() if not group}
+        return found
+
+    def lose_default(self, overlooked: set[tuple[int, str]]) -> None:
+        for device in self.devices.values():
+            device.has_lost_group |= (device.number, device.owner) in overlooked
 
     def set_routed(self, device: Device, *, is_routed: bool) -> None:
         device.has_lost_group |= is_routed and bool(self.sources(device)[1])
@@ -367,7 +456,9 @@ class Company:
             may = self.administers(by) and name not in by.people
             may &= verb == "suspend" or not any(d.is_routed for d in self.devices_of(name).values())
             return bool(await outcome(by.visitor(f"{verb}_person", **params), is_allowed=may))
-        return bool(await self.office.ask(f"person_{verb}", **params))
+        if "expires" in params:  # The ledger would not know from when it counts.
+            return bool(await self.office.ask(f"person_{verb}", **params))
+        return bool(await self.through_crash(f"person_{verb}", **params))
 
     def revoke(self, name: str, secrets: list[Secret]) -> None:
         for each in secrets:
@@ -411,7 +502,64 @@ class Company:
         may = self.is_active(name) and not self.is_bound(name, group)
         if made := await outcome(request, is_allowed=may and (not by or self.administers(by))):
             people = name, *(by.people if by else ())
-            self.invitations.append(Secret(Visitor(self.office, secret_in(made)), people, group))
+            visitor = Visitor(self.office, secret_in(made))
+            self.invitations.append(Secret(visitor, people, group, name=params["name"]))
+
+    async def invite_namesake(self, name: str) -> None:
+        """Invite a device under the name of another person's link, which has to stay valid."""
+        for link in filter(self.is_valid, self.invitations):
+            if link.people[0] != name:
+                with refused("name_invited"):
+                    await self.office.tunnel("invite", name=link.name, person=name)
+
+    async def invite_many(self, _: str) -> None:
+        """The list has a stranger, and the guest under another device and in another case."""
+        if not (admins := [*filter(self.administers, self.sign_ins)]):
+            return
+        stranger = {"name": f"g{next(self.numbers)}", "group": self.random.choice(GROUPS)}
+        twin = {"name": f"g{next(self.numbers)}", "person_name": GUEST.upper(), "group": GROUPS[0]}
+        assert not (await self.invite_list(admins[-1], [stranger, twin]))[1]["url"]
+        [result] = await self.invite_list(admins[-1], [{**stranger, "name": f"{twin['name']}b"}])
+        assert await Visitor(self.office, secret_in(result))("invitation")
+
+    async def invite_list(self, by: Secret, guests: list[dict]) -> list[dict]:
+        guests = [{**each, "new_secret": f"{next(self.numbers):032x}"} for each in guests]
+        preview = await by.visitor("invite_many", guests=guests)
+        confirmed = {"secret": by.visitor.secret, "guests": guests, "confirmed": preview["digest"]}
+        return (await self.through_crash("portal_invite_many", **confirmed))["results"]
+
+    async def move_people(self, name: str) -> None:
+        if not self.sign_ins:
+            return
+        by = self.random.choice([*self.sign_ins, *filter(self.administers, self.sign_ins)])
+        names = sorted({name, self.random.choice([*self.people])})
+        group = self.random.choice(GROUPS)
+        has_router = any(it.is_routed for who in names for it in self.devices_of(who).values())
+        may = self.administers(by) and by.people[0] not in names and not has_router
+        ids = [self.people[who].identity.id for who in names]
+        request = self.through_crash(
+            "portal_move_people", secret=by.visitor.secret, people=ids, group=group
+        )
+        if await outcome(request, is_allowed=may):
+            for who in names:
+                self.people[who].group = group
+
+    async def rename(self, name: str) -> None:
+        who = self.people[name]
+        if len(who.new_names) < MOST_RENAMES:
+            who.new_names.append(f"P{next(self.numbers)}")
+            await self.through_crash("person_rename", who=who.identity.id, name=who.new_names[-1])
+
+    async def delete(self, name: str) -> None:
+        """A deleted leaver tries to sign in. They are then listed again, for the next steps."""
+        if self.devices_of(name) or not self.people[name].is_suspended:
+            return
+        who = self.people[name].identity.id
+        await self.through_crash("person_delete", who=who)
+        await self.sign_in(name)
+        await self.check()
+        await self.office.ask("person_resume", who=who)
+        await self.office.ask("person_suspend", who=who)
 
     def one_device(self) -> list[tuple[str, Device]]:
         return self.random.sample([*self.devices.items()], min(1, len(self.devices)))
@@ -426,7 +574,7 @@ class Company:
                 device.has_own_end = True
             else:
                 setting = {"group": group} if group else {"unset": ["group"]}
-                request = self.office.tunnel("set", name=key, **setting)
+                request = self.through_crash("tunnel_set", service="wg0", name=key, **setting)
                 if await outcome(request, is_allowed=not self.is_bound(device.owner, group)):
                     device.group = group
 
@@ -458,27 +606,50 @@ class Company:
         for key, device in self.one_device():
             who = None if key != PRINTER and self.random.random() < 0.3 else name
             options = self.handover_options(key)
-            request = self.office.ask(
-                "person_assign", service="wg0", name=key, who=who or "", **options
+            peer = (await self.office.peer(key))["name"]  # A retry must find it without its key.
+            request = self.through_crash(
+                "person_assign", service="wg0", name=peer, who=who or "", **options
             )
             may = who in (None, device.owner) or self.has_room(name)
-            answer = await outcome(request, is_allowed=may)
-            if not answer:
-                return
-            if who != device.owner:
-                device.has_lost_group |= any(self.sources(device))
-                if device.owner is None:
-                    device.has_own_end = device.end < inf
-                device.owner = who
-            if "drop_group" in options:
-                device.group = ""
-                device.has_lost_group = True
-            if "end_key" in options:
-                self.replace_key(key, answer["peer"]["public_key"])
+            if answer := await outcome(request, is_allowed=may):
+                self.hand_over(key, who, options, answer["peer"]["public_key"])
+
+    async def assign_many(self, name: str) -> None:
+        others = [key for key, each in self.devices.items() if each.owner != name]
+        keys = self.random.sample(others, min(2, len(others)))
+        if not keys or self.people[name].limit is not None:
+            return
+        options = {key: self.handover_options(key) for key in keys}
+        names = {key: (await self.office.peer(key))["name"] for key in keys}
+        who = self.people[name].identity.id
+        listed = [{"device": names[key], "person": who, **options[key]} for key in keys]
+        await self.through_crash("person_assign_many", service="wg0", assignments=listed)
+        for key in keys:
+            overlooked = self.overlooked()
+            new_key = (await self.office.peer(names[key]))["public_key"]
+            self.hand_over(key, name, options[key], new_key)
+            self.lose_default(self.overlooked() - overlooked)
+
+    def hand_over(self, key: str, who: str | None, options: dict[str, bool], new_key: str) -> None:
+        device = self.devices[key]
+        leaves_leaver = who != device.owner and not self.is_active(device.owner)
+        if who != device.owner:
+            device.has_lost_group |= any(self.sources(device))
+            if device.owner is None:
+                device.has_own_end = device.end < inf
+            device.owner = who
+        if "drop_group" in options:
+            device.group = ""
+            device.has_lost_group = True
+        if "end_key" in options or (leaves_leaver and "keep_key" not in options):
+            self.replace_key(key, new_key)
 
     def handover_options(self, key: str) -> dict[str, bool]:
-        offered = ("drop_group",) if key == PRINTER else ("drop_group", "end_key")
-        return {each: True for each in offered if self.random.random() < 0.25}
+        """The tunnel's file has the printer's key too, so that one stays."""
+        offered = ("keep_key",) if key == PRINTER else ("end_key", "keep_key", "", "", "")
+        of_key = self.random.choice(offered)
+        of_group = self.random.choice(("drop_group", "", "", ""))
+        return dict.fromkeys(filter(None, (of_key, of_group)), True)
 
     def replace_key(self, old: str, new: str) -> None:
         assert new != old
@@ -506,8 +677,42 @@ class Company:
     async def change_rule(self, _: str) -> None:
         group, to = rule = self.random.choice(GROUPS), self.random.choice(TARGETS)
         verb = "access_revoke" if rule in self.rules else "access_allow"
-        await self.office.tunnel(verb, group=group, to=[to])
+        await self.through_crash(f"tunnel_{verb}", service="wg0", group=group, to=[to])
         self.rules ^= {rule}
+
+    async def export(self, _: str) -> None:
+        version = (await self.office.tunnel("access"))["version"]
+        marks = {"based_on": version, "file_id": f"file {next(self.numbers)}"}
+        self.files.append(PolicyFile(marks, exported={*self.rules}, rules={*self.rules}))
+
+    async def apply_old_file(self, _: str) -> None:
+        if self.files:
+            await self.apply(self.random.choice(self.files), edits=set())
+
+    async def apply_file(self, _: str) -> None:
+        if self.files:
+            rule = self.random.choice(GROUPS), self.random.choice(TARGETS)
+            await self.apply(self.files[-1], edits={rule})
+
+    async def apply(self, file: PolicyFile, edits: set[tuple[str, str]]) -> None:
+        """A file may change what its author has edited, or what they saw when they exported it."""
+        wanted = file.rules ^ edits
+        is_fresh = file.exported == self.rules == file.rules
+        is_only_source = self.last_applied == (file, self.rules)
+        if not edits and file.exported == self.rules != file.rules:
+            return  # Its author's earlier edit was undone, and they would ask for it again.
+        try:
+            await self.through_crash(
+                "tunnel_access_apply", service="wg0", policy=policy_with(wanted), **file.marks
+            )
+        except Conflict:
+            assert not is_fresh, "a fresh export is refused"
+            assert not is_only_source, "the only source of changes is refused"
+            return
+        assert wanted ^ self.rules <= edits or file.exported == self.rules, "a change is undone"
+        file.rules = wanted
+        self.rules = {*wanted}
+        self.last_applied = file, wanted
 
     # What happens to the cluster.
 

@@ -97,7 +97,7 @@ class RecheckedCompany(Company):
         for who in STAFF:
             warning = self.hear(who, answers.get(who), are_many=are_many)
             if warning and self.is_active(who):
-                assert who.title() in warned.get(warning, "")
+                assert self.people[who].identity.id in warned.get(warning, "")
 
     def start_lifetimes(self) -> None:
         for device in self.devices.values():
