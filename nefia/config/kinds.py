@@ -88,13 +88,13 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case CommandConfig():
             return ConfigKind(
                 checks=(services.check_commands, check_containers),
-                advice=services.sandbox_advice,
+                advice=services.advice_on_homes,
                 missing_keys=partial(unfenced_containers, service),
             )
         case HookConfig():
             return ConfigKind(
                 checks=(check_containers,),
-                advice=services.sandbox_advice,
+                advice=services.advice_on_homes,
                 missing_keys=partial(unfenced_containers, service),
                 may_mount=True,
             )

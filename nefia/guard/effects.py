@@ -45,6 +45,7 @@ class Spawn:
     not_after: float
     is_main: bool = False
     """This is the service's long-running process. `TenureMachine.executed` reports its exec."""
+    is_hook: bool = False
     account: Account | None = None
     directory: str | None = None
     secrets: tuple[tuple[str, str], ...] = ()

@@ -358,12 +358,19 @@ class Lifecycles:
     def _perform(self, service: Lifecycle, step: Step) -> None:
         service.current_step = step
         if isinstance(step, Run):
-            service.step = self._spawn(service, step.argv)
+            service.step = self._spawn(service, step.argv, is_hook=step.is_hook)
         else:
             service.step = next(self._numbers)
             self._out.add(CallAction(service.run, service.step, step, self._not_after(service)))
 
-    def _spawn(self, service: Lifecycle, argv: tuple[str, ...], *, is_main: bool = False) -> int:
+    def _spawn(
+        self,
+        service: Lifecycle,
+        argv: tuple[str, ...],
+        *,
+        is_main: bool = False,
+        is_hook: bool = False,
+    ) -> int:
         number = next(self._numbers)
         self._out.add(
             Spawn(
@@ -374,6 +381,7 @@ class Lifecycles:
                 environment=dict(service.environment),
                 not_after=self._not_after(service),
                 is_main=is_main,
+                is_hook=is_hook,
                 account=service.plan.account,
                 directory=service.plan.directory,
                 secrets=service.plan.secrets,

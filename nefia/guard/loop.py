@@ -442,7 +442,9 @@ class GuardLoop:
         output = child.mask.output(child.tail)
         detail = describe_exit(code, output.encode())
         if code != 0:
-            detail += sandbox.hint(output, self._support.unit, child.spawn.directory)
+            detail += sandbox.hint(
+                output, self._support.unit, child.spawn.directory, is_hook=child.spawn.is_hook
+            )
         self._machine.done(boottime(), child.spawn.number, failed=code != 0, detail=detail)
 
     def _close(self, fd: int) -> None:

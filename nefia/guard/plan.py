@@ -36,6 +36,8 @@ class Run:
     """A failure is ignored."""
     what: str = ""
     """The step's name in messages. By default they show `argv`."""
+    is_hook: bool = False
+    """The operator has written it, and may not know that it runs in the guard's sandbox."""
 
 
 @frozen

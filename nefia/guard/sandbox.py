@@ -42,8 +42,8 @@ _OTHER_SIGNS = {
 """Each pattern matches an error text of libc, and maps to what systemd.exec(5) does to cause it."""
 
 
-def hint(output: str, unit: str, directory: str | None = None) -> str:
-    """Return a clause to append to the error. It is empty if `output` has no sign of the sandbox.
+def hint(output: str, unit: str, directory: str | None = None, *, is_hook: bool = False) -> str:
+    """Return a clause for the error. Without a sign of the sandbox, only a hook gets one.
 
     `output` must be masked, since the clause quotes it. `unit` is empty outside systemd.
     `directory` is the command's working directory.
@@ -67,7 +67,7 @@ def hint(output: str, unit: str, directory: str | None = None) -> str:
                 f"; the likely cause is the sandbox of {unit}, which {effect}: change that with "
                 f"systemctl edit {unit}, or run the program as kind: systemd"
             )
-    return ""
+    return f"; it ran in the sandbox of {unit}" if is_hook else ""
 
 
 def _closed_directory(output: str, directory: str | None) -> str:

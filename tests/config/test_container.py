@@ -12,7 +12,6 @@ from nefia.api.remarks.forwarding import OnlyHubReachesPeers
 from nefia.base import container
 from nefia.base.errors import DiskFailed, InvalidArgument, InvalidConfiguration
 from nefia.config import load
-from nefia.config.validation.hook_sandbox import obstacles
 from nefia.storage.snapshot.backup import user_errors
 from tests import ROOT
 
@@ -38,19 +37,8 @@ def test_it_is_refused_only_there_and_not_on_a_witness(tmp_path, monkeypatch, se
     loaded(tmp_path, ADDRESS)
 
 
-def test_advice_about_a_hook_names_no_unit(monkeypatch):
-    hook = "echo up > /opt/log; nsenter -t 1 true; cat /root/key"
-    assert all("nefia-guard.service" in each for each in obstacles(hook))
-    monkeypatch.setenv("NEFIA_CONTAINER", "1")
-    assert ["compose.yaml" in each for each in obstacles(hook)] == [True] * 3
-
-
-def test_a_hook_may_write_into_the_volume(monkeypatch):
-    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+def test_the_volume_is_where_the_compose_file_mounts_it():
     assert f":{container.VOLUME}" in (ROOT / "compose.yaml").read_text()
-    assert not [*obstacles("date >> /data/demoted")]
-    [obstacle] = obstacles("date >> /data/demoted; date >> /database/log")
-    assert "/database/log" in obstacle
 
 
 @pytest.mark.parametrize(

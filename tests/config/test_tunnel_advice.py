@@ -91,22 +91,11 @@ def test_the_main_table_by_its_number_must_not_take_raft(workspace: Workspace) -
 @pytest.mark.parametrize(
     ("hook", "said"),
     [
-        ("PostUp = date >> /opt/vpn/log", "PostUp 1 of 1 writes /opt/vpn/log"),
-        ("PreUp = true && /bin/mkdir -p '/srv/%i'", "writes /srv/wg0"),
-        ("PostDown = echo x | tee -a /usr/local/x", "writes /usr/local/x"),
-        ("PostUp = cp /etc/hosts /opt/hosts; true", "writes /opt/hosts"),
-        ("PostUp = touch /tmp/up", "private /tmp"),
-        ("PostUp = cat /root/key", "uses /root/key"),
-        ("PreUp = ip netns add vpn", "runs ip netns add"),
-        ("PostUp = mount -t nfs 10.77.0.2:/ /mnt", "docs/guides/volumes.md"),
-        ("PostUp = chroot /srv/jail /bin/server", "use kind: systemd"),
-        ("PostUp = wg set %i private-key <(pass vpn)", "runs pass"),
-        ("PostUp = chattr +i /etc/resolv.conf", "runs chattr"),
         ('PostUp = echo "$WG_CONFIG"', "wg-quick strip"),
         ("PostUp = sleep 600 && true", "raise start_timeout"),
     ],
 )
-def test_what_the_sandbox_forbids_is_named(workspace: Workspace, hook: str, said: str) -> None:
+def test_what_only_wg_quick_allows_is_named(workspace: Workspace, hook: str, said: str) -> None:
     workspace.write_tunnel(hook)
     [note] = notes(workspace)
     assert said in note
@@ -123,19 +112,12 @@ def test_what_the_sandbox_forbids_is_named(workspace: Workspace, hook: str, said
         "tc qdisc add dev %i root cake bandwidth 10mbit",
         "systemd-run --wait --pipe --collect sh -c 'ip netns add vpn; touch /tmp/up'",
         "(sleep 600; true) &",
+        'logger "do not touch /opt/state"',
     ],
 )
 def test_what_works_is_not_named(workspace: Workspace, hook: str) -> None:
     workspace.write_tunnel(f"PostUp = {hook}")
     assert notes(workspace) == []
-
-
-def test_the_script_of_a_hook_is_read_too(workspace: Workspace) -> None:
-    script = workspace.directory / "up.sh"
-    script.write_text("#!/bin/sh\n# date > /opt/log\nif true; then\n  ip netns add vpn\nfi\n")
-    workspace.write_tunnel(f"PostUp = sh {script} %i")
-    [note] = [each for each in notes(workspace) if f"runs {script}" in each]
-    assert "which runs ip netns add" in note
 
 
 def post_up(directory: Path, hook: bytes) -> bytes:

@@ -59,6 +59,12 @@ def test_the_sandbox_is_not_blamed_for_other_failures(output):
     assert sandbox.hint(output, UNIT, directory="/var/lib/app") == ""
 
 
+def test_any_failed_hook_is_told_where_it_ran():
+    output = "mount: /srv: permission denied."
+    assert sandbox.hint(output, UNIT, is_hook=True) == f"; it ran in the sandbox of {UNIT}"
+    assert sandbox.hint(output, unit="", is_hook=True) == ""
+
+
 def test_what_counts_as_writable_is_what_the_unit_opens():
     lines = (PACKAGING / UNIT).read_text().splitlines()
     opened = [line.removeprefix("ReadWritePaths=") for line in lines if "ReadWritePaths=/" in line]

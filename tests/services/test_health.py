@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import shlex
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -14,7 +12,6 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import CommandConfig, WireguardConfig
-from nefia.config.validation.service_programs import unconditional_commands
 from nefia.services import links
 from nefia.services.checks import client, health
 from nefia.services.checks.client import Checks
@@ -167,51 +164,10 @@ def tunnel_with(tmp_path: Path, hooks: str) -> list[WireguardConfig]:
     return [WireguardConfig(name="hub", config=tmp_path / "wg0.conf")]
 
 
-def test_a_node_that_lacks_a_program_of_post_up_is_ineligible(tmp_path: Path) -> None:
+def test_a_hook_of_a_tunnel_does_not_decide_eligibility(tmp_path: Path) -> None:
+    """Its real failure moves the services instead."""
     hub = tunnel_with(tmp_path, "PostUp = true; absent-iptables -A FORWARD -i %i -j ACCEPT")
-    assert why_unreadable(hub) == "absent-iptables, which PostUp of hub needs, cannot be run"
-    hub = tunnel_with(tmp_path, "PreUp = bash /no/%i.sh")
-    assert why_unreadable(hub) == "/no/wg0.sh, which PreUp of hub needs, does not exist"
-    assert why_unreadable(tunnel_with(tmp_path, "PostDown = absent-iptables")) == ""
-
-
-@pytest.mark.parametrize(
-    ("hook", "is_needed"),
-    [
-        ("absent -A FORWARD", True),
-        ("true; absent;", True),
-        ("absent >/dev/null 2>&1", True),
-        ("A=1 cmd 'absent' \"$(date)\"", True),
-        ("true && absent", True),
-        ("absent && true", True),
-        ("echo a | absent", True),
-        ("false || true; absent <(echo a)", True),
-        ("absent; if true; then true; fi", True),
-        ("absent || true", False),
-        ("absent 2>/dev/null || :", False),
-        ("true || absent", False),
-        ("false && absent; true", False),
-        ("command -v absent && absent || true", False),
-        ("if false; then true; absent; fi", False),
-        ("for a in; do true; absent; done", False),
-        ("f() { true; absent; }; true", False),
-        ("(true; absent) || true", False),
-        ("{ true; absent; } || true", False),
-        ("set +e; absent; true", False),
-        ("[ -e /no ] || exit 0; absent", False),
-        ("[[ a && absent ]]", False),
-        ("! absent", False),
-        ("absent &", False),
-        ("echo 'a; absent' \"b; absent\" c\\; absent", False),
-        ("echo $(true; absent)", False),
-        ("a=true; $a absent", False),
-    ],
-)
-def test_a_hook_needs_the_programs_without_which_bash_fails_it(hook: str, is_needed: bool) -> None:
-    assert ("absent" in [line[0] for line in unconditional_commands(hook)]) is is_needed
-    script = f'set -o pipefail; cmd() {{ "$@"; }}; (set -e; eval {shlex.quote(hook)})'
-    done = subprocess.run(["bash", "-c", script], capture_output=True)
-    assert (done.returncode != 0) is is_needed
+    assert why_unreadable(hub) == ""
 
 
 WATCH = """

@@ -6,17 +6,20 @@ path, and cannot see what other programs do, or what a variable holds.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 from nefia.api.remarks.containers import ContainersNotFenced
+from nefia.base.scripts import head_of
 from nefia.config.schema.service_base import Origin
 from nefia.config.schema.services import ProgramBase
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, services_of_kind
-from nefia.config.validation.hook_sandbox import named_scripts
 
 STARTING_KEYS = ("run", "on_promote")
+MAX_SCRIPT_BYTES = 256 * 1024
 
 _OPTIONS = r"(?:[ \t]+-[^\s;&|]+(?:[ \t]+[^-\s;&|][^\s;&|]*)?){0,20}"
 _STARTS_CONTAINERS = re.compile(
@@ -24,6 +27,10 @@ _STARTS_CONTAINERS = re.compile(
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
 _COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
+_ABSOLUTE_PATH = re.compile(r"""(?<![\w/.])/[^\s;&|()'"<>`]+""")
+_SHELL_SCRIPT = re.compile(rb"#!.*\b(?:ba|da)?sh\b")
+_NOT_READ = ("/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", "/proc/", "/sys/")
+"""The distribution's scripts have many branches that never run."""
 
 
 def check_containers(config: Config) -> Iterator[Finding]:
@@ -46,6 +53,15 @@ def unfenced_containers(service: ProgramBase) -> Iterator[ContainersNotFenced]:
         scripts = [line, *(text for _, text in named_scripts(line))]
         if any(map(starts_containers, scripts)):
             yield ContainersNotFenced(service.name, key)
+
+
+def named_scripts(line: str) -> Iterator[tuple[str, str]]:
+    """Yield the path and the text of each shell script that a line names by its full path."""
+    for path in dict.fromkeys(_ABSOLUTE_PATH.findall(line)):
+        if os.path.isfile(path) and not path.startswith(_NOT_READ):
+            content = head_of(Path(path), MAX_SCRIPT_BYTES)
+            if _SHELL_SCRIPT.match(content):
+                yield path, content.decode(errors="replace")
 
 
 def _unaccepted_lines(service: ProgramBase) -> Iterator[tuple[str, str]]:

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import socket
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import NamedTuple
 
 from nefia.api.remarks.hooks import HookLinkMissing
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
-from nefia.config.validation.programs import QUOTED
-from nefia.config.validation.service_programs import unconditional_commands
+from nefia.config.validation.programs import KEYWORDS
 
 _NAME = r"(\w[\w.-]{0,14})"
 _IPTABLES = r"ip6?tables(?:-nft|-legacy)?"
@@ -31,7 +32,8 @@ _FORMS = {
 """How each program is given an interface. A negated name and a wildcard do not match."""
 _UNLESS_PRESENT = re.compile(rf"[\w/]*{_IPTABLES}\s(?:[^;|&]*\s)?-C\s(?:[^;|&]|>&|&>)*\|\|")
 """The first half of `iptables -C RULE || iptables -A RULE`."""
-_QUOTED_OR_COMMENT = re.compile(rf"({QUOTED})|\s#.*")
+_CONTROL = frozenset({*KEYWORDS, "(", "for", "case", "exit", "return", "set"})
+"""With one of these words in a hook, its other commands may not run."""
 _DEVICE = (" dev ", " link ")
 _IN_NAMESPACE = re.compile(r"(?:ip|tc) (?:.* )?(?:-n|-?netns) ")
 _MAKES_LINK = re.compile(
@@ -106,8 +108,7 @@ def _missing_in(
 
 
 def _mentions(hook: str) -> Iterator[_Mention]:
-    hook = _QUOTED_OR_COMMENT.sub(r"\1", hook)
-    for words in unconditional_commands(_UNLESS_PRESENT.sub("", hook)):
+    for words in _plain_commands(_UNLESS_PRESENT.sub("", hook)):
         if words[0] == "sudo" and len(words) > 1:
             words = words[1:]
         program = os.path.basename(words[0])
@@ -116,6 +117,29 @@ def _mentions(hook: str) -> Iterator[_Mention]:
             if re.fullmatch(programs, program) and not _IN_NAMESPACE.match(command):
                 for found in re.finditer(form, command):
                     yield _Mention(found[1], command[: found.start(1)], command[found.end(1) :])
+
+
+def _plain_commands(hook: str) -> Iterator[list[str]]:
+    """Yield the commands of a hook that always run, and whose failure it does not expect."""
+    lexer = shlex.shlex(hook, posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    try:
+        words = [*lexer]
+    except ValueError:  # A quote is not closed, which bash reports.
+        return
+    chains = _split(words, (";",))
+    for chain in chains:
+        if chain[0] in _CONTROL:
+            return
+        if "||" not in chain and "(" not in chain:
+            commands = _split(chain, ("&&", "|"))
+            # In `a && b; c`, b may never run. But the last chain gives the hook its exit status.
+            yield from commands if chain is chains[-1] else commands[:1]
+
+
+def _split(words: list[str], operators: tuple[str, ...]) -> list[list[str]]:
+    groups = groupby(words, lambda word: word in operators)
+    return [[*group] for is_operator, group in groups if not is_operator]
 
 
 def _is_plain(word: str, program: str) -> bool:

@@ -44,16 +44,11 @@ def check_commands(config: Config) -> Iterator[Finding]:
             )
 
 
-def sandbox_advice(config: Config) -> Iterator[str]:
-    """Name what fails in the guard's sandbox. A script may go on, and count as running."""
+def advice_on_homes(config: Config) -> Iterator[str]:
     from nefia.config.validation.hidden_homes import notes_on_homes
-    from nefia.config.validation.hook_sandbox import command_obstacles
 
     for service in config.services:
         yield from notes_on_homes(service)
-        for key in ("run", "on_promote", "on_demote"):
-            if argv := getattr(service, key, ()):
-                yield from (f"{key} of {service.name} {each}." for each in command_obstacles(argv))
 
 
 def check_env_files(config: Config) -> Iterator[Finding]:

@@ -244,14 +244,14 @@ def _syntax_errors(hook: str) -> Messages:
 
 
 def _hook_advice(service: WireguardConfig, hub: TunnelFile) -> Messages:
-    from nefia.config.validation.hook_sandbox import obstacles
-
     stages = ("PreUp", "PostUp", "PreDown", "PostDown")
     all_hooks = (hub.pre_up, hub.post_up, hub.pre_down, hub.post_down)
     for stage, hooks in zip(stages, all_hooks, strict=True):
         for number, hook in enumerate(hooks, 1):
             line = hook.replace("%i", service.interface)
-            found = (*_syntax_errors(line), *obstacles(line))
+            found = [*_syntax_errors(line)]
+            if "WG_CONFIG" in line:  # It would be empty, and the hook would not even fail.
+                found.append("reads $WG_CONFIG, which only wg-quick sets; use wg-quick strip")
             yield from (f"{stage} {number} of {len(hooks)} {each}" for each in found)
         waits = [
             wait

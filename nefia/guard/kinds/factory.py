@@ -186,4 +186,4 @@ def demotion_of(start: Start) -> tuple[str, Plan]:
 
 
 def _runs(argv: tuple[str, ...]) -> tuple[Run, ...]:
-    return (Run(argv),) if argv else ()
+    return (Run(argv, is_hook=True),) if argv else ()

@@ -137,7 +137,7 @@ class _Record:
 
     def run(self, stage: str, *, may_fail: bool) -> Run:
         what = f"{stage} of {self._interface}"
-        return Run(("bash", str(self.script), stage), may_fail=may_fail, what=what)
+        return Run(("bash", str(self.script), stage), may_fail=may_fail, what=what, is_hook=True)
 
     def remove(self) -> None:
         for path in (self.script.with_suffix(".pre-down"), self.port, self.index, self.script):

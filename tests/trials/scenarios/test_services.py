@@ -119,7 +119,7 @@ def set_post_up(site: Site, hook: str) -> None:
 
 
 def test_the_hub_leaves_a_node_where_it_cannot_start(site: Site, hub: ManualHub, timeouts):
-    """One node lacks the firewall's program, which PostUp calls, and later a script of PostUp."""
+    """One node lacks the firewall's program, which a script of PostUp calls."""
     hub.form(timeouts, SERVICES + 'http:\n  listen: "127.0.0.1:9780"\n')
     leader = site.healthy()
     lacking, other = site.others(leader)
@@ -127,13 +127,8 @@ def test_the_hub_leaves_a_node_where_it_cannot_start(site: Site, hub: ManualHub,
         machine.type("cp /usr/bin/touch /usr/sbin/firewall")
     for machine in site.powered:
         machine.write("etc/wireguard/up.sh", "firewall /run/firewall-is-up\n")
-    set_post_up(site, "firewall /run/firewall-is-up")
-    at_leisure(lambda: "firewall-is-up" in leader.run("ls", "/run").stdout, "the tunnel restarts")
-    said = "firewall, which PostUp of wg0 needs, cannot be run"
-    assert said in leader.type("nefia cluster members -o wide")
-    assert said in leader.type(f"nefia cluster transfer-leader --to {lacking}", fails=True)
-
     set_post_up(site, "sh /etc/wireguard/up.sh")
+    at_leisure(lambda: "firewall-is-up" in leader.run("ls", "/run").stdout, "the tunnel restarts")
     assert site.healthy() is leader
     earlier = len(records(leader))  # A busy machine may lose a lease while the cluster forms.
     with listening(site, hub.remote) as silence:

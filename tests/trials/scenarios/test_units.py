@@ -56,7 +56,7 @@ def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
 
 
 def test_only_the_leader_mounts_a_volume(site: Site, hub: ManualHub):
-    """A hook that mounts gets a warning, and the recipe of docs/guides/volumes.md works."""
+    """A hook cannot mount, and the recipe of docs/guides/volumes.md works."""
     unit, service = (block.text for block in blocks("docs/guides/volumes.md"))
     first, second = hub.form(PATIENT, count=2)
     lead_with(site, first)
@@ -70,13 +70,11 @@ def test_only_the_leader_mounts_a_volume(site: Site, hub: ManualHub):
         return where(site, "mountpoint", "-q", "/srv/data")
 
     append(first, HOOK)
-    assert "docs/guides/volumes.md" in first.type("nefia config check")
     first.type(PUSH)
     at_leisure((first.root / "var/log/promoted").exists, "the hook has run")
     assert not mounted()
 
     edit(first, HOOK, service.removeprefix("services:\n"))
-    assert "sandbox" not in first.type("nefia config check")
     first.type(PUSH)
     second.type("systemctl start data-volume")
     assert mounted() == [first]
