@@ -11,7 +11,7 @@ import unicodedata
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, assert_never
+from typing import TYPE_CHECKING, Any, NoReturn, assert_never
 
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidConfiguration, Permission
@@ -35,6 +35,7 @@ from nefia.config.schema.keys import (
 from nefia.config.schema.top_level import KINDS, Config
 
 if TYPE_CHECKING:
+    from ruamel.yaml.error import MarkedYAMLError
     from ruamel.yaml.nodes import Node
 
 MAX_CONFIG_BYTES = 64 * 1024
@@ -117,6 +118,28 @@ def yaml_text(content: bytes) -> str:
     return _AROUND_KEY.sub(plain, decode_text(content))
 
 
+def _fail_on_syntax(text: str, error: MarkedYAMLError, report: Report) -> NoReturn:
+    """Report the parser's own problem and lines, but not its snippet, which may hold a secret."""
+    last = error.problem_mark.line + 1 if error.problem_mark else 1
+    lines = re.split(r"\r\n?|\n", text)
+    # Nobody would find these by looking. The parser often notices a mistake one line late.
+    for number, line in [*enumerate(lines[:last], 1)][-2:]:
+        if number == last and re.match(r" *\t", line):
+            report.fail("is indented with a tab; use spaces", number)
+        if stray := invisible_character(line.replace("\t", "")):
+            report.fail(f"is not valid YAML: the line has {stray}; retype it", number)
+    # An unquoted password that begins with * or ! is read as an alias or a tag.
+    problem = re.sub(r"(alias|handle) .*", r"\1", error.problem or "")
+    context = ""
+    if error.context and error.context_mark:
+        context = f"{error.context} from line {error.context_mark.line + 1}, "
+    report.fail(
+        f"is not valid YAML: {context}{printable(problem)}; check the quotes, brackets and "
+        "indentation up to this line, and that a space follows each colon",
+        last,
+    )
+
+
 def _compose(text: str, report: Report) -> Node | None:
     """Return the root node of the only document, or None if it is empty."""
     from ruamel.yaml import YAML
@@ -129,14 +152,7 @@ def _compose(text: str, report: Report) -> Node | None:
     try:
         root: Node | None = yaml.compose(text)
     except MarkedYAMLError as error:
-        if (mark := error.problem_mark) and re.fullmatch(
-            r" *\t", text[mark.index - mark.column : mark.index + 1]
-        ):
-            report.fail("is indented with a tab; use spaces", mark.line + 1)
-        from nefia.config.parsing.syntax_errors import explain
-
-        line, why = explain(text, error)
-        report.fail(f"is not valid YAML: {why}", line)
+        _fail_on_syntax(text, error, report)
     except ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         report.fail(f"has the control character U+{error.character:04X}; remove it", line)
