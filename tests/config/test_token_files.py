@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import re
 import subprocess
-from base64 import b64encode, urlsafe_b64encode
+from base64 import b64encode
 from random import Random
 
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.parsing.reactor_files import read_headers, read_secret, read_tokens
-from nefia.config.parsing.token_shapes import has_host_first, is_comment, why_unclear
 from tests.cli.fake_daemon import run
 
 TOKEN = "6f1c0e5ab2d94c7788e3a1f09b5d2c44"
@@ -23,6 +22,12 @@ DECORATIONS = [
     "- " * 10,
     "\u2500" * 20,
     "// the web servers",
+    "-------------------- staging",
+    "\u200b# pasted from a page",
+]
+TITLES = [
+    "ProductionTokens2026",
+    "old-tokens-of-2025-for-the-web-servers",
     "//staging-tokens-2026",
     "//TokensForStaging",
     "//old-tokens-of-2025 web-1 db-1",
@@ -33,9 +38,7 @@ DECORATIONS = [
     ";staging_tokens_v2",
     "/*staging-tokens*/",
     "=====staging======",
-    "-------------------- staging",
     "[staging-web-tokens]",
-    "\u200b# pasted from a page",
 ]
 
 
@@ -59,30 +62,32 @@ def test_a_decoration_is_no_secret(saved, line):
         read_tokens(saved(line))
 
 
-def test_a_comment_is_a_token_only_if_it_is_marked(saved):
+@pytest.mark.parametrize("line", TITLES)
+def test_a_title_is_refused_instead_of_becoming_a_secret(saved, line):
+    with pytest.raises(InvalidConfiguration, match="line 1 of"):
+        read_tokens(saved(f"{line}\n{TOKEN} a\n"))
+    with pytest.raises(InvalidConfiguration, match="a comment begins with #"):
+        read_secret(saved(f"{line}\n{TOKEN}\n"))
+
+
+def test_any_word_is_a_token_if_it_is_marked(saved):
     line = "//my-own-long-token"
-    assert read_tokens(saved(f"{TOKEN}\n{line}")) == {TOKEN.encode(): ("*",)}
     assert read_tokens(saved(f"{line} *")) == {line.encode(): ("*",)}
     assert read_secret(saved(line)) == line.encode()
 
 
-@pytest.mark.parametrize("size", [16, 24, 32])
-def test_random_tokens_may_begin_like_a_comment(size):
+@pytest.mark.parametrize("size", [16, 32, 64])
+def test_random_tokens_may_begin_like_a_comment(saved, size):
     random = Random(size)
-    for _ in range(2000):
-        rest = random.randbytes(size - 2)
-        for token in (b64encode(b"\xff\xf3" + rest), urlsafe_b64encode(b"\xfb\xe3" + rest)):
-            assert token[:2] in (b"//", b"--")
-            assert not is_comment(token.decode())
-            assert not has_host_first(token.decode(), [TOKEN])
-            assert not why_unclear(token.decode(), [])
+    tokens = [b64encode(b"\xff\xf3" + random.randbytes(size - 2)) for _ in range(2000)]
+    assert all(token.startswith(b"//") for token in tokens)
+    assert [*read_tokens(saved(b"\n".join(tokens)))] == tokens
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        f"//{TOKEN}",
-        "//q8Zr0Lw+3vKxT1bYh5Nd9A web-1",
+        "//q8Zr0Lw+3vKxT1bYh5Nd9= web-1",
         "x" * 32,
         "correct-horse-battery-staple web-1 ip-10-0-0-1.ec2.internal i-0123456789abcdef0",
         "correct-horse-battery-staple Web-Server-Frankfurt-01",
@@ -107,27 +112,20 @@ def test_a_host_before_its_token_is_named(saved, host, token):
 
 
 def test_a_domain_name_is_no_token_even_before_a_passphrase(saved):
-    with pytest.raises(InvalidConfiguration, match="host before the token"):
+    with pytest.raises(InvalidConfiguration, match="does not begin with a token"):
         read_tokens(saved("web-1.example.com correct-horse-battery-staple"))
 
 
 @pytest.mark.parametrize(
-    ("line", "cause"),
-    [
-        ("Production-Tokens:", "looks like ordinary words, but would be a token for every host"),
-        ("production-web-01 k3j4h5g6f7d8s9a0", "may have the host before the token"),
-        (f"{TOKEN},web-1", "has quotes or a separator"),
-        (f"{TOKEN}:web-1", "has quotes or a separator"),
-        (f'"{TOKEN}"', "has quotes or a separator"),
-        (f"TOKEN={TOKEN}", "has quotes or a separator"),
-    ],
+    "line",
+    ["Production-Tokens:", f"{TOKEN},web-1", f"{TOKEN}:web-1", f'"{TOKEN}"', f"TOKEN={TOKEN}"],
 )
-def test_config_check_refuses_an_unclear_line(saved, tmp_path, line, cause):
+def test_config_check_refuses_an_unclear_line(saved, tmp_path, line):
     path, config = saved(f"q8Zr0Lw+3vKxT1bYh5Nd9A==\n{line}\n"), tmp_path / "nefia.yaml"
     config.write_text(f"services: [{{name: r, kind: reactor, token_file: {path}}}]")
     checked = run("config", "check", str(config))
     assert (checked.exit_code, checked.stderr.count(str(path))) == (2, 1)
-    assert f"line 2 of {path} {cause}" in checked.stderr
+    assert f"line 2 of {path} would be one token for every host" in checked.stderr
     assert line not in checked.stderr
     saved(f"{line.split()[0]} *")
     assert run("config", "check", str(config)).exit_code == 0

@@ -16,14 +16,6 @@ from typing import TYPE_CHECKING, TypeAlias
 from nefia.base.encodings import GARBLED, TYPOGRAPHIC_QUOTES, ZERO_WIDTH, invisible_character
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TLSFailed
 from nefia.base.secret_files import UnusableFile, clean_pem, read_file, text_lines, why_unusable
-from nefia.config.parsing.token_shapes import (
-    MIN_SECRET_CHARACTERS,
-    has_host_first,
-    is_comment,
-    is_ruler,
-    is_wrapped,
-    why_unclear,
-)
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import HEADER_VALUE, MAX_HEADERS, ReactorConfig, why_no_header
@@ -32,6 +24,7 @@ from nefia.tls import keystore
 if TYPE_CHECKING:
     from ssl import SSLContext
 
+MIN_SECRET_CHARACTERS = 16
 MAX_TOKENS = 10_000
 MAX_HOSTS = 64
 """The most host patterns for one token."""
@@ -41,6 +34,20 @@ Hosts: TypeAlias = tuple[str, ...]
 """The hosts for which a token may send events: names, with wildcards."""
 ALL_HOSTS: Hosts = ("*",)
 
+_GENERATED = re.compile(
+    r"""
+      [0-9a-fA-F]{16,}
+    | [0-9a-fA-F]{8} (-[0-9a-fA-F]{4}){3} -[0-9a-fA-F]{12}
+    | ([A-Za-z0-9+/]{4}){3,} [A-Za-z0-9+/]{2} [A-Za-z0-9+/=] =
+    | [A-Za-z0-9] [A-Za-z0-9+/]{31,}
+    """,
+    re.VERBOSE,
+)
+"""Hex, a UUID, or base64 that is padded or long. No title and no host's name has such a form."""
+_CHOSEN = re.compile(r"""[A-Za-z0-9][^.:,;|"']*""")
+"""Any other token that may stand before hosts."""
+_HEX_LENGTHS = (32, 64, 128)
+"""The usual lengths of a token in hex: 16, 32 or 64 bytes."""
 _HOST = re.compile(r"(?:\[[^\]\s]*\]|[^\s,;])+")
 """Hosts are separated by spaces, commas or semicolons."""
 _CERTIFICATE = re.compile(rb"(?s)-----BEGIN [A-Z0-9 ]*CERTIFICATE-.*?CERTIFICATE-----\n")
@@ -64,11 +71,7 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
 
     A line that may have been meant otherwise is refused. The host `*` settles that it is a token.
     """
-    lines = [
-        (where, line)
-        for where, line in _lines(path)
-        if _is_marked_as_token(line) or not is_comment(line)
-    ]
+    lines = _lines(path)
     if len(lines) > MAX_TOKENS:
         raise InvalidConfiguration(
             f"{path} has more than {MAX_TOKENS} tokens; is it the right file?"
@@ -76,7 +79,7 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
     if not lines:
         raise InvalidConfiguration(f"{path} has no token; write one of random characters")
     for (where, line), (_, following) in pairwise(lines):
-        if is_wrapped(line, following.split()[0]):
+        if _is_wrapped(line, following.split()[0]):
             raise InvalidConfiguration(
                 f"{where} seems to hold the first part of a token that continues on the next "
                 "line; join the two lines, or add the host * if the token is complete"
@@ -86,15 +89,16 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
         token, hosts = _token_and_hosts(line, where)
         if token in tokens:
             raise InvalidConfiguration(f"{where} repeats a token; write all its hosts on one line")
-        first, *rest = line.split()
-        if not _is_marked_as_token(line) and (why := why_unclear(first, rest)):
-            raise InvalidConfiguration(f"{where} {why}")
         tokens[token] = hosts
     return tokens
 
 
-def _is_marked_as_token(line: str) -> bool:
-    return line.split()[1:] == ["*"]
+def _is_wrapped(line: str, following: str) -> bool:
+    """Return whether two lines are one token of a usual length."""
+    whole = line + following
+    if re.fullmatch("[0-9a-fA-F]+", whole):
+        return len(whole) in _HEX_LENGTHS and len(line) not in _HEX_LENGTHS
+    return bool(re.fullmatch("[A-Za-z0-9+/]{86}==", whole))  # As `openssl rand -base64 64`.
 
 
 def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
@@ -111,11 +115,8 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
         raise InvalidConfiguration(
             f"{where} ends in a comment; put the comment on a line of its own"
         )
-    if has_host_first(word, hosts):
-        raise InvalidConfiguration(
-            f"{where} seems to have the host before the token; write `TOKEN HOST`. If the order is "
-            "right, replace the token with one of `openssl rand -hex 32`"
-        )
+    if why := _why_no_token(word, hosts):
+        raise InvalidConfiguration(f"{where} {why}")
     token = _secret(word, where)
     if len(hosts) > MAX_HOSTS:
         raise InvalidConfiguration(f"{where} has more than {MAX_HOSTS} hosts; use wildcards")
@@ -125,15 +126,35 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
     return token, tuple(hosts) or ALL_HOSTS
 
 
+def _why_no_token(word: str, hosts: list[str]) -> str:
+    """Return why a line's first word may be something else than a token, or ""."""
+    if _GENERATED.fullmatch(word) or hosts == ["*"]:
+        return ""
+    if any(map(_GENERATED.fullmatch, hosts)):
+        return "seems to have the host before the token; write `TOKEN HOST`"
+    if len(word) < MIN_SECRET_CHARACTERS or not word.isascii():
+        return ""  # `_secret` refuses it.
+    if not hosts:
+        return (
+            "would be one token for every host, but is not hex, base64 or a UUID; add the host * "
+            "if that is intended, write `TOKEN HOST` with a space, or begin a comment with #"
+        )
+    if not _CHOSEN.fullmatch(word):
+        return (
+            "does not begin with a token; write `TOKEN HOST` with a token of `openssl rand -hex "
+            "32`, or begin a comment with #"
+        )
+    return ""
+
+
 def read_secret(path: Path) -> bytes:
     """Read the key that signs a webhook's requests. Raises InvalidConfiguration."""
-    lines = _lines(path)
-    # A secret may look like a comment, if no other line can be it.
-    match [(where, line) for where, line in lines if not is_comment(line)] or lines:
+    match _lines(path):
         case [(where, line)]:
             return _secret(line, where)
     raise InvalidConfiguration(
-        f"{path} must hold exactly one secret; create one with `openssl rand -hex 32`"
+        f"{path} must hold exactly one secret, and a comment begins with #; create a secret with "
+        "`openssl rand -hex 32`"
     )
 
 
@@ -142,8 +163,6 @@ def read_headers(path: Path) -> dict[str, str]:
     headers = {}
     for where, line in _lines(path):
         name, _, value = (part.strip() for part in line.partition(":"))
-        if is_comment(line) and (not value or why_no_header(name)):
-            continue
         _require_text(f"{name}{value}".replace("\t", ""), where)
         if not HEADER_VALUE.fullmatch(value):
             raise InvalidConfiguration(f"{where} is not a header; write `Name: value`, in ASCII")
@@ -158,7 +177,7 @@ def read_headers(path: Path) -> dict[str, str]:
 def _lines(path: Path) -> list[tuple[str, str]]:
     """Return each line of a private file as its location for messages, and its text.
 
-    Blank lines, rulers such as `-----`, and lines that begin with `#` are left out.
+    Blank lines and comments are left out.
     """
     try:
         content = read_file(path, MAX_FILE_BYTES, is_private=True)
@@ -167,8 +186,14 @@ def _lines(path: Path) -> list[tuple[str, str]]:
     return [
         (f"line {number} of {path}", line)
         for number, line in enumerate(text_lines(content), 1)
-        if not (is_ruler(line) or ZERO_WIDTH.sub("", line).startswith("#"))
+        if not _is_comment(ZERO_WIDTH.sub("", line))
     ]
+
+
+def _is_comment(line: str) -> bool:
+    """A comment begins with `#`, or with a word of signs alone, such as `//` or `-----`."""
+    first_word = "".join(line.split()[:1])
+    return line.startswith("#") or not any(map(str.isalnum, first_word))
 
 
 def _require_text(text: str, where: str) -> None:

@@ -16,7 +16,6 @@ from attrs import field, frozen
 
 from nefia.base.encodings import GARBLED, decode_text, invisible_character
 from nefia.base.secret_files import clean_lines
-from nefia.config.parsing.token_shapes import is_ruler
 
 _CODE_PAGES = ("cp1252", "cp1251", "cp1250")
 """The encodings of Windows in western and eastern Europe."""
@@ -47,7 +46,8 @@ class Passphrase:
     @property
     def is_heading(self) -> bool:
         """Whether this first line looks like a comment or a ruler above the real passphrase."""
-        is_comment = self.as_text.startswith(("# ", "// ", "; ")) or is_ruler(self.as_text)
+        is_ruler = not any(map(str.isalnum, self.as_text))
+        is_comment = is_ruler or self.as_text.startswith(("# ", "// ", "; "))
         return self.has_more_lines and is_comment
 
     def doubts(self) -> Iterator[str]:
