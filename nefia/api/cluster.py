@@ -198,6 +198,8 @@ class TransferLeader(Change[Transferred]):
     to: Name | None = None
     """The id of the next leader. By default it is the best eligible voter that has caught up."""
     reason: Reason = ""
+    force: bool = False
+    """Switch over even if the next leader has other settings, or another version of a script."""
 
 
 class CancelTransfer(Change[Changed]):
@@ -219,7 +221,8 @@ class Drain(Change[Changed]):
     is_slow = needs_cluster = True
     id: MemberId
     force: bool = False
-    """Drain the member even if no other member can run the services, which then stop."""
+    """Drain the member even if no other member can run the services, which then stop, or if the
+    others have another version of a script."""
     reason: Reason = ""
 
 

@@ -1,4 +1,4 @@
-"""The two actions of `nefia config push`. Both need a signature that only that command can make."""
+"""The actions of `nefia config`. Those of a push need a signature that only it can make."""
 
 from __future__ import annotations
 
@@ -57,3 +57,17 @@ class ConfigPush(SignedFiles, Local[Pushed]):
     apply them."""
 
     action = "config_push"
+
+
+class ReloadChecked(Struct):
+    is_own: bool
+    """False if the daemon runs with another file, which it has then not checked."""
+
+
+class ReloadCheck(Local[ReloadChecked]):
+    """Fail with `conflict` if a reload would be refused because of what the cluster has stored, as
+    for a renamed tunnel's access rules. It changes nothing."""
+
+    action = "reload_check"
+    file: str
+    """The real path of nefia.yaml."""

@@ -20,7 +20,7 @@ from msgspec import to_builtins
 
 from nefia.admin.client import Answer
 from nefia.api.cluster import GetStatus, ServiceList
-from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed
+from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, ReloadCheck
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.caller import MAX_USER_CHARACTERS
@@ -83,6 +83,7 @@ def check(setup: Setup, file: str | None) -> None:
     _require_usable_env_files(config)
     lacks = _require_no_mistakes(config)
     _require_no_machine_faults(setup, config)
+    _require_reloadable(setup, config)
     notes = [*lacks, *_lacking(config), *cluster.advice(config), *advice(config)]
     try:
         collect(config)
@@ -131,6 +132,8 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
         _require_no_machine_faults(setup, config)
     signed = push_of(setup, config, force=force)
     checked = signed.check()
+    if not force:
+        _require_equal_code(config, checked.result)
     if left_out := ", ".join(_left_out(config)):
         note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
@@ -503,6 +506,31 @@ def _require_no_machine_faults(setup: Setup, config: Config) -> None:
             status = setup.call(GetStatus(), timeout=STATUS_SECONDS)
             misplaced = placement.uncured(config, status.find(VirtualIpOnOtherLink))
     machine_faults.require_none(config, *misplaced)
+
+
+def _require_reloadable(setup: Setup, config: Config) -> None:
+    """Raise Conflict if a running daemon would refuse the file because of what the cluster has."""
+    from nefia.config.tunnel.references import tunnel_names
+
+    if config.path is None or not tunnel_names(config.services):
+        return
+    try:
+        setup.call(ReloadCheck(os.path.realpath(config.path)), timeout=STATUS_SECONDS)
+    except NefiaError as error:
+        if isinstance(error, Conflict):  # Otherwise no daemon runs, or an older one.
+            raise
+
+
+def _require_equal_code(config: Config, checked: PushChecked) -> None:
+    from nefia.config.push.uncopied import code_among
+
+    if code := code_among(checked.unequal_files, config.services):
+        raise Conflict(
+            f"the servers have different versions of {printable(', '.join(code))}, and a push does "
+            "not copy that, so a failover would run other code",
+            hint="name it in the service's files:, or copy it yourself. To push something else "
+            "meanwhile, add --force",
+        )
 
 
 def _lacking(config: Config) -> Iterator[str]:

@@ -83,7 +83,7 @@ from nefia.daemon.loaded_features import LoadedFeatures
 from nefia.daemon.older_members import refuse_public_addresses
 from nefia.daemon.own_address import why_nobody_connects
 from nefia.daemon.portal_socket import PortalSocket
-from nefia.daemon.reload import Reloader, watch_files
+from nefia.daemon.reload import Reloader, ReloadPreview, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
     collect_periodically,
@@ -547,6 +547,7 @@ class Daemon:
                 provisioner,
                 alert_actions,
                 LogActions(logs),
+                ReloadPreview(lambda: self._config, node.check_change),
                 features=self._features,
             )
             async with trio.open_nursery() as nursery:

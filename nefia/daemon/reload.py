@@ -9,6 +9,8 @@ import structlog
 import trio
 from attrs import evolve, frozen
 
+from nefia.admin.actions.action import performs
+from nefia.api.pushes import ReloadCheck, ReloadChecked
 from nefia.api.remarks.daemon import ReloadFailed, ReloadNeedsRestart, RestartNeeded
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import Conflict, NefiaError
@@ -65,7 +67,7 @@ class Reloader:
                 _read, running, abandon_on_cancel=True
             )
             if check is not None:
-                await check(running.services, reloaded.config.services)
+                await check(running.services, reloaded.config.services, {})
             await in_thread(self._load_code, reloaded.config.services)
         except _NeedsRestart as error:
             self.warning = ReloadNeedsRestart(str(error))
@@ -81,17 +83,43 @@ class Reloader:
         return reloaded
 
 
+@frozen
+class ReloadPreview:
+    """Lets `config check`, and so `systemctl reload`, fail if the daemon would refuse a reload."""
+
+    config: Callable[[], Config]
+    check: ChangeCheck
+
+    @performs(ReloadCheck)
+    async def preview(self, request: ReloadCheck) -> ReloadChecked:
+        running = self.config()
+        own = await in_thread(os.path.realpath, running.path) if running.path else None
+        if own != request.file:
+            return ReloadChecked(is_own=False)
+        found = await in_thread(_load_again, running)
+        await self.check(running.services, found.services, {})
+        return ReloadChecked(is_own=True)
+
+
 async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor) -> None:
     """Check the services' files and the pinned operator key for drift until cancelled.
 
     A service reads its files at its next start, whether or not there was a reload.
     """
     while True:
-        await trio.sleep(FILES_SECONDS)
+        with trio.move_on_after(FILES_SECONDS):
+            await drift_monitor.until_files_wanted()
         running = config()
-        found = await trio.to_thread.run_sync(file_digests, running, abandon_on_cancel=True)
-        if config() is running:  # Otherwise a reload has brought newer digests.
-            drift_monitor.update_files(found)
+        with drift_monitor.reading_files():
+            found = await trio.to_thread.run_sync(file_digests, running, abandon_on_cancel=True)
+            if config() is running:  # Otherwise a reload has brought newer digests.
+                drift_monitor.update_files(found)
+
+
+def _load_again(running: Config) -> Config:
+    assert running.path is not None
+    state_dir = str(running.state_dir)
+    return load(running.path, state_dir=state_dir, environ=os.environ, is_root=os.geteuid() == 0)
 
 
 def _read(running: Config) -> tuple[Reloaded, list[str]]:
@@ -107,12 +135,7 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
             "a push has replaced only some of the files so far; the daemon reloads them when the "
             "push is complete"
         )
-    found = load(
-        running.path,
-        state_dir=str(running.state_dir),
-        environ=os.environ,
-        is_root=os.geteuid() == 0,
-    )
+    found = _load_again(running)
     config = evolve(
         running, text=found.text, **{key: getattr(found, key) for key in RELOADABLE_KEYS}
     )

@@ -59,6 +59,7 @@ from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.people import claim_mapping
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import WORKING_KEYS, send_working_keys, stay_prepared, take_working_keys
+from nefia.hub.tunnel_changes import TunnelChanges
 from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
@@ -129,6 +130,8 @@ class HubServices:
         self._resolvers = Resolvers(site.node, site.clock, site.guarded)
         site.node.calls.serve(WORKING_KEYS, partial(take_working_keys, site.node, site.clock))
         site.node.conditions.add_source(self._remarks)
+        self._changes = TunnelChanges(site.node.replica)
+        site.node.change_checks.append(self._changes.check)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
         site.nursery.start_soon(self._replication.run)
@@ -179,6 +182,7 @@ class HubServices:
         self._exposure.configure(services)
         self._diverted.services = services
         self._resolvers.note_reload()
+        self._site.nursery.start_soon(self._changes.note_loaded, services)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
         names = tunnel_names(services)

@@ -42,11 +42,12 @@ from nefia.api.remarks.tunnels import (
 )
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
-from nefia.base.errors import ServiceFailed
+from nefia.base.errors import Conflict, ServiceFailed
 from nefia.base.execute import Execute, execute
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.references import tunnel_names
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, without_keys
 from nefia.hub import ports
 from nefia.hub.access.enforcer import Enforcer
@@ -80,6 +81,7 @@ from nefia.hub.peers.admitter import Admitter, Inputs
 from nefia.hub.peers.free_addresses import FreeAddresses
 from nefia.hub.peers.probes import Probes
 from nefia.hub.peers.replicated_state import TunnelStore
+from nefia.hub.tunnel_changes import require_copies_kept, why_rules_are_orphaned
 from nefia.node.outages.attendance import Attendance
 from nefia.services.interface import GuardedService, Service, Tenure
 
@@ -272,7 +274,14 @@ class Tunnel:
 
     async def _restrict(self) -> None:
         """Put the access rules in force for a link that has no peers yet."""
-        has_rules = self.config.name in self.store.registry().access
+        with_rules = self.store.registry().access
+        has_rules = self.config.name in with_rules
+        # No reload lets a renamed tunnel get here, but a restart of the daemon does. A tunnel that
+        # has had clients under this name was open before, and goes on with a warning.
+        if with_rules and not has_rules and not last_sightings(self.store):
+            tunnels = tunnel_names(self.store.configured())
+            if why_not := why_rules_are_orphaned(self.config.name, with_rules, tunnels):
+                raise ServiceFailed(why_not)
         if has_rules:
             await self._admit(self._file)
         await self._enforcer.apply(self._admission.restriction if has_rules else None)
@@ -690,13 +699,16 @@ class Tunnel:
         """Apply the file's peers and private key. If that fails, the previous ones stay."""
         try:
             await self._with_timeout(self._reload_file)
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, Conflict) as error:
             raise self._failure("was not reloaded", error) from None
 
     async def _reload_file(self) -> None:
         file = await self._on_disk.read()
         if mistake := next(file.peer_errors(), ""):
             raise ValueError(mistake)
+        if file.peers is not self._file.peers:
+            edit = self.config.name, self.store.registry(), self._file, file
+            await trio.to_thread.run_sync(require_copies_kept, *edit)
         has_new_key = file.private_key not in ("", self._file.private_key)
         key = file.private_key if has_new_key else self._hub.private_key
         hub = evolve(with_reloaded(self._hub, file), private_key=key)

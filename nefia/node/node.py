@@ -112,8 +112,11 @@ from nefia.state.machine import Machine
 from nefia.storage.interface import LogStore
 from nefia.storage.startup import restore
 
-ChangeCheck = Callable[[Sequence[ServiceConfig], Sequence[ServiceConfig]], Awaitable[None]]
-"""Gets the running services and the new ones. Its error's message says how to go on."""
+ChangeCheck = Callable[
+    [Sequence[ServiceConfig], Sequence[ServiceConfig], dict[str, bytes]], Awaitable[None]
+]
+"""Gets the running services, the new ones, and the tunnels' files that a push would write, by the
+tunnels' names. Its error's message says how to go on."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -366,7 +369,9 @@ class Node:
         )
         detours = Detours(self.member_health, clock, mesh.calls, self.options)
         self.placement = LeaderPlacement(self._transfers, records, self._survey, detours)
-        self.placement_requests = PlacementRequests(self.placement, self._transfers)
+        self.placement_requests = PlacementRequests(
+            self.placement, self._transfers, self.drift_monitor.other_scripts_on
+        )
         self.fence_proofs = FenceProofs(replica, clock, self.udp_port)
         self.returning_members = ReturningMembers(self._raft)
 
@@ -694,11 +699,14 @@ class Node:
         )
 
     async def check_change(
-        self, running: Sequence[ServiceConfig], new: Sequence[ServiceConfig]
+        self,
+        running: Sequence[ServiceConfig],
+        new: Sequence[ServiceConfig],
+        arriving: dict[str, bytes],
     ) -> None:
         """Raise NefiaError if the new services would lift a restriction in the replicated state."""
         for check in self.change_checks:
-            await check(running, new)
+            await check(running, new, arriving)
 
     def _trust(self) -> Trust:
         """Use the committed configuration: a change that may be rolled back revokes nothing."""

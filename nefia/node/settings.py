@@ -28,7 +28,7 @@ from nefia.config.schema.service_base import AUTO, RETRY
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
-from nefia.config.validation.programs import programs_run_by
+from nefia.config.validation.programs import CODE_KEYS, programs_run_by
 from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.codec import FEATURES
@@ -62,6 +62,8 @@ class FileDigest(SecretDigest):
 
     is_pushed = True
     """`nefia config push` copies this file."""
+    is_code = False
+    """It is a script of `CODE_KEYS`. No planned move goes to a node that has another version."""
     is_in_level_3 = False
     """Members of feature level 3 compare this file too."""
 
@@ -208,11 +210,13 @@ def file_digests(config: Config) -> dict[str, str]:
         for each in config.services
         for path, digest in tree_digests(each.all_files, config.services).items()
     }
+    code = {path for each in config.services for path in script_digests(each, CODE_KEYS)}
     digests: dict[str, str] = {}
     for path, text in (copied | scripts | trees).items():
         digest = FileDigest(text)
         is_listed = any(Path(path).is_relative_to(tree) for tree in trees)
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
+        digest.is_code = path in code
         digest.is_in_level_3 = path in scripts
         digests[path] = digest
     for service in config.services if config.cluster.may_lead else ():

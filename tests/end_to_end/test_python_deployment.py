@@ -25,7 +25,7 @@ def drift_seen_by(leader):
     return [each["config_drift"] for each in leader.call("members")["members"]]
 
 
-def test_a_push_names_the_program_that_differs_and_is_not_copied(workdir):
+def test_a_push_is_refused_for_a_program_that_differs_and_is_not_copied(workdir):
     with machines(workdir, 2) as (_, (first, second)):
         first.found([importer(first)])
         second.join(first)
@@ -39,21 +39,47 @@ def test_a_push_names_the_program_that_differs_and_is_not_copied(workdir):
         assert "differs" not in first.ok("config", "push", "--yes")
 
         first.write("src/importer.py", f"{PROGRAM}# the second version\n")
-        said = first.ok("config", "push", "--yes")
-        assert "Nothing to push" in said
-        assert f"{first.seen}/src/importer.py differs between the servers" in said
+        said = first.refused("config", "push", "--yes")
+        assert f"different versions of {first.seen}/src/importer.py" in said
+        first.ok("config", "push", "--yes", "--force")
 
         first.write("src/importer.py", PROGRAM)
         first.write("src/rows.py", "VERSION = 2\n")
         in_directory = importer(second, directory=f"{first.seen}/src")
         first.config.write_text(json.dumps(first.settings() | {"services": [in_directory]}))
-        assert f"{first.seen}/src/ differs" in first.ok("config", "push", "--dry-run")
+        assert f"versions of {first.seen}/src/," in first.refused("config", "push", "--dry-run")
 
         first.write("src/importer.py", f"{PROGRAM}# the second version\n")
         listed = importer(second, files=[f"{first.seen}/src"])
         first.config.write_text(json.dumps(first.settings() | {"services": [listed]}))
         assert "differs" not in first.ok("config", "push", "--yes")
         assert "the second version" in second.tree("src")["importer.py"]
+
+
+def test_no_planned_move_runs_the_old_script(workdir):
+    with machines(workdir, 3) as (cluster, (first, second, third)):
+        first.found([importer(first)])
+        for each in (second, third):
+            importer(each)
+            each.join(first)
+        cluster.wait_healthy()
+
+        edited = f"{PROGRAM}# the second version\n"
+        first.write("src/importer.py", edited)
+        for move in ("transfer-leader", "transfer-leader --to node-2", "drain node-1"):
+            assert "another version of" in second.refused("cluster", *move.split())
+        assert "another version of" in first.refused("cluster", "remove-peer", "node-1")
+        assert "would take over" in first.refused("drill", "--kind", "kill", "--yes")
+        assert first.runs_services()
+
+        third.write("src/importer.py", edited)
+        assert "node-3 is the leader" in first.ok("cluster", "transfer-leader")
+        at_leisure(third.runs_services, "the new leader runs the script")
+        third.ok("cluster", "transfer-leader", "--to", "node-2", "--force")
+
+        at_leisure(second.runs_services, "the old script runs")
+        second.stop()
+        at_leisure(lambda: first.runs_services() or third.runs_services(), "it has handed over")
 
 
 @pytest.mark.parametrize("release", [None, "1c2f50d"])

@@ -59,13 +59,14 @@ def test_peers_are_added_and_removed_for_every_hub(site: Site) -> None:
     tried = office.follower().cli("tunnel", "import", str(twin), "--dry-run")
     assert "has a peer laptop already" in tried.stderr
     assert "2 to import" in office.tunnel("import", str(office.hub_file), "--dry-run")
+    assert "still names peer-10.77.0.11" in site.leader().status()["note"]
     assert "2 imported, 1 known" in office.tunnel("import", str(office.hub_file))
     office.follower().call("service_reload", name="tunnel", forward=True)
     laptop, *others = json.loads(office.tunnel("list", "-o", "json"))["peers"]
     assert laptop["endpoint"].startswith("192.0.2.40:")
     assert [each["name"] for each in others] == ["peer-10.77.0.12", "peer-10.77.0.13"]
     assert office.peers_as_set().keys() == {each["public_key"] for each in (laptop, *others)}
-    assert "still names peer-10.77.0.11" in site.leader().status()["note"]
+    assert read_tunnel_file(office.hub_file).peers == ()
     client = read_tunnel_file(office.laptop_file)
     files = [*site.directory.glob("m1/node-1/**/*"), *site.directory.glob("*/*.log")]
     kept = b"".join(path.read_bytes() for path in files if path.is_file())

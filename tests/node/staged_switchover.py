@@ -47,7 +47,7 @@ class SwitchingNode(StagedNode):
         )
         detours = Detours(self.health, self.clock, self.mesh.calls, self.raft.options)
         self.leader_placement = LeaderPlacement(self.transfers, self.records, self.survey, detours)
-        self.requests = PlacementRequests(self.leader_placement, self.transfers)
+        self.requests = PlacementRequests(self.leader_placement, self.transfers, _no_other_scripts)
         self.mesh.calls.members = self._fetch
         self.raft.transfer = self._transfer
         self._nursery = nursery
@@ -84,3 +84,7 @@ class SwitchingNode(StagedNode):
     def lag(self, names, entries=1):
         for name in names:
             self.progress[name].match_index -= entries
+
+
+async def _no_other_scripts(peers):
+    return {peer: [] for peer in peers}

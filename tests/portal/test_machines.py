@@ -16,6 +16,7 @@ from nefia.api.remarks.tunnels import PeersNotSet
 from nefia.config.alert_channels import Channels
 from nefia.hub.actions import machines
 from nefia.node.cluster import followers
+from nefia.node.settings import FileDigest
 from nefia.state.records import Event
 from tests.admin.statuses import WARNING
 from tests.alerts.simulated import MAIL, Phone
@@ -125,6 +126,18 @@ async def test_the_hub_is_not_drained_while_its_standbys_catch_up(three, monkeyp
     monkeypatch.setattr(followers, "caught_up", lambda *_: frozenset())
     with refused("indispensable"):
         await admin("drain", id="n1")
+
+
+async def test_the_hub_is_not_drained_for_standbys_with_another_script(three):
+    admin = await three.office.admin()
+    for name, process in three.office.cluster.up.items():
+        digest = FileDigest("new" if name == "n1" else "old")
+        digest.is_code = True
+        process.node.drift_monitor.update_files({"/opt/app/run": digest})
+    await trio.sleep(1)
+    with refused("other_code"):
+        await admin("drain", id="n1")
+    await admin("drain", id="n2")
 
 
 def test_a_failover_is_shown_without_the_operators_reason():

@@ -146,6 +146,8 @@ class ClusterActions:
     @performs(api.RemovePeer)
     async def remove_peer(self, request: api.RemovePeer) -> PeerRemoved:
         log_request(request)
+        if self._node.leads and request.id == self._node.node_id and not request.force:
+            await self._node.placement_requests.require_same_code()
         return await self._node.membership.remove(
             request.id,
             force=request.force,
@@ -160,7 +162,8 @@ class ClusterActions:
     @performs(api.TransferLeader)
     async def transfer_leader(self, request: api.TransferLeader) -> Transferred:
         log_request(request)
-        return await self._node.placement_requests.transfer(request.to, request.reason)
+        requests = self._node.placement_requests
+        return await requests.transfer(request.to, request.reason, force=request.force)
 
     @performs(api.CancelTransfer)
     async def cancel_transfer(self, request: api.CancelTransfer) -> Changed:

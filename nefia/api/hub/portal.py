@@ -122,6 +122,7 @@ Reason: TypeAlias = Literal[
     "maintenance_off",
     "other_drained",
     "indispensable",
+    "other_code",
     "drained_by_operator",
     "editing_off",
     "bad_policy",
@@ -174,6 +175,11 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
         "Maintenance is not enabled here. An operator can set the portal's maintenance: true.",
     ),
     "other_drained": (errors.Conflict, "Another machine is in maintenance. That must end first."),
+    "other_code": (
+        errors.CannotServe,
+        "The other machines have another version of a service's script. An operator must first "
+        "make it equal.",
+    ),
     "indispensable": (
         errors.Conflict,
         "The VPN would stop without this machine, since too few of the others are ready.",

@@ -29,10 +29,15 @@ LOOK_SECONDS = 1.0
     shell_complete=node_ids,
 )
 @click.option("--cancel", is_flag=True, help="Call off a switchover that waits for running jobs.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Move even if the new leader has other settings, or another version of a script.",
+)
 @reason_option
 @changing
 @pass_setup
-def transfer_leader(setup: Setup, to: str | None, cancel: bool, reason: str) -> None:
+def transfer_leader(setup: Setup, to: str | None, cancel: bool, force: bool, reason: str) -> None:
     """Switch over: move leadership and the services to another node.
 
     Running jobs finish first. Ending this command while they run, or while the services stop, does
@@ -43,7 +48,7 @@ def transfer_leader(setup: Setup, to: str | None, cancel: bool, reason: str) -> 
     if cancel:
         _cancel_transfer(setup, reason)
     else:
-        _transfer(setup, to, reason)
+        _transfer(setup, TransferLeader(to, reason, force))
 
 
 def _cancel_transfer(setup: Setup, reason: str) -> None:
@@ -57,14 +62,14 @@ def _cancel_transfer(setup: Setup, reason: str) -> None:
     )
 
 
-def _transfer(setup: Setup, to: str | None, reason: str) -> None:
+def _transfer(setup: Setup, request: TransferLeader) -> None:
     listed = _leaders_services(setup)
     seconds = stop_seconds(listed.services) if listed else 0.0
     if seconds > LONG_STOP_SECONDS:
         note(f"The services may take up to {format_duration(seconds)} to stop.")
     timeout = setup.timeout or SLOW_SECONDS + seconds
     try:
-        answer = setup.answer(TransferLeader(to, reason), timeout=timeout)
+        answer = setup.answer(request, timeout=timeout)
     except KeyboardInterrupt:
         note(
             "A switchover that has begun goes on. While it waits for jobs, "
@@ -88,7 +93,11 @@ def _transfer(setup: Setup, to: str | None, reason: str) -> None:
 
 @click.command(cls=NefiaCommand)
 @member_id
-@click.option("--force", is_flag=True, help="Drain it even if no other node can run the services.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Drain it even if no other node can run the services, or has the same scripts.",
+)
 @reason_option
 @changing
 @pass_setup

@@ -31,6 +31,7 @@ HISTORY_POLL_SECONDS = 0.2
 TRANSFER_SECONDS = 60.0
 SETTLE_SECONDS = 20.0
 """How long to wait for the old leader to return, and for all nodes to catch up."""
+ELIGIBLE = ("fit", "suspect")
 REASON = "nefia drill"
 
 
@@ -118,6 +119,13 @@ def _check_health(kind: DrillKind, status: Status, view: Members) -> None:
         raise DrillRefused(
             f"the cluster has {len(voters)} voters, but a {kind} drill needs at least {least}",
             hint="add nodes with nefia cluster add-peer",
+        )
+    successors = [it for it in voters if it.id != status.leader_id and it.fitness in ELIGIBLE]
+    if successors and all(each.config_drift for each in successors):
+        raise DrillRefused(
+            f"{successors[0].id} would take over, and differs from the leader in "
+            f"{successors[0].config_drift}",
+            hint="see nefia why; a drill needs a healthy cluster",
         )
     down = [service.name for service in _wanted(view) if service.state != "running"]
     if down:

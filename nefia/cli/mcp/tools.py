@@ -267,7 +267,7 @@ TOOLS = (
         "first, which can outlast the call. The answer does not wait for the services to start.",
         cluster.TransferLeader,
         models.Transferred,
-        ("to", "reason"),
+        ("to", "force", "reason"),
         DESTROYS,
         outcome=_switchover_outcome,
     ),

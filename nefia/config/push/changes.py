@@ -127,8 +127,7 @@ def _renamed_tunnels(old: dict[Any, Any], new: dict[Any, Any]) -> Iterator[str]:
         for name in sorted(are - were):
             yield (
                 f"warning: {name} does not get the access rules, nor the cluster's peers, of "
-                f"{gone}; they belong to a tunnel's name. Without rules of its own, {name} is "
-                "unrestricted"
+                f"{gone}; they belong to a tunnel's name"
             )
 
 

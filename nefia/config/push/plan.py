@@ -48,6 +48,7 @@ from nefia.config.service_files import (
     is_own,
     read_files,
 )
+from nefia.config.tunnel.references import sections_of_tunnels
 from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.ownership import why_not_root_only
 from nefia.config.validation.programs import missing_hook_files
@@ -246,6 +247,16 @@ class PushPlan:
         except UnusableFile as error:
             raise InvalidConfiguration(str(error)) from None
         return evolve(loaded, services=services)
+
+    def tunnel_files(self) -> dict[str, bytes]:
+        """Return the content of each tunnel's file that the plan brings, by the tunnel's name."""
+        contents = {
+            name: it.content for each in self.file_sets for name, it in each.entries.items()
+        }
+        contents |= {str(path): file.content for path, file in self.files.items()}
+        tunnels = sections_of_tunnels(self.services())
+        paths = {str(each["name"]): os.path.normpath(str(each["config"])) for each in tunnels}
+        return {name: contents[path] for name, path in paths.items() if path in contents}
 
     def env_files(self) -> set[str]:
         """Return the paths of the services' environment files."""

@@ -3,14 +3,15 @@
 Suppose that a service runs `python /opt/app/importer.py`, without `files:`. The operator edits the
 script on one server and pushes. Nothing in the bundle has changed, so the next failover would run
 the old code. The servers therefore compare such files during the check of a push, and also the
-Python modules in a service's `directory`.
+Python modules in a service's `directory`. The push is refused if code differs.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
@@ -18,8 +19,11 @@ from typing import Any
 
 from nefia.config.files.sets import BYTECODE
 from nefia.config.push.plan import PushPlan
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.validation.programs import CODE_KEYS, programs_run_by
 
 DIGEST_BYTES = 16
+ELF = b"\x7fELF"
 MAX_COMPARED_BYTES = 16 * 1024 * 1024
 """Of a larger file, only the size and this much of its beginning are compared."""
 MAX_DIRECTORIES = 500
@@ -65,10 +69,26 @@ def differing(servers: Collection[Mapping[str, str]]) -> list[str]:
     return found
 
 
+def code_among(paths: Collection[str], services: Iterable[ServiceConfig]) -> list[str]:
+    """Return those of the `differing` paths that the services run. The rest may be their data.
+
+    A compiled program does not count, since the servers may have different architectures.
+    """
+    programs = (each for service in services for each in programs_run_by(service))
+    scripts = {os.path.normpath(it.path() or "") for it in programs if it.key in CODE_KEYS}
+    return [it for it in paths if it.endswith("/") or (it in scripts and not _is_compiled(it))]
+
+
+def _is_compiled(path: str) -> bool:
+    with suppress(OSError), open(path, "rb") as file:
+        return file.read(len(ELF)) == ELF
+    return False
+
+
 def _named_paths(service: dict[str, Any]) -> Iterator[Path]:
     """Yield each word of a service's command lines that may be a path."""
     directory = Path(service.get("directory") or "")
-    for key in ("run", "on_promote", "on_demote"):
+    for key in CODE_KEYS:
         line = service.get(key)
         arguments = [*map(str, line)] if isinstance(line, list) else []
         of_scripts = [word for each in arguments for word in each.split()]  # As after `sh -c`.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 from nefia.config.schema.service_base import ServiceBase
@@ -40,6 +41,10 @@ def competing_routes(
 
 def tunnel_names(services: Iterable[ServiceBase]) -> list[str]:
     return [each.name for each in services if isinstance(each, WireguardConfig)]
+
+
+def tunnel_files(services: Iterable[ServiceBase]) -> dict[str, Path]:
+    return {each.name: each.config for each in services if isinstance(each, WireguardConfig)}
 
 
 def sections_of_tunnels(sections: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -36,7 +36,10 @@ Interface: TypeAlias = IPv4Interface | IPv6Interface
 
 FILE_NAME = re.compile(r"(?P<interface>[a-zA-Z0-9_=+.-]{1,15})\.conf")
 """Fifteen is the kernel's limit for the name of an interface."""
+MOVED = "# Moved to the cluster:"
+"""Precedes the key of a peer that `nefia tunnel import` has taken out of the file."""
 
+_MOVED_KEY = re.compile(rf"^{MOVED} (\S+)", re.MULTILINE)
 _HOOKS = ("preup", "postup", "predown", "postdown")
 _OWN = ("privatekey", "listenport", "fwmark", "address", "dns", "mtu", "table", "saveconfig")
 _PEER = ("publickey", "presharedkey", "allowedips", "endpoint", "persistentkeepalive")
@@ -140,6 +143,8 @@ class TunnelFile:
     peers: tuple[WireguardPeer, ...] = ()
     reserved: tuple[Interface, ...] = ()
     """The addresses of peers that are commented out. They may come back."""
+    moved_keys: frozenset[str] = field(default=frozenset(), eq=False)
+    """The peers that are marked as `MOVED`."""
 
     @property
     def hooks(self) -> tuple[str, ...]:
@@ -156,6 +161,11 @@ def read_tunnel_file(path: Path) -> TunnelFile:
         content = read_file(path, MAX_FILE_BYTES)
     except OversizedFile:
         raise ValueError(f"is longer than {MAX_FILE_BYTES} bytes") from None
+    return parse_tunnel_bytes(content)
+
+
+def parse_tunnel_bytes(content: bytes) -> TunnelFile:
+    """Raises ValueError with a message."""
     # Comments and hooks may be in any encoding: wg ignores the former, and bash takes bytes.
     try:
         text = decode_text(content, "surrogateescape")
@@ -196,6 +206,7 @@ def parse_tunnel_file(text: str) -> TunnelFile:
         post_down=hooks["postdown"],
         peers=_without_stolen_names([*map(_peer, reader.peers)]),
         reserved=tuple(reader.reserved),
+        moved_keys=frozenset(_MOVED_KEY.findall(text)),
     )
 
 

@@ -76,14 +76,14 @@ class ProviderChange:
         return [who for who in self._restricted[1] if who.issuer != issuer]
 
     async def _require_people_moved(
-        self, running: Sequence[ServiceConfig], new: Sequence[ServiceConfig]
+        self, running: Sequence[ServiceConfig], new: Sequence[ServiceConfig], _: object
     ) -> None:
         """Refuse a new issuer. People who were left behind earlier hold up no other change."""
         issuer = _issuer_in(new)
         if not issuer or issuer == _issuer_in(running):
             return
         if people := self._restricted_outside(issuer):
-            names, _ = self._gate.provider.named(people)
+            names = self._gate.provider.named(people)[0]
             move = shlex.join(("nefia", "person", "move", people[0].issuer, issuer))
             raise Conflict(
                 f"with the issuer {issuer}, the suspension or restriction of {names} would no "

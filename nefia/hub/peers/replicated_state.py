@@ -81,26 +81,7 @@ class ReplicaTunnelStore:
         return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)
 
     def registry(self) -> PeerRegistry:
-        machine = self.replica.applier.machine
-        members = {}
-        for member in self.replica.raft.log.configuration.members:
-            if network := _host_network(member.address):
-                members[network] = member.id
-        tunnels = machine.tunnels
-        now = machine.time_ms
-        return PeerRegistry(
-            peers=tunnels.table.records,
-            time_ms=now,
-            next_expiry_ms=tunnels.next_expiry_ms(now),
-            members=members,
-            disabled=tunnels.disabled.records,
-            profiles=tunnels.profiles.table.records,
-            defaults=tunnels.profiles.defaults.records,
-            access=tunnels.access.table.records,
-            people=tunnels.people.records,
-            dns=tunnels.of(TunnelDns).records,
-            unused_names=tunnels.access.unused_names.records,
-        )
+        return registry_of(self.replica)
 
     async def applied(self) -> None:
         await self.replica.applier.applied.wait()
@@ -109,6 +90,29 @@ class ReplicaTunnelStore:
         raft = self.replica.raft
         may_lead = raft.leader is not None or raft.lapse is not None
         return may_lead and raft.term == term and self.is_started()
+
+
+def registry_of(replica: Replica) -> PeerRegistry:
+    machine = replica.applier.machine
+    members = {}
+    for member in replica.raft.log.configuration.members:
+        if network := _host_network(member.address):
+            members[network] = member.id
+    tunnels = machine.tunnels
+    now = machine.time_ms
+    return PeerRegistry(
+        peers=tunnels.table.records,
+        time_ms=now,
+        next_expiry_ms=tunnels.next_expiry_ms(now),
+        members=members,
+        disabled=tunnels.disabled.records,
+        profiles=tunnels.profiles.table.records,
+        defaults=tunnels.profiles.defaults.records,
+        access=tunnels.access.table.records,
+        people=tunnels.people.records,
+        dns=tunnels.of(TunnelDns).records,
+        unused_names=tunnels.access.unused_names.records,
+    )
 
 
 @lru_cache

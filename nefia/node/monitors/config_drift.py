@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from hashlib import blake2b
 
 import structlog
@@ -44,6 +45,8 @@ from nefia.node.settings import DIGEST_BYTES, IMAGE, PIN, FileDigest, SecretDige
 
 CHECK_SECONDS = 5.0
 ASK_SECONDS = 1.0
+REREAD_SECONDS = 0.7
+"""How long a comparison waits for the files to be read again. It is below `ASK_SECONDS`."""
 FIRST_RETRY_SECONDS = 0.05
 """A member refuses to answer until its own connection to this node is up."""
 SALT_BYTES = 16
@@ -96,6 +99,11 @@ class DriftMonitor:
         self._known: dict[str, tuple[str, Mapping[str, str]]] = {}
         """For each other member, the digest that it last had, and the digests of its keys under
         this node's salt."""
+        self._has_reader = False
+        """True once somebody waits in `until_files_wanted`. An embedded node has no files."""
+        self._files_wanted = trio.Event()
+        self._files_read = trio.Event()
+        """Set after the next reading of the files."""
         self._set(digests)
 
     def attach(
@@ -110,8 +118,12 @@ class DriftMonitor:
         self._met = met
         self._forwarder = forwarder
         self._calls = calls
-        calls.serve(ALL_DIGESTS, lambda _, asked: SaltedDigests(_salted(self._raw, asked.salt)))
+        calls.serve(ALL_DIGESTS, self._answer)
         member_health.update(settings=self.digest)
+
+    async def _answer(self, peer: str, asked: DigestsWanted) -> SaltedDigests:
+        await self._reread_scripts()
+        return SaltedDigests(_salted(self._raw, asked.salt))
 
     def update(self, digests: Mapping[str, str]) -> None:
         """Set the digest of each key after a reload."""
@@ -145,6 +157,48 @@ class DriftMonitor:
     def update_files(self, files: Mapping[str, str]) -> None:
         """Replace the digests that `file_digests` makes."""
         self.update({key: it for key, it in self._raw.items() if not _is_file(key)} | dict(files))
+
+    async def until_files_wanted(self) -> None:
+        self._has_reader = True
+        await self._files_wanted.wait()
+
+    @contextmanager
+    def reading_files(self) -> Iterator[None]:
+        """Wrap each reading of the files. It serves those who have asked before it began."""
+        done = self._files_read
+        self._files_read = trio.Event()
+        self._files_wanted = trio.Event()
+        yield
+        done.set()
+
+    @property
+    def _scripts(self) -> list[str]:
+        return [key for key, it in self._raw.items() if isinstance(it, FileDigest) and it.is_code]
+
+    async def _reread_scripts(self) -> None:
+        """The files are read every few seconds, and an operator may just have edited a script."""
+        if self._has_reader and self._scripts:
+            self._files_wanted.set()
+            with self._clock.deadline_scope(self._clock.now() + REREAD_SECONDS):
+                await self._files_read.wait()
+
+    async def other_scripts_on(self, peers: Iterable[str]) -> dict[str, list[str]]:
+        """Return for each of these members the services' scripts that differ from this node's now.
+
+        A member that does not answer counts as it was last known.
+        """
+        found: dict[str, list[str]] = {peer: [] for peer in peers}
+        if not self._scripts:
+            return found
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._reread_scripts)
+            for peer in found:
+                nursery.start_soon(self._fetch, peer, self._digest_of(peer))
+        for peer in found:
+            _, settings = self._known.get(peer, ("", {}))
+            shared = [key for key in self._scripts if key in settings]
+            found[peer] = [key for key in shared if settings[key] != self._own[key]]
+        return found
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:

@@ -68,6 +68,7 @@ class LeadershipTransfer:
         cause: Cause,
         *,
         is_detour: bool = False,
+        force: bool = False,
         patience: float = 0.0,
         on_chosen: Callable[[str], Awaitable[None]] | None = None,
     ) -> Transferred:
@@ -77,13 +78,16 @@ class LeadershipTransfer:
         Otherwise `on_chosen` is called with it.
 
         With `is_detour` (`detours`), an ineligible successor is accepted too. A slow successor gets
-        `patience` more seconds to catch up, before any service is stopped.
+        `patience` more seconds to catch up, before any service is stopped. With `force`, it may
+        have configuration drift.
 
         Raises OutcomeUnknown, and like `SwitchoverLock`, `require_successor` and
         `services_stopped`.
         """
         async with self.lock.held(cause):
-            check = partial(self.require_successor, to, able=not is_detour, patience=patience)
+            check = partial(
+                self.require_successor, to, able=not is_detour, force=force, patience=patience
+            )
             return await self._switch_over(to, cause, check, on_chosen=on_chosen)
 
     async def leave(self) -> Transferred:
@@ -171,7 +175,7 @@ class LeadershipTransfer:
         return Transferred(raft.leader_id, raft.term, phases, cut_short_by)
 
     async def require_successor(
-        self, to: str | None, *, able: bool, patience: float = 0.0
+        self, to: str | None, *, able: bool, force: bool = False, patience: float = 0.0
     ) -> tuple[str, int]:
         """Check that a transfer can succeed, before any service is stopped for it.
 
@@ -207,6 +211,8 @@ class LeadershipTransfer:
             raise _no_quorum(self.findings.why_stuck() or "no majority stores new entries")
         if able:
             self._require_able(target, enough)
+        if able and not force:
+            self._require_no_drift(target)
         return target, enough
 
     def _require_answers(self, to: str | None) -> None:
@@ -225,6 +231,9 @@ class LeadershipTransfer:
                 f"{target} could not run the services: {raft.eligibility[target].cause}",
                 hint="see nefia cluster members -o wide",
             )
+
+    def _require_no_drift(self, target: str) -> None:
+        raft = self.replica.raft
         # A voter that answers counts although it lags for a moment.
         others = sorted(followers.eligible(raft, self.clock.now(), 0) - {raft.node_id})
         without_drift = [e for e in others if not raft.eligibility.get(e, UNKNOWN).drift]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
+from typing import TypeAlias
 
 import structlog
 import trio
@@ -12,18 +13,23 @@ from nefia.api.cluster import ServiceChanged
 from nefia.api.history import Drained, Happening, ServiceSwitched, SwitchoverCalledOff, Undrained
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
-from nefia.base.errors import Conflict, NefiaError, NotMember
+from nefia.base.errors import CannotServe, Conflict, NefiaError, NotMember
+from nefia.base.text import listed
 from nefia.node.cluster import followers
 from nefia.node.job_wait import timeout_of
 from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import RECORD_SECONDS, LeadershipTransfer
 from nefia.node.placement.picture import Move
+from nefia.raft.leader_preference import best_first
 from nefia.state.cluster.placement import BY_PORTAL, DRAINED, PASSED_OVER, STOPPED, STRIKES, YES
 from nefia.state.commands import Remember
 
 MOVE_SECONDS = 30.0
 """How long `drain` waits for the leader to step down. Services may take a while to stop."""
+
+OtherScripts: TypeAlias = Callable[[Iterable[str]], Awaitable[dict[str, list[str]]]]
+"""See `DriftMonitor.other_scripts_on`."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -31,7 +37,10 @@ _log = structlog.get_logger("nefia.node")
 class PlacementRequests:
     """Its methods raise NotLeader or NoLeader unless this node leads."""
 
-    def __init__(self, placement: LeaderPlacement, transfers: LeadershipTransfer) -> None:
+    def __init__(
+        self, placement: LeaderPlacement, transfers: LeadershipTransfer, other_scripts: OtherScripts
+    ) -> None:
+        self._other_scripts = other_scripts
         self._placement = placement
         self._records = placement.records
         self._health = placement.records.health
@@ -39,7 +48,7 @@ class PlacementRequests:
         self._replica = transfers.replica
         self._lock = trio.Lock()
 
-    async def transfer(self, to: str | None, reason: str) -> Transferred:
+    async def transfer(self, to: str | None, reason: str, *, force: bool = False) -> Transferred:
         """Run a switchover, after which this node's priority does not bring the leadership back.
 
         Raises like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
@@ -49,6 +58,8 @@ class PlacementRequests:
         if to == node_id:
             self._transfers.lock.require_free()  # Otherwise this node would not stay the leader.
             return Transferred(to, self._replica.raft.term)
+        if not force:
+            to = await self.require_same_code(to)
         has_chosen = False
 
         async def on_chosen(target: str) -> None:
@@ -59,17 +70,43 @@ class PlacementRequests:
             await self._forgive(target)
 
         try:
-            return await self._transfers.transfer(to, causes.Requested(reason), on_chosen=on_chosen)
+            cause = causes.Requested(reason)
+            return await self._transfers.transfer(to, cause, on_chosen=on_chosen, force=force)
         except NefiaError:
             if has_chosen:
                 await self._records.write(Remember(PASSED_OVER, node_id, ""))
             raise
         except trio.Cancelled:
             if self._transfers.services().are_jobs_finishing:
-                self._placement.carry_on(partial(self._transfer_unattended, to, reason))
+                self._placement.carry_on(partial(self._transfer_unattended, to, reason, force))
             raise
         finally:
             self._health.notify()
+
+    async def require_same_code(self, to: str | None = None) -> str | None:
+        """Raise CannotServe if a planned move would run another version of a service's script.
+
+        Return `to`. Without one, return a successor if only some of the others have the scripts.
+        """
+        raft = self._replica.raft
+        others = followers.eligible(raft, self._transfers.clock.now(), 0) - {raft.node_id}
+        scripts = await self._other_scripts(others & {to} if to else others)
+        equal = [node_id for node_id, differing in scripts.items() if not differing]
+        if len(equal) == len(scripts):
+            return to
+        if equal:
+            return best_first(equal, raft.eligibility)[0]
+        paths = sorted({path for differing in scripts.values() for path in differing})
+        raise CannotServe(
+            f"{listed(sorted(scripts))} would run another version of {listed(paths)}",
+            hint="name it in its service's files: and run nefia config push on the node with the "
+            "right version, or copy it. To move the services anyway, add --force",
+            reason="other_code",
+        )
+
+    async def _require_drainable(self, node_id: str) -> None:
+        if node_id == self._replica.raft.node_id and node_id not in self.drains():
+            await self.require_same_code()
 
     async def cancel_transfer(self, reason: str) -> Changed:
         """Call off the switchover of `transfer`, if there is one.
@@ -103,12 +140,12 @@ class PlacementRequests:
             hint="nefia why on the leader gives the reason; nefia cluster resume ends a drain",
         )
 
-    async def _transfer_unattended(self, to: str | None, reason: str) -> None:
+    async def _transfer_unattended(self, to: str | None, reason: str, force: bool) -> None:
         """Go on with a switchover whose client has gone, as when a job outlasts its timeout."""
         job_wait = self._transfers.services().job_wait
         job_wait.begin(self, str(causes.Requested(reason)))
         try:
-            await self.transfer(to, reason)
+            await self.transfer(to, reason, force=force)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to, reason=error.message)
         finally:
@@ -131,6 +168,8 @@ class PlacementRequests:
         `require_fenced`.
         """
         self._require_member(node_id)
+        if not force:
+            await self._require_drainable(node_id)
         raft = self._replica.raft
         command = Remember(DRAINED, node_id, YES)
 
@@ -167,6 +206,7 @@ class PlacementRequests:
         """
         self._require_member(node_id)
         if is_drained:
+            await self._require_drainable(node_id)
             command = Remember(DRAINED, node_id, BY_PORTAL)
             what = Drained(node_id)
             return Changed(await self._set(command, what, "", require))

@@ -273,7 +273,7 @@ class Receiver:
         config = self._config()
         cluster_id = self._node().cluster_id
         plan, pushed, lines = await self.bundles.on_disk(self._review, config, data)
-        await self._node().check_change(config.services, pushed.services)
+        await self._node().check_change(config.services, pushed.services, plan.tunnel_files())
         if why := await why_new_units_cannot_run(config, pushed):
             raise InvalidConfiguration(why)
         if plan.file_sets:

@@ -107,10 +107,13 @@ async def test_a_change_that_waits_for_nftables_is_a_warning(inner, monkeypatch)
 
 
 @simulated
-async def test_a_renamed_tunnel_does_not_run_open_silently(inner, monkeypatch) -> None:
+async def test_a_renamed_tunnel_does_not_start_open(inner, monkeypatch) -> None:
     hub = Hub(inner, monkeypatch)
     hub.store.driver.do(AllowAccess("former"))
     async with hub.running():
+        with pytest.raises(ServiceFailed, match="access rules belong to the name former"):
+            await hub.start()
+        hub.store.known[A] = "192.0.2.7:51820"  # It had clients before the rules were orphaned.
         await hub.start()
         assert "access_rules_orphaned" in hub.warnings()
         hub.store.services = (PortalConfig(name="former", url="https://vpn.example.com"),)

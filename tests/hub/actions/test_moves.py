@@ -168,7 +168,11 @@ async def test_a_new_issuer_is_refused_until_the_restricted_people_have_moved(of
         return [evolve(PORTAL, openid=evolve(OPENID, issuer=issuer))]
 
     await staffed(office)
-    check = office.cluster.up[await office.cluster.new_leader()].node.check_change
+    node = office.cluster.up[await office.cluster.new_leader()].node
+
+    async def check(running, new):
+        await node.check_change(running, new, {})
+
     await check(at(ISSUER), at(NEW))
     await office.ask("person_remove", who="anna")
     for running in (at(ISSUER), [evolve(PORTAL, openid=None)]):

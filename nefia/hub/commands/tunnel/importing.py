@@ -63,6 +63,9 @@ def import_peers(
     FILE is a hub's wg-quick file, in which a comment such as `# laptop` names a [Peer]. Or it is
     wg-easy's wg0.json or wg-easy.db, which is shown first, and keeps its restrictions. Keys that
     the cluster already has, or has removed, are skipped, so it is safe to run this again.
+
+    If FILE is the tunnel's own, the peers move: they are taken out of it, and it is pushed unless
+    something else would be pushed with it.
     """
     from nefia.hub import wg_easy
 
@@ -142,6 +145,7 @@ def _prepare(setup: Setup, plan: Plan, present: access.AccessRules) -> None:
 
 def _from_wg_quick(setup: Setup, file: Path, service: str, *, dry_run: bool) -> int:
     from nefia.config.tunnel.wg_quick import read_tunnel_file
+    from nefia.hub.commands.tunnel import moving
 
     try:
         hub = read_tunnel_file(file)
@@ -149,8 +153,8 @@ def _from_wg_quick(setup: Setup, file: Path, service: str, *, dry_run: bool) -> 
         why = getattr(error, "strerror", None) or error
         raise InvalidArgument(f"{file} cannot be used: {why}") from None
     peers = _as_parameters(hub.peers)
-    listed = all_peers(setup, service, removed=True).result.peers
-    known = {each.public_key for each in listed if each.source == "cluster"}
+    page = all_peers(setup, service, removed=True).result
+    known = {each.public_key for each in page.peers if each.source == "cluster"}
     new = [peer for peer in hub.peers if peer.public_key not in known]
     refused = {peer.public_key: why for peer in new if (why := _why_not_imported(peer))}
     due = [each for key, each in peers.items() if key not in known and key not in refused]
@@ -159,6 +163,9 @@ def _from_wg_quick(setup: Setup, file: Path, service: str, *, dry_run: bool) -> 
     for each in done:
         line(f"{each.name}: {', '.join(each.allowed_ips)}")
     _note_refused(peers.values(), refused)
+    copied = peers.keys() - refused.keys()
+    if copied and not dry_run and moving.is_own_file(setup, file, page.hub.service):
+        moving.take_out(setup, file, copied)
     if hub.reserved:
         note("Peers that are commented out keep their addresses only while they are in the file.")
     return _sum_up(len(done), len(hub.peers) - len(new), refused, dry_run=dry_run)

@@ -1,0 +1,59 @@
+"""The last step of `nefia tunnel import` for the tunnel's own file, which loses the peers."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from nefia.base.atomic_files import write_atomically
+from nefia.base.errors import NefiaError, Permission
+from nefia.cli.config import config_to_push, push_of
+from nefia.cli.framework import Setup
+from nefia.cli.output import note
+from nefia.config.service_files import is_inside
+from nefia.config.tunnel.moved_peers import without_peers
+from nefia.config.tunnel.references import tunnel_files
+from nefia.config.tunnel.wg_quick import MOVED
+
+
+def is_own_file(setup: Setup, file: Path, service: str) -> bool:
+    """Return whether this node's nefia.yaml has `file` as that of the tunnel."""
+    with suppress(NefiaError, OSError, KeyError):
+        return file.samefile(tunnel_files(setup.load().services)[service])
+    return False
+
+
+def take_out(setup: Setup, file: Path, keys: Collection[str]) -> None:
+    """Take the peers out of the file, on all servers if that is the only change to push."""
+    path = Path(os.path.realpath(file))
+    may_push = _has_nothing_to_push(setup, path)
+    try:
+        text = without_peers(path.read_bytes().decode(errors="surrogateescape"), keys)
+        content = text.encode(errors="surrogateescape")
+        write_atomically(path, content, stat.S_IMODE(path.stat().st_mode), owner_of=path)
+    except (OSError, ValueError) as error:
+        raise Permission(
+            f"the peers are imported, but cannot be taken out of {file}: "
+            f"{getattr(error, 'strerror', None) or error}",
+            changed=True,
+            hint=f'run the command again as root, or replace each by a line "{MOVED} KEY"',
+        ) from None
+    note(f"Took {len(keys)} peers out of {file}. Only nefia tunnel remove revokes them now.")
+    if may_push:
+        push = push_of(setup, config_to_push(setup))
+        push.install(push.check_quietly().result.version, "")
+    elif setup.load().cluster.enabled:
+        note("To give the other servers this file, run nefia config push, or copy it.")
+
+
+def _has_nothing_to_push(setup: Setup, path: Path) -> bool:
+    """Return whether a push is possible, and would change nothing that the operator has edited."""
+    with suppress(NefiaError):
+        config = config_to_push(setup)
+        checked = push_of(setup, config).check_quietly().result
+        is_equal = not any(checked.changes.values()) and not checked.unreachable
+        return is_inside(config, path) and is_equal
+    return False
