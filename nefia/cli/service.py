@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import time
-from functools import partial
-
 import click
-from msgspec import to_builtins
-from msgspec.structs import replace
 
 from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
 from nefia.api.services import ServiceStatus, stop_seconds
@@ -15,12 +10,13 @@ from nefia.base.container import guard_log_command
 from nefia.base.errors import Conflict, ServiceFailed
 from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
-from nefia.cli.framework import Group, Setup, pass_setup, with_retries
+from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 from nefia.cli.service_logs import logs
 
 POLL_SECONDS = 0.5
+"""How often a command that waits for jobs asks the leader about them."""
 
 _NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
@@ -88,24 +84,15 @@ def _fencing(service: ServiceStatus) -> str | None:
 def stop(setup: Setup, name: str) -> None:
     """Stop a service until it is started again.
 
-    It stays stopped after a failover. The command waits until a worker's jobs have ended.
+    It stays stopped after a failover.
     """
     answer = setup.answer(ServiceStop(name))
     found = answer.result.service
-    if found.awaits_jobs:
-        note("Waiting for the running jobs to end.")
-    while found.awaits_jobs:
-        time.sleep(POLL_SECONDS)
-        listed = with_retries(partial(setup.call, ServiceList(), consistency="linearizable"))
-        found = next((each for each in listed.services if each.name == name), None) or replace(
-            found, state="stopped", awaits_jobs=False
-        )
     if found.state != "stopped":
         _explain(found)
         raise ServiceFailed(f"{name} has been told to stop, but is {found.state}", changed=True)
     done = "has stopped" if answer.result.changed else "was stopped already"
-    result = answer.json | {"service": to_builtins(found)}
-    show(result, f"{name} {done}: it runs on no node until nefia service start {name}.")
+    show(answer, f"{name} {done}: it runs on no node until nefia service start {name}.")
     warn_of_interrupted_jobs(answer.result.cut_short_by)
 
 

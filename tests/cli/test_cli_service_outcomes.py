@@ -1,28 +1,10 @@
 """A command about a service exits with 0 only if the service has done what was asked."""
 
-import json
-
 import pytest
 
 from tests.cli.fake_daemon import FakeDaemon, run
 
-BUSY = {"name": "jobs", "state": "stopping", "awaits_jobs": True}
-STOPPED = {"name": "jobs", "state": "stopped"}
 OUTPUTS = [(), ("-o", "json")]
-
-
-@pytest.mark.parametrize("last", [[STOPPED], []], ids=["stopped", "removed"])
-def test_a_stop_waits_for_the_running_jobs(tmp_path, last):
-    lists = [[BUSY], last]
-    with FakeDaemon(
-        tmp_path,
-        service_stop={"changed": True, "service": BUSY},
-        service_list=lambda request: {"services": lists.pop(0)},
-    ):
-        result = run("service", "stop", "jobs", "-o", "json")
-    assert result.exit_code == 0
-    assert json.loads(result.stdout)["service"]["state"] == "stopped"
-    assert lists == []
 
 
 @pytest.mark.parametrize("output", OUTPUTS)

@@ -1,4 +1,4 @@
-"""A script may go on once `service stop` or `drain` has exited with 0: no job runs any more."""
+"""A script may go on once `drain` has exited with 0: no job runs any more."""
 
 import subprocess
 
@@ -12,8 +12,7 @@ from tests.waiting import LIMIT_SECONDS, until
 pytestmark = [pytest.mark.end_to_end, pytest.mark.release]
 
 
-@pytest.mark.parametrize("words", [("service", "stop", "jobs"), ("cluster", "drain", "node-1")])
-def test_the_command_outlasts_the_running_job(workdir, words):
+def test_a_drain_outlasts_the_running_job(workdir):
     begun, may_end = workdir / "begun", workdir / "may-end"
     job = f"trap '' TERM; touch {begun}; until [ -e {may_end} ]; do sleep 0.1; done"
     jobs = command("jobs", "sh", "-c", job, finishes_jobs=True, stop_timeout="10m")
@@ -21,10 +20,10 @@ def test_the_command_outlasts_the_running_job(workdir, words):
         for daemon in cluster.daemons:
             daemon.configure(services=[jobs])
         leader = cluster.form().wait_healthy()
-        assert leader.node_id == "node-1"
         until(begun.exists, "the job has begun")
 
-        with subprocess.Popen(leader.argv(*words), stderr=subprocess.PIPE, text=True) as running:
+        drain = leader.argv("cluster", "drain", leader.node_id)
+        with subprocess.Popen(drain, stderr=subprocess.PIPE, text=True) as running:
             try:
                 assert "Waiting for the running jobs" in running.stderr.readline()
                 assert running.poll() is None
