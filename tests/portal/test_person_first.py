@@ -74,7 +74,7 @@ async def test_the_group_of_an_earlier_device_is_proposed_for_the_person(web):
     admin, office = await web.admin(), web.office
     await restrict(office)
     await (await office.invite("gina", group="contractors")).use()
-    assert "may reach more" in (await invite(admin, "person=gina", name="pad", group="")).text
+    assert "needs a group" in (await invite(admin, "person=gina", name="pad", group="")).text
     await use(web, await invite(admin, "person=gina", name="pad"))
     assert (await office.peer("pad"))["group"] == "contractors"
 
