@@ -290,6 +290,15 @@ class PeerDirectory:
                 found[composed(peer.name)].add(peer.name)
         return dict(found)
 
+    @cached_property
+    def _positions(self) -> dict[str, list[int]]:
+        """Where each name and key is in `peers`, since a list looks up hundreds of them."""
+        found = defaultdict(list)
+        for at, peer in enumerate(self.peers):
+            found[peer.name].append(at)
+            found[peer.public_key].append(at)
+        return dict(found)
+
     def spelled(self, name: str) -> str:
         """Return a name as it is stored, or would be. Raises Conflict.
 
@@ -309,7 +318,9 @@ class PeerDirectory:
         names = {self.spelled(wanted)}
         if not is_key(wanted) and names.isdisjoint(self._spellings.get(composed(wanted), ())):
             names |= {wanted, self.spelled(as_name(wanted))}
-        named = [each for each in self.peers if each.name in names or each.public_key == wanted]
+        positions = {at for text in (wanted, *names) for at in self._positions.get(text, ())}
+        candidates = [self.peers[at] for at in sorted(positions)]
+        named = [each for each in candidates if each.name in names or each.public_key == wanted]
         if not named and not wanted.isascii():  # A removed peer may have another form of the name.
             named = [each for each in self.peers if composed(each.name) == composed(wanted)]
         if all(each.state is PeerState.REMOVED for each in named):
