@@ -51,8 +51,7 @@ class Assigning:
 
     @performs(PersonAssign)
     async def person_assign(self, request: PersonAssign) -> PeerResult:
-        async with self._gate.turn(request):
-            return await self._assign_one(request, Attempt.of(self._hubs, request))
+        return await self._assign_one(request, Attempt.of(self._hubs, request))
 
     @performs(PortalAssign)
     async def portal_assign(self, request: PortalAssign) -> Changed:
@@ -140,10 +139,9 @@ class Assigning:
 
     @performs(api.PersonAssignMany)
     async def person_assign_many(self, request: api.PersonAssignMany) -> api.Assigned:
-        async with self._gate.turn(request):
-            _, directory = await self._hubs.find_as_leader(request.service)
-            attempt = Attempt.of(self._hubs, request)
-            return await self._assign_many(request, directory, lambda _: None, attempt, by="")
+        _, directory = await self._hubs.find_as_leader(request.service)
+        attempt = Attempt.of(self._hubs, request)
+        return await self._assign_many(request, directory, lambda _: None, attempt, by="")
 
     @performs(api.PortalAssignMany)
     async def portal_assign_many(self, request: api.PortalAssignMany) -> api.Assigned:

@@ -76,15 +76,14 @@ class PersonAdmin:
 
     @performs(api.PersonAdd)
     async def person_add(self, request: api.PersonAdd) -> api.PersonDetail:
-        async with self._gate.turn(request):
-            await self._node.replica.read()
-            identity = Identity.local(composed(request.name))
-            if request.subject:
-                if (openid := self._grants.portal()[0].openid) is None:
-                    hint = "leave out the subject, or add openid to the portal"
-                    raise InvalidConfiguration("the portal has no provider", hint=hint)
-                identity = Identity(openid.issuer, request.subject)
-            return await self._add(request, identity, Attempt.of(self._hubs, request), by="")
+        await self._node.replica.read()
+        identity = Identity.local(composed(request.name))
+        if request.subject:
+            if (openid := self._grants.portal()[0].openid) is None:
+                hint = "leave out the subject, or add openid to the portal"
+                raise InvalidConfiguration("the portal has no provider", hint=hint)
+            identity = Identity(openid.issuer, request.subject)
+        return await self._add(request, identity, Attempt.of(self._hubs, request), by="")
 
     @performs(api.PersonSet)
     async def person_set(self, request: api.PersonSet) -> api.PersonDetail:
@@ -185,14 +184,13 @@ class PersonAdmin:
 
     async def _for_operator(self, asked: OperatorAsked, **decided: Any) -> api.PersonDetail:
         """`decided` has the fields of a `ChangePerson`."""
-        async with self._gate.turn(asked):
-            await self._node.replica.read()
-            attempt = Attempt.of(self._hubs, asked)
-            if first := self._first_answer(asked, attempt):
-                return await self._answer(first)
-            person = await find_person(self._hubs, asked.who)
-            command = ChangePerson(person.identity, person.name, **decided)
-            return await self._decide(asked, command, attempt)
+        await self._node.replica.read()
+        attempt = Attempt.of(self._hubs, asked)
+        if first := self._first_answer(asked, attempt):
+            return await self._answer(first)
+        person = await find_person(self._hubs, asked.who)
+        command = ChangePerson(person.identity, person.name, **decided)
+        return await self._decide(asked, command, attempt)
 
     async def _for_visitor(self, asked: VisitorAsked, **decided: Any) -> api.PersonDetail:
         async with self._gate.visit(asked, admin=True) as visit:
