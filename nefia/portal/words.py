@@ -36,8 +36,8 @@ LOST_GROUP = (
     "gets a group."
 )
 LOST_GROUPS = (
-    "A device loses its group when it changes hands. The access rules then open nothing to it, "
-    "until it or its person gets a group."
+    "A device can lose its group, as when it changes hands. The access rules then open nothing to "
+    "it, until it or its person gets a group."
 )
 _NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
 _OF_FIELDS = {

@@ -1,4 +1,4 @@
-"""A leaver's laptop goes to an intern, who later moves to finance. In Chromium, on real nodes."""
+"""What becomes of a leaver and their laptop, in Chromium at a phone's width, on real nodes."""
 
 from __future__ import annotations
 
@@ -60,3 +60,59 @@ def test_a_leavers_file_stops_working_when_her_laptop_is_handed_on(tmp_path, tim
         assert not connects(company.phone, PAYROLL, WEB)
         click(desk.page, "Confirm")
         until(lambda: connects(company.phone, PAYROLL, WEB), "Ivy reaches payroll")
+
+
+LEAVER = "Maximiliane Oberhuber-Schmidt"
+LEAVERS_DEVICE = "maximiliane.oberhuber@example.com"
+CUT_SHORT = """[...document.querySelectorAll("main *, .person span")]
+    .filter((it) => getComputedStyle(it).textOverflow == "ellipsis")
+    .filter((it) => it.scrollWidth > it.clientWidth)
+    .map((it) => it.textContent)"""
+
+
+def test_a_leaver_stays_out_of_a_list_that_outlasts_a_failover(tmp_path, timeouts):
+    with company_at(tmp_path, timeouts) as company, Browser(company) as browser:
+        company.form()
+        watch_portal(company.site)
+        file = tmp_path / "access.yaml"
+        file.write_text(POLICY)
+        company.nefia("tunnel", "access", "apply", str(file))
+        company.nefia("tunnel", "add", LEAVERS_DEVICE, "--group=external-consultants-munich")
+        company.nefia("tunnel", "add", "spare")
+        company.nefia("person", "unassign", "spare", "--drop-group")
+        company.nefia("person", "add", LEAVER)
+        company.nefia("person", "assign", LEAVER, LEAVERS_DEVICE)
+        desk = Desk(browser, "phone")
+
+        desk.follow("People", LEAVER, "End all access")
+        desk.sees("These devices stop working at once", "end-all-access")
+        click(desk.page, "End all access")
+        desk.sees("is suspended", "suspended")
+        desk.follow("Devices")
+        desk.sees("Person suspended", "devices")
+        assert desk.page.evaluate(CUT_SHORT) == []
+
+        company.nefia("person", "remove", LEAVER)
+        desk.follow("People", LEAVER, "Rename")
+        desk.sees("former name", "rename")
+        desk.submit("Rename", {"New name": "Left in May"})
+        desk.follow("Delete")
+        desk.sees("They stay refused", "delete")
+        click(desk.page, "Delete")
+        desk.sees("Left in May was deleted", "deleted")
+        desk.follow("Add person")
+        desk.submit("Add person", {"Name": "Oberhuber-Schmidt, Maximiliane"})
+        desk.sees("This is somebody else", "namesake")
+
+        desk.follow("Invitations", "Invite many")
+        rows = f"Name,Email\n{LEAVER},\n{LEAVER},max@example.com\nZoe,\nYan,"
+        desk.submit("Preview", {"People": rows, "Group": "finance"})
+        desk.sees("Create 2 invitations, or up to 3?", "preview")
+        click(desk.page, "Create links")
+        desk.sees("2 invitations created", "links")
+        links = desk.page.locator("code.link").all_inner_texts()
+        company.fail_over()
+        desk.page.reload()
+        expect(desk.page.locator("code.link")).to_have_text(links)
+        desk.follow("History")
+        desk.sees("to the invited Zoe, the invited Yan", "history")

@@ -110,7 +110,8 @@ def _likenesses_sought(text: str) -> Iterator[Hashable]:
 def described(person: Person, now: int) -> str:
     """Return enough for an administrator to recognize the person."""
     facts = [person.id]
-    if person.identity.is_local and _spelling(person.subject) != _spelling(person.name):
+    shown_names = map(_spelling, (person.name, *person.former_names[-1:]))
+    if person.identity.is_local and _spelling(person.subject) not in shown_names:
         facts.append(person.subject)
     if person.former_names:
         facts.append(f"formerly {person.former_names[-1]}")
