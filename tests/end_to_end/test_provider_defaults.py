@@ -108,7 +108,7 @@ def test_a_plain_block_of_0_9_0_locks_nobody_out_until_it_names_recheck(tmp_path
 def test_a_removed_person_does_not_return_by_a_new_issuer(tmp_path):
     with hub_at(tmp_path) as hub:
         hub.sign_in()
-        hub.node.ok("person", "remove", "anna", "--yes")
+        hub.node.ok("person", "remove", "anna")
         old = hub.provider.issuer
         hub.provider = hub.add_provider()
         hub.configure()
@@ -137,7 +137,7 @@ def test_a_push_of_a_new_issuer_is_refused_until_the_people_have_moved(tmp_path)
         hub.node.start()
         hub.wait()
         hub.sign_in()
-        hub.node.ok("person", "remove", "anna", "--yes")
+        hub.node.ok("person", "remove", "anna")
         old = hub.provider.issuer
         new = hub.add_provider().issuer
         hub.node.config.write_text(with_tls.replace(old, new))
