@@ -73,7 +73,7 @@ def test_any_node_prints_what_each_leader_has_printed(cluster, workdir):
 
 
 def test_a_job_that_is_killed_at_the_stop_timeout_is_told_of(workdir):
-    loop = "while true; do sh -c 'echo begun; sleep 1000'; done"
+    loop = "while true; do sh -c 'trap \"\" TERM; echo begun; sleep 1000'; done"
     jobs = command("jobs", "sh", "-c", loop, finishes_jobs=True, stop_timeout="100ms")
     with new_cluster(workdir, 1, raft=PATIENT) as made:
         made.daemons[0].configure(services=[jobs])
