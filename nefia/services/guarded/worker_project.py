@@ -39,15 +39,22 @@ class WorkerProject(ComposeService):
             found.append(evolve(each, state="running") if is_pausing else each)
         return found
 
+    async def _until_ready(self, deadline: float) -> str:
+        """On a busy machine, a short batch can end before any look has found it running."""
+        error = await super()._until_ready(deadline)
+        return "" if error and await self._is_between_batches() else error
+
     async def failed(self) -> ServiceFailed:
         error = await super().failed()
+        return BatchEnded(error.message) if await self._is_between_batches() else error
+
+    async def _is_between_batches(self) -> bool:
         with suppress(DockerFailed):
             containers = await super()._containers()
             lasting = [each for each in containers if not self._project.may_exit(each.part)]
             have_ended_batch = [await self._has_ended_batch(each) for each in lasting]
-            if lasting and all(have_ended_batch):
-                return BatchEnded(error.message)
-        return error
+            return bool(lasting) and all(have_ended_batch)
+        return False
 
     async def _has_ended_batch(self, container: Container) -> bool:
         return container.exit_code == 0 and await self._keeper.in_thread(_has_worked, container)
