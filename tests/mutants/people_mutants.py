@@ -1,4 +1,4 @@
-"""Each undoes one fix of a person's rights. The one property test has to notice them all."""
+"""Each undoes one fix of a person's rights. The one property test has to notice most of them."""
 
 from __future__ import annotations
 
@@ -20,6 +20,10 @@ TEST = "tests/hub/actions/test_entitlement.py::test_access_is_what_was_last_gran
 
 def _mutant(name: str, file: str, old: str, new: str = "False") -> Mutant:
     return Mutant(29, f"people: {name}", file, old, new, (TEST,), simulated=False)
+
+
+def _of_lists(name: str, file: str, old: str, test: str, new: str = "False") -> Mutant:
+    return Mutant(29, f"lists of people: {name}", file, old, new, (test,), simulated=False)
 
 
 PEOPLE_MUTANTS = (
@@ -82,4 +86,38 @@ PEOPLE_MUTANTS = (
     _mutant("a restore frees a group", RIGHTS, '"is_group_fixed"', '"group"'),
     _mutant("a restore extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
     _mutant("a restore frees a peer of the file", RIGHTS, ", self.profile.identity)", ")"),
+    _of_lists(
+        "no steps are rehearsed",
+        "nefia/state/tunnels/together.py",
+        "if len(steps) > 1:",
+        "tests/state/test_together.py",
+        "return _take(tunnels, steps, now)\n    if False:",
+    ),
+    _of_lists(
+        "a form has no request id",
+        "nefia/portal/visit.py",
+        'self.form["form_id"]',
+        "tests/portal/test_changes_of_many.py",
+    ),
+    _of_lists(
+        "a row in doubt is invited",
+        "nefia/hub/actions/inviting.py",
+        "request.guests[at].is_namesake",
+        "tests/portal/test_same_person.py::test_two_rows_of_one_list_are_compared_too",
+        "True",
+    ),
+    _of_lists(
+        "a deleted leaver is forgotten",
+        PEOPLE,
+        ' and rule.standing(person, now) == "active":',
+        "tests/portal/test_renaming_people.py::test_a_leaver_stays_refused_under_each_name",
+        ":",
+    ),
+    _of_lists(
+        "a former name is free",
+        "nefia/hub/people/namesakes.py",
+        "person.name, *person.former_names}",
+        "tests/portal/test_renaming_people.py::test_a_leaver_stays_refused_under_each_name",
+        "person.name}",
+    ),
 )

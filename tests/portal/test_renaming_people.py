@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from nefia.base.errors import NewerFormat, NotFound
+from nefia.base.errors import Conflict, NewerFormat, NotFound
 from nefia.node.replication.replica import Replica
 from nefia.state.records import MAX_FORMER_NAMES
 from tests.hub.actions.office import refused
@@ -22,7 +22,7 @@ async def assert_refused_as(web, admin, name):
     office = web.office
     before = await names(web, state="active")
     for action in ("tunnel_invite", "sign_in_link"):
-        with pytest.raises(Exception, match=r"known already|suspended"):
+        with pytest.raises(Conflict, match=r"known already|suspended"):
             await office.ask(action, name=name)
     await admin.press(await admin.open("/people/add"), "Add person", name=name)
     assert not (await invite(admin, f"new={name}", name="phone")).all(id="link")
