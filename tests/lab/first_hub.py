@@ -47,7 +47,7 @@ def preset_timeouts(machine: Machine, raft: dict[str, str]) -> None:
     """`nefia setup` keeps them, and the machines that join get the same."""
     if raft:
         (file := machine.root / YAML).parent.mkdir(exist_ok=True)
-        file.write_text(first_config(raft, "cluster:\n"))
+        file.write_text(first_config(raft, "cluster:\n  enabled: false\n"))
 
 
 def answer_setup(
