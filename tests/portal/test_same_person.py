@@ -157,6 +157,14 @@ async def test_a_single_invitation_asks_too(web):
     assert (await admin.press(question, "Create link", namesake="yes")).one(id="link")
 
 
+@pytest.mark.parametrize("name", ["ann.roe", "ann.roe@example.com"])
+async def test_an_invitation_by_the_command_is_refused_if_it_may_be_for_a_leaver(web, name):
+    await web.office.ask("person_add", name="Ann Roe")
+    await web.office.ask("person_suspend", who="Ann Roe")
+    with refused("alike"):
+        await web.office.ask("tunnel_invite", name=name)
+
+
 async def test_the_commands_make_no_second_identity_either(web):
     office = web.office
     await office.ask("person_add", name="ann")

@@ -82,7 +82,7 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
 def test_a_request_record_holds_only_outcomes_whose_format_is_known():
     """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
-    assert tags == {1, 2, 3, 4, 5, 6, 10, 20, 21, records.Denial.__struct_config__.tag}
+    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 20, 21, records.Denial.__struct_config__.tag}
     cache = RequestCache(())
     cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
     assert "id" not in cache

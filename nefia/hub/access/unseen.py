@@ -40,8 +40,15 @@ def require_seen(
         require_unmoved(present, new, HOW_TO_GO_ON)
     if base is None:
         return
-    knows_base = base.file_id in (None, file.file_id) or file.based_on == version_of(base.policy)
-    if not knows_base:
+    is_export_of_base = file.based_on == version_of(base.policy)
+    if base.file_id is None and file.based_on and not is_export_of_base:
+        # A rule that was added and removed again since the base would not show below.
+        raise Conflict(
+            "the rules have changed since this file was exported, and it would change them: "
+            f"{next(edits.changes(present, new))}",
+            hint=HOW_TO_GO_ON,
+        )
+    if not (base.file_id in (None, file.file_id) or is_export_of_base):
         raise Conflict(
             "another file has been applied since this one was made, and this one would change "
             f"what that has set: {next(edits.changes(present, new))}",

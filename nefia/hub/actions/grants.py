@@ -322,9 +322,14 @@ class GrantActions:
         A link signs an administrator in while the provider refuses everybody. So for such a link,
         only the people `among_guests` count.
         """
-        same, _ = (await known_people(self._hubs)).match(grant.name)
+        same, alike = (await known_people(self._hubs)).match(grant.name)
+        now = self._hubs.now()
+        leavers = [each for each in alike if rule.standing(each, now) != "active"]
+        if leavers and not among_guests:
+            add = "for somebody else, first run nefia person add NAME --namesake"
+            raise namesakes.is_in_doubt(grant.name, leavers, now, add)
         if same and same.identity != grant.holder and (same.identity.is_local or not among_guests):
-            raise namesakes.is_known(grant.name, same, self._hubs.now(), hint)
+            raise namesakes.is_known(grant.name, same, now, hint)
 
     def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:
         """Return the command that stores an invitation."""

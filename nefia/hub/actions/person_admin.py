@@ -18,7 +18,7 @@ from nefia.admin.actions.action import performs
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.errors import InvalidConfiguration, NefiaError, NewerFormat
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, NewerFormat
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.together import Attempt, Plan
@@ -28,6 +28,7 @@ from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.peer_settings import duration_ms
 from nefia.hub.people import namesakes
+from nefia.hub.people.left_behind import restricted
 from nefia.hub.people.listing import Roster, find_person, known_people
 from nefia.state.commands import ChangePerson
 from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
@@ -219,6 +220,8 @@ class PersonAdmin:
                 changed=False,
                 hint="upgrade all members",
             )
+        if command.deletes:
+            self._require_present_issuer(command)
         if isinstance(asked, api.NewName) and command.new_name != command.name:
             who = command.identity
             await self._require_own_name(command.new_name, who, is_namesake=asked.is_namesake)
@@ -230,6 +233,18 @@ class PersonAdmin:
             regrouped=self._regrouped(command.identity, plan.after),
             regroupings=plan.regroupings,
         )
+
+    def _require_present_issuer(self, command: ChangePerson) -> None:
+        """A deleted person stays suspended, and at a former issuer that keeps all newcomers out."""
+        portal = self._grants.configured()
+        who = command.identity
+        if who.is_local or not (portal and portal.openid) or who.issuer == portal.openid.issuer:
+            return
+        if who not in restricted(self._node.machine.tunnels.people.records):
+            raise Conflict(
+                f"{command.name} belongs to a former issuer",
+                hint="merge them into their present identity with nefia person move",
+            )
 
     def require_changeable(self, visit: Visit, person: Person) -> None:
         """Refuse a change that an administrator must not make in the portal."""

@@ -11,6 +11,7 @@ from nefia.api.history import PeerChanged, SignInLinkChanged
 from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
 from nefia.api.hub.portal import refusal
+from nefia.api.remarks.rechecks import PeopleLeftBehind
 from nefia.api.values import Duration
 from nefia.base.errors import Permission
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
@@ -123,6 +124,8 @@ class PortalActions:
 
     def _refuse_possible_leaver(self, who: Identity) -> None:
         """A restart can bring a new issuer, at which any stranger may be a removed person."""
+        if PeopleLeftBehind.code() in self._node.conditions.ignored:
+            return  # The operator has looked at those people.
         tunnels = self._node.machine.tunnels
         is_known = tunnels.person(who).name or People(tunnels).devices(who)
         if not is_known and left_behind(tunnels.people.records, who.issuer):

@@ -2,8 +2,9 @@
 
 Gina's laptop is in `contractors`. She gets a phone, and nobody gives it a group. With the default
 `any`, the phone would reach all that her laptop must not. So a device that comes into such a state
-loses the default, and reaches nothing (`Tunnels.keeping_from_default`). A device that was in it
-before feature level 11 keeps its access, and status has a fault.
+loses the default, and reaches nothing (`Tunnels.keeping_from_default`). A device keeps its access,
+with a fault in status, if it was in that state before feature level 11, or gets there by a change
+of the rules or of `openid.groups`. One such change could otherwise cut off all staff for good.
 
 Log entries ask these functions, so a change needs a new feature level.
 """

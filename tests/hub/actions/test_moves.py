@@ -64,6 +64,24 @@ async def test_after_a_restart_with_a_new_issuer_a_leaver_is_not_admitted_as_som
     await office.sign_in("dora", issuer=NEW)
 
 
+async def test_newcomers_are_admitted_if_the_operator_ignores_those_left_behind(office):
+    """0.9.0's manual has allowed that, and an upgrade must not close the portal."""
+    await staffed(office)
+    await office.ask("person_remove", who="anna")
+    office.configure(issuer=NEW)
+    for each in office.cluster.up.values():
+        each.node.conditions.ignored = ("people_left_behind",)
+    assert await (await office.sign_in("dora", issuer=NEW))("me")
+
+
+async def test_a_duplicate_of_a_former_issuer_is_moved_and_not_deleted(office):
+    await office.ask("person_add", name="Eve", subject="eve")
+    office.configure(issuer=NEW)
+    with pytest.raises(Conflict, match="former issuer"):
+        await office.ask("person_delete", who=Identity(ISSUER, "eve").id)
+    await office.sign_in("dora", issuer=NEW)
+
+
 async def test_a_leaver_who_was_quicker_than_the_move_is_cut_off(office):
     await staffed(office)
     office.configure(issuer=NEW)

@@ -51,6 +51,16 @@ async def test_yesterdays_file_does_not_undo_a_command(office, monkeypatch, leve
     assert await payroll_of(office) == ["10.99.0.21/32"]
 
 
+async def test_an_export_does_not_revive_a_rule_on_a_hub_that_has_applied_no_file(office):
+    await office.tunnel("access_allow", group="staff", to=["10.99.0.0/24"], default="none")
+    await office.tunnel("access_allow", group="guests", to=["10.5.0.0/24"])
+    stale = await export(office)
+    await office.tunnel("access_revoke", group="guests", to=["10.5.0.0/24"])
+
+    with pytest.raises(Conflict, match="changed since this file was exported"):
+        await office.tunnel("access_apply", **stale)
+
+
 async def test_it_does_if_it_is_told_to_overwrite(office):
     await office.tunnel("access_apply", policy=POLICY)
     await move_payroll(office)
