@@ -21,7 +21,7 @@ from typing import TypeAlias
 import msgspec
 
 from nefia.base.atomic_files import write_atomically
-from nefia.base.errors import DataDamaged, Permission
+from nefia.base.errors import Permission
 from nefia.config.kinds import kind_of
 from nefia.config.schema.service_base import Origin
 from nefia.config.schema.top_level import Config
@@ -54,7 +54,7 @@ def digest_of(written: Mapping[str, object]) -> str:
 
 
 def read(config: Config) -> Record:
-    """Return this node's record. Raises DataDamaged."""
+    """Return this node's record."""
     path = config.state_dir / FILE_NAME
     # A new node writes its record before its log, so look at them in the other order.
     has_data = os.path.exists(config.data_dir / LOG_NAME)
@@ -62,12 +62,9 @@ def read(config: Config) -> Record:
         return msgspec.json.decode(path.read_bytes(), type=Record)
     except (FileNotFoundError, NotADirectoryError):
         return None if has_data else {}
-    except PermissionError:
-        return None  # This user does not run the daemon, and so starts no service.
-    except (OSError, msgspec.DecodeError) as error:
-        raise DataDamaged(
-            f"{path} cannot be read: {error}", hint="copy it from another server"
-        ) from None
+    except (OSError, msgspec.DecodeError):
+        # Either this user does not run the daemon, or the daemon must start and record them again.
+        return None
 
 
 def write(state_dir: Path, record: Record) -> None:

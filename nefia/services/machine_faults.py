@@ -16,19 +16,19 @@ from collections.abc import Callable, Iterable, Iterator
 
 import trio
 
-from nefia.api.remarks import MachineFault
+from nefia.api.remarks import Fault
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config
 from nefia.config.files import sparing
-from nefia.config.validation import check_scripts, hook_links, loopback_names, portal
+from nefia.config.validation import check_scripts, containers, hook_links, loopback_names, portal
 from nefia.config.validation.public_addresses import public_names
 from nefia.linux import nftables
 from nefia.services import fencing_status, systemd_units
 from nefia.services.kinds import kind_of
 
 
-def weak_fencing(config: Config) -> Iterator[MachineFault]:
+def weak_fencing(config: Config) -> Iterator[Fault]:
     """Yield a fault for the tunnels and for the virtual IPs, if this kernel has no nftables."""
     in_kernel = [it for it in config.services if kind_of(it).fences is fencing_status.in_kernel]
     if not (in_kernel and config.cluster.enabled and config.cluster.may_lead):
@@ -45,15 +45,16 @@ def weak_fencing(config: Config) -> Iterator[MachineFault]:
             )
 
 
-def of_services(config: Config) -> Iterator[MachineFault]:
+def of_services(config: Config) -> Iterator[Fault]:
     """Yield the faults of the tunnels' hooks, of the scripts and of the portal's port."""
     services = config.services if config.cluster.may_lead else ()
     yield from hook_links.missing_links(config.node_id, services)
     yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
+    yield from containers.in_new_services(config)
 
 
-CHECKS: tuple[Callable[[Config], Iterable[MachineFault]], ...] = (
+CHECKS: tuple[Callable[[Config], Iterable[Fault]], ...] = (
     loopback_names.faults,
     public_names,
     weak_fencing,
@@ -63,33 +64,33 @@ CHECKS: tuple[Callable[[Config], Iterable[MachineFault]], ...] = (
 """Each may block. The units are checked apart from these, since systemd is asked asynchronously."""
 
 
-def of_checks(config: Config) -> list[MachineFault]:
+def of_checks(config: Config) -> list[Fault]:
     """Return what `CHECKS` find. Blocks."""
     return [fault for check in CHECKS for fault in check(config)]
 
 
-async def of_units(config: Config) -> list[MachineFault]:
+async def of_units(config: Config) -> list[Fault]:
     services = config.services if config.cluster.may_lead else ()
     return await systemd_units.faults(services, TrioNodeClock())
 
 
-async def find(config: Config) -> list[MachineFault]:
+async def find(config: Config) -> list[Fault]:
     """Return all faults. It blocks, so only a command calls it."""
     return [*of_checks(config), *await of_units(config)]
 
 
-def sentences(config: Config, faults: Iterable[MachineFault]) -> list[str]:
+def sentences(config: Config, faults: Iterable[Fault]) -> list[str]:
     """Return a sentence for each fault that the file does not accept."""
     refused = (each for each in faults if each.code() not in config.ignore_warnings)
     return [*dict.fromkeys(f"{each.code()}: {each}" for each in refused)]
 
 
-def refuse(config: Config, faults: Iterable[MachineFault]) -> None:
+def refuse(config: Config, faults: Iterable[Fault]) -> None:
     """Raise InvalidConfiguration if there is a fault that the file does not accept."""
     if found := sentences(config, faults):
         raise InvalidConfiguration("\n".join(found))
 
 
-def require_none(config: Config, *known: MachineFault) -> None:
+def require_none(config: Config, *known: Fault) -> None:
     """Raise InvalidConfiguration for this machine's faults and the `known` ones. Not for Trio."""
     refuse(config, [*trio.run(find, config), *known])

@@ -6,11 +6,12 @@ import shutil
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import DataDamaged, InvalidConfiguration
+from nefia.base.errors import InvalidConfiguration
 from nefia.cli import backup
 from nefia.config import carried_over, load
 from nefia.config.kinds import missing_keys
 from nefia.config.schema.service_base import Origin
+from nefia.config.schema.top_level import SINGLE_DIRECTORY
 from tests.cli.backups import machine, open_directory  # noqa: F401 - fixtures
 from tests.cli.fake_daemon import run
 
@@ -29,7 +30,7 @@ class Node:
         return load(self.path, state_dir=str(self.state_dir), environ={}, is_root=False)
 
     def make_data(self):
-        (self.load().data_dir / "raft.db").mkdir(parents=True, exist_ok=True)
+        (self.state_dir / SINGLE_DIRECTORY / "raft.db").mkdir(parents=True, exist_ok=True)
 
     def start(self, *services):
         """Do what a daemon of this release does at its start."""
@@ -123,10 +124,28 @@ def test_a_recorded_digest_keeps_its_meaning(node):
     assert shop.origin is Origin.CARRIED_OVER
 
 
-def test_a_corrupt_record_is_named(upgraded):
+def test_a_corrupt_record_is_made_again(upgraded):
     (upgraded.state_dir / carried_over.FILE_NAME).write_text("[")
-    with pytest.raises(DataDamaged, match=r"carried-over\.json cannot be read"):
-        upgraded.load(SHOP)
+    upgraded.start(SHOP)
+    assert upgraded.load(SHOP).services[0].origin is Origin.CARRIED_OVER
+    upgraded.refuses(SHOP | {"name": "other"})
+
+
+@pytest.mark.parametrize("run_line", [["./start.sh"], ["sh", "start.sh"], ["DIRECTORY/start.sh"]])
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_script_that_starts_containers_fails_the_check_but_no_start(node, run_line, is_upgraded):
+    directory = node.path.parent
+    (directory / "start.sh").write_text("#!/bin/sh\nexec docker run --rm shop\n")
+    (directory / "start.sh").chmod(0o755)
+    if is_upgraded:
+        node.make_data()
+    words = [each.replace("DIRECTORY", str(directory)) for each in run_line]
+    node.start(SHOP | {"run": words, "directory": str(directory)})
+
+    checked = run("--state-dir", str(node.state_dir), "config", "check", str(node.path))
+
+    assert "starts containers" in checked.stderr
+    assert checked.exit_code == (0 if is_upgraded else 2)
 
 
 def add_shop(machine):  # noqa: F811 - a fixture

@@ -22,6 +22,7 @@ from nefia.config.files.sparing import data_in_files, spare
 from nefia.config.files.writing import install, overwritten
 from nefia.config.push.bundle import pack
 from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.systemd import SystemdConfig
 from nefia.provisioning.join_files import JoinedFiles
 from tests.config.pushed_files import as_root, configure
 
@@ -284,3 +285,19 @@ def test_no_version_touches_the_data_of_any_tree(shop, seed):
     assert shop.text("app.py") == "one"
     install(shop.config, version)
     assert {path: path.read_bytes() for path in data} == data
+
+
+def test_a_directory_that_a_units_user_can_write_is_data(tmp_path, monkeypatch):
+    systemctl = tmp_path / "bin/systemctl"
+    systemctl.parent.mkdir()
+    systemctl.write_text(f"#!/bin/sh\necho User={USER}; echo Group=\n")
+    systemctl.chmod(0o755)
+    monkeypatch.setenv("PATH", str(systemctl.parent), prepend=":")
+    shop = Shop(tmp_path, user=None)
+    shop.write("media/photo.jpg", "an upload", owner=USER)
+    shutil.chown(shop.path / "media", USER)
+    unit = SystemdConfig(name="shop", unit="uploads.service", files=(str(shop.path),))
+
+    [fault] = data_in_files([unit])
+
+    assert fault.path == str(shop.path / "media")

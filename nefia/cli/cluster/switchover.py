@@ -12,7 +12,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_duration
 from nefia.cli.cluster.membership import member_id, reason_option
 from nefia.cli.completion import node_ids
-from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup
+from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import changing
 from nefia.cli.output import note, show
 from nefia.cli.service import POLL_SECONDS, warn_of_interrupted_jobs
@@ -118,10 +118,9 @@ def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
 
 
 def _awaits_jobs(setup: Setup, node_id: str) -> bool:
-    listed = _leaders_services(setup)
-    if listed is None or listed.node_id != node_id:
-        return False
-    return any(each.awaits_jobs for each in listed.services)
+    """Raises NefiaError if no leader says, since the jobs may well run."""
+    listed = with_retries(lambda: setup.call(ServiceList()))
+    return listed.node_id == node_id and any(each.awaits_jobs for each in listed.services)
 
 
 @click.command(cls=NefiaCommand)

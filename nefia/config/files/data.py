@@ -4,7 +4,8 @@ Three things count as data:
 
 * an SQLite database, with its journals;
 * a path in `accept_local_data`;
-* a directory that the `user` of a service can write, with all that is below it.
+* a directory that the `user` of a service, or the User= of its unit, can write, with all that is
+  below it.
 
 Suppose that `files:` names /opt/shop, and that the user can write this very directory, because the
 database lies beside the code. It is then *mixed*, and each entry in it is judged by itself: what
@@ -18,8 +19,11 @@ import os
 import pwd
 import shlex
 import stat
+import subprocess
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,8 +31,10 @@ from attrs import frozen
 
 from nefia.config.files.sets import Entry
 from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.top_level import MAX_SERVICES
 
 SQLITE_HEADER = b"SQLite format 3\0"
+ASK_SECONDS = 5.0
 _JOURNALS = ("-wal", "-shm", "-journal")
 _EVERYBODY = "other"
 
@@ -50,8 +56,10 @@ class DataRules:
     @classmethod
     def of(cls, services: Iterable[ServiceBase]) -> DataRules:
         listed = list(services)
+        has_files = any(each.all_files for each in listed)
+        units = [unit for each in listed for unit in each.units if has_files]
         return cls.of_values(
-            accounts=[each.account for each in listed],
+            accounts=[*(each.account for each in listed), *map(account_of_unit, units)],
             accepted=[name for each in listed for name in getattr(each, "accept_local_data", ())],
             own_files=[path for each in listed for path in each.own_files],
         )
@@ -73,6 +81,23 @@ class DataRules:
     def user_among(self, writers: set[str]) -> str:
         """Return a service's user who has one of these names, or ""."""
         return next((user for user, names in self.users.items() if names & writers), "")
+
+
+def account_of_unit(unit: str) -> tuple[str | None, str | None]:
+    """Return a unit's User= and Group=, as systemd has had them within this minute. Blocks."""
+    return _asked_account(unit, int(time.monotonic() // 60))
+
+
+@lru_cache(MAX_SERVICES)
+def _asked_account(unit: str, _minute: int) -> tuple[str | None, str | None]:
+    """The daemon compares the files every few seconds, and reads them before each start."""
+    argv = ("systemctl", "show", "--property=User,Group", "--", unit)
+    try:
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=ASK_SECONDS, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return None, None  # A machine without systemd runs no unit.
+    shown = dict(line.split("=", 1) for line in done.stdout.splitlines())
+    return shown.get("User") or None, shown.get("Group") or None
 
 
 def _names_of(user: str, group: str | None) -> Iterator[str]:

@@ -25,7 +25,7 @@ from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
-from nefia.config.files.data import DataRules
+from nefia.config.files.data import DataRules, account_of_unit
 from nefia.config.files.sets import FileSet
 from nefia.config.kinds import problems
 from nefia.config.loader import load
@@ -159,8 +159,10 @@ class PushPlan:
         sections = [each for plan in plans for each in plan.services() if isinstance(each, dict)]
         with_user = [each for each in sections if each.get("user")]
         accepted = [each.get("accept_local_data") for each in sections]
+        accounts = [(str(each["user"]), str(each.get("group") or "")) for each in with_user]
+        units = [str(each["unit"]) for each in sections if each.get("unit")]
         return DataRules.of_values(
-            accounts=[(str(each["user"]), str(each.get("group") or "")) for each in with_user],
+            accounts=[*accounts, *map(account_of_unit, units)],
             accepted=[str(name) for each in accepted if isinstance(each, list) for name in each],
             own_files=[path for plan in plans for path in plan.secret_files()],
         )

@@ -1,7 +1,7 @@
 """Finds the commands and hooks that start containers, which nothing fences.
 
-The search is best effort. It reads the command and the shell scripts that it names by their full
-path, and cannot see what other programs do, or what a variable holds.
+The search is best effort. It reads the command and the shell scripts that it names, and cannot
+see what other programs do, or what a variable holds.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from pathlib import Path
 
 from nefia.api.remarks.containers import ContainersNotFenced
 from nefia.base.scripts import head_of
+from nefia.base.search_path import SearchPath
+from nefia.config.environment import search_path
 from nefia.config.schema.service_base import Origin
 from nefia.config.schema.services import ProgramBase
 from nefia.config.schema.top_level import Config
@@ -27,7 +29,7 @@ _STARTS_CONTAINERS = re.compile(
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
 _COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
-_ABSOLUTE_PATH = re.compile(r"""(?<![\w/.])/[^\s;&|()'"<>`]+""")
+_WORD = re.compile(r"""[^\s;&|()'"<>`=]+""")
 _SHELL_SCRIPT = re.compile(rb"#!.*\b(?:ba|da)?sh\b")
 _NOT_READ = ("/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", "/proc/", "/sys/")
 """The distribution's scripts have many branches that never run."""
@@ -36,7 +38,7 @@ _NOT_READ = ("/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", "/proc/", "/sys/")
 def check_containers(config: Config) -> Iterator[Finding]:
     """Refuse a command that itself starts containers.
 
-    Its scripts are not read here. An edit of one must not keep the daemon from starting.
+    Its scripts are a fact of the machine, since an edit must not keep the daemon from starting.
     """
     for number, service in services_of_kind(config, ProgramBase):
         if service.origin is Origin.CARRIED_OVER:
@@ -47,26 +49,36 @@ def check_containers(config: Config) -> Iterator[Finding]:
                 yield Finding((f"services[{number}].{key}",), refusal)
 
 
+def in_new_services(config: Config) -> Iterator[ContainersNotFenced]:
+    """Yield the faults for which commands refuse this machine's scripts. Blocks."""
+    for _, service in services_of_kind(config, ProgramBase) if config.cluster.may_lead else ():
+        if service.origin is not Origin.CARRIED_OVER:
+            yield from unfenced_containers(service)
+
+
 def unfenced_containers(service: ProgramBase) -> Iterator[ContainersNotFenced]:
     """Yield a fault for each command that starts containers, or whose script does. Blocks."""
     for key, line in _unaccepted_lines(service):
-        scripts = [line, *(text for _, text in named_scripts(line))]
+        scripts = [line, *_named_scripts(line, search_path(service, key))]
         if any(map(starts_containers, scripts)):
             yield ContainersNotFenced(service.name, key)
 
 
-def named_scripts(line: str) -> Iterator[tuple[str, str]]:
-    """Yield the path and the text of each shell script that a line names by its full path."""
-    for path in dict.fromkeys(_ABSOLUTE_PATH.findall(line)):
-        if os.path.isfile(path) and not path.startswith(_NOT_READ):
+def _named_scripts(line: str, search: SearchPath) -> Iterator[str]:
+    """Yield the text of each shell script that a line names, also in its directory or its PATH."""
+    words = _WORD.findall(line)
+    paths = [*map(search.located, words), *filter(None, map(search.find, words[:1]))]
+    for path in dict.fromkeys(paths):
+        if os.path.isabs(path) and not path.startswith(_NOT_READ):
             content = head_of(Path(path), MAX_SCRIPT_BYTES)
             if _SHELL_SCRIPT.match(content):
-                yield path, content.decode(errors="replace")
+                yield content.decode(errors="replace")
 
 
 def _unaccepted_lines(service: ProgramBase) -> Iterator[tuple[str, str]]:
-    if not service.accept_unfenced:
-        yield from ((key, " ".join(getattr(service, key, ()))) for key in STARTING_KEYS)
+    for key in () if service.accept_unfenced else STARTING_KEYS:
+        if argv := getattr(service, key, ()):
+            yield key, " ".join(argv)
 
 
 def starts_containers(script: str) -> bool:

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 from attrs import evolve
 
-from nefia.api.remarks import MachineFault
+from nefia.api.remarks import Fault
 from nefia.config import Config
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
@@ -35,7 +35,7 @@ def new_obstacles(
     pushed: Config,
     missing: Sequence[str],
     edited: Container[Path] = (),
-    faults: Iterable[MachineFault] = (),
+    faults: Iterable[Fault] = (),
 ) -> list[str]:
     """Return the obstacles that `pushed` adds. `missing` is the result of `lacking` for `pushed`.
 
@@ -64,9 +64,7 @@ def new_obstacles(
     return found + [f"{each}; {hint}" for each in interfaces]
 
 
-def _added(
-    pushed: Config, before: Container[MachineFault], after: Iterable[MachineFault]
-) -> list[str]:
+def _added(pushed: Config, before: Container[Fault], after: Iterable[Fault]) -> list[str]:
     return machine_faults.sentences(pushed, (each for each in after if each not in before))
 
 
