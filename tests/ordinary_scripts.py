@@ -15,10 +15,11 @@ IN_GROUP = {
     "&": "$WORK &",
     "nohup": "nohup $WORK >/dev/null 2>&1 &",
 }
-DETACHED = {
-    "timeout &": "timeout 1h $WORK &",
+DAEMONS = {
     "daemon": "setsid --fork $WORK >/dev/null 2>&1",
     "daemon, env -i": "env -i setsid --fork $WORK >/dev/null 2>&1",
 }
+DETACHED = {"timeout &": "timeout 1h $WORK &", **DAEMONS}
+"""They leave the process group. Only the daemons leave the session too."""
 BACKGROUND = IN_GROUP | DETACHED
 SCRIPTS = FOREGROUND | BACKGROUND

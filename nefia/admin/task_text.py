@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+
+from nefia.base.mask import SECRET_NAME, Mask, passwords_in
+
 MAX_ERROR_BYTES = 16 * 1024
 """The limit of `nefia.state.limits`, which a worker does not import."""
 MAX_QUOTED_CHARACTERS = 40_000
@@ -20,7 +24,17 @@ def error_text(error: BaseException) -> str:
         parts.append(_described(following))
         context = None if following.__suppress_context__ else following.__context__
         following = following.__cause__ or context
-    return "\ncaused by ".join(parts)
+    return _without_secrets("\ncaused by ".join(parts))
+
+
+def _without_secrets(text: str) -> str:
+    """A driver's error often quotes its URL, and every member stores a task's error."""
+    secrets = []
+    for name, value in os.environ.items():
+        found = [value] if SECRET_NAME.search(name) else passwords_in(value)
+        secrets += [(name, each) for each in found]
+    mask = Mask(secrets, placeholder="***")
+    return "\n".join(map(mask.line, text.split("\n")))
 
 
 def shortened_error(text: str) -> str:

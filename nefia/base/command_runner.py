@@ -67,7 +67,7 @@ class CommandRunner:
         """Without an `account`, the command runs as this process does. `text` is its input.
 
         With `awaits_group`, a command that is not to be repeated counts as running until its
-        process group is empty.
+        process group and its session are empty.
         """
         self.output = b""
         """The end of what the command has printed so far."""
@@ -234,12 +234,18 @@ class CommandRunner:
         return _read_report(reports)
 
     def _await_group(self, output: FileIO) -> None:
-        """Collect the output until the command's process group is empty, or is being stopped."""
+        """Collect the output until the command's work has ended, or is being stopped."""
         poll = select.poll()
         poll.register(output, select.POLLIN)
-        while _has_members(self._pid) and not (self._is_terminated or self._is_killed):
+        while self._has_background_work() and not (self._is_terminated or self._is_killed):
             if poll.poll(GROUP_SECONDS * 1000) and not self._read(output):
                 poll.unregister(output)
+
+    def _has_background_work(self) -> bool:
+        """`timeout 1h job &` leaves the process group, but only a daemon leaves the session."""
+        if _has_members(self._pid):
+            return True
+        return any(each.session == self._pid for each in self.processes())
 
     def _read(self, output: FileIO) -> bool:
         """Return whether more output may follow."""

@@ -21,6 +21,11 @@ HARMLESS_VALUES = frozenset({"true", "false", *LOG_LEVELS})
 PATH_VARIABLES = frozenset({"PATH", "PYTHONPATH", "VIRTUAL_ENV"})
 """The paths in these variables are in every traceback."""
 
+SECRET_NAME = re.compile(
+    r"(SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY)S?$", re.IGNORECASE
+)
+"""Tells a secret in an environment that also has paths and names."""
+
 _RESTS = range(MIN_SECRET_CHARACTERS, FRAGMENT_CHARACTERS)
 """The lengths of a secret's beginning or end that are masked where the output was cut."""
 _STYLE = re.compile(r"\x1b\[[0-9;]{0,40}[mK]")

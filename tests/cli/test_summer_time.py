@@ -1,5 +1,6 @@
 """`--period 24h` and its like, from a timer in local time, while the clocks change."""
 
+import json
 import time
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
@@ -45,6 +46,7 @@ class Cluster:
     def _shown(self, task):
         created = datetime.fromtimestamp(task.created_ms / 1000 + self.stood_still, UTC)
         fields = {"id": task.id, "queue": task.queue, "host": task.host}
+        fields["payload"] = json.loads(task.payload)
         return TASK | fields | {"created_at": created.isoformat()}
 
     def fire(self, moment, *options):

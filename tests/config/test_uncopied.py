@@ -29,7 +29,7 @@ def write(path, text="one"):
 
 
 @pytest.mark.parametrize("key", ["run", "on_promote", "on_demote"])
-@pytest.mark.parametrize("word", ["{}", "--config={}", "cd /; python {} -v"])
+@pytest.mark.parametrize("word", ["{}", "--config={}", "cd /; sh {} -v"])
 def test_a_file_on_a_command_line_is_compared(app, key, word):
     script = write(app / "importer")
     line = {key: ["no-such-program", word.format(script)]}
@@ -44,6 +44,12 @@ def test_a_file_on_a_command_line_is_compared(app, key, word):
 def test_a_relative_path_counts_from_the_services_directory(app):
     script = write(app / "importer")
     assert list(digests(app, run=["sh", "./importer"], directory=str(app))) == [script]
+
+
+def test_a_script_that_the_path_finds_is_compared(app):
+    script = write(app / "importer")
+    (app / "importer").chmod(0o755)
+    assert list(digests(app, run=["nice", "importer"], env={"PATH": str(app)})) == [script]
 
 
 def test_a_digest_depends_on_the_salt(app):

@@ -74,3 +74,18 @@ async def test_the_fault_lasts_until_a_reload_removes_the_command(nursery):
     await eventually(lambda: codes() == ["containers_not_fenced"])
     check.configure([], None)
     await eventually(lambda: codes() == [])
+
+
+@pytest.mark.parametrize(
+    ("service", "is_named"),
+    [
+        (command("sh -c 'systemctl --no-block start app; exec sleep infinity'"), True),
+        (command("sh -c 'systemctl reload nginx; exec app'"), False),
+        (HookConfig(name="a", on_promote=("systemctl", "start", "app")), True),
+        (HookConfig(name="a", on_promote=("systemctl", "start", "app"), on_demote=("x",)), False),
+        (HookConfig(name="a", on_promote=("systemd-run", "app")), True),
+        (HookConfig(name="a", on_promote=("systemd-run", "--wait", "chattr", "+i", "/a")), False),
+    ],
+)
+def test_a_unit_that_nothing_stops_is_named(service, is_named):
+    assert [each.code() for each in missing_keys([service])] == ["unit_not_fenced"] * is_named

@@ -19,7 +19,7 @@ from tests.lab.machines.docker import DockerMachine
 from tests.lab.machines.images import scratch
 from tests.lab.procedures import PUSH, add_peers, append, own_config
 from tests.lab.site import Site
-from tests.ordinary_scripts import BACKGROUND, DETACHED, SCRIPTS
+from tests.ordinary_scripts import BACKGROUND, DAEMONS, SCRIPTS
 from tests.trials import containers, docker_hub
 from tests.trials.fleet_pages import formed
 from tests.waiting import at_leisure
@@ -84,7 +84,7 @@ class Jobs:
         leader = self.site.serving()
         self.ids = {}
         for name, line in SCRIPTS.items():
-            outlives_command = DETACHED if then == "exit 0" else BACKGROUND
+            outlives_command = DAEMONS if then == "exit 0" else BACKGROUND
             ends_by_itself = then.startswith("exit") and name not in outlives_command
             notes = 3 if ends_by_itself else ENDLESS
             script = SCRIPT.format(jobs=self._directory, line=line, then=then, notes=notes)
@@ -156,9 +156,9 @@ def test_a_success_leaves_only_detached_work_which_ends_with_the_service(jobs: J
     results = {name: jobs.done(name)["result"] for name in SCRIPTS}
     time.sleep(2 * QUIET_SECONDS)
     for name, result in results.items():
-        assert name in DETACHED or len(jobs.notes(name)[0]) == 3, name
-        assert ("remaining" in result) == (name in DETACHED), name
-        assert jobs.is_quiet(name) == (name not in DETACHED), name
+        assert name in DAEMONS or len(jobs.notes(name)[0]) == 3, name
+        assert ("remaining" in result) == (name in DAEMONS), name
+        assert jobs.is_quiet(name) == (name not in DAEMONS), name
 
     jobs.site.serving().ok("service", "restart", "jobs")
     # Without cgroups, the guard cannot tell which service a process without its mark is from.

@@ -1,4 +1,4 @@
-"""The fault about containers that a service starts."""
+"""The faults about containers and units that a service starts."""
 
 from __future__ import annotations
 
@@ -27,3 +27,25 @@ class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
         "failover they may run on two nodes"
     )
     advice = "run them as kind: compose, or add accept_unfenced: true if two copies do no harm"
+
+
+class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
+    """A command or hook starts a systemd unit, which nothing stops when the services move.
+
+    A service has this fault if it ran before 0.10.0, or if its script was edited in place.
+    """
+
+    headline = "the unit that {service} starts is not fenced"
+    remedy = (
+        "List the unit as `kind: systemd`, which fences it. Add `accept_unfenced: true` only if it "
+        "ends by itself, or if two copies at once do no harm."
+    )
+    service: Public[str]
+    key: Public[str]
+    """`run` or `on_promote`."""
+
+    says = (
+        "{key} of {service} starts a systemd unit, which is not fenced, so after a switchover or a "
+        "failover it may run on two nodes"
+    )
+    advice = "list it as kind: systemd, or add accept_unfenced: true if two copies do no harm"

@@ -6,6 +6,7 @@ push often, so what only an option needs is imported late.
 
 from __future__ import annotations
 
+import json
 import math
 import time
 from datetime import datetime
@@ -148,6 +149,8 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
         return 0
     task_id = answer.result.task.id
     if not answer.result.changed:
+        if params["period"] is not None and params["key"] is None:
+            _require_same_job(request, answer.result.task)
         note(f"Task {task_id} has this key already; nothing was changed.")
     if wait:
         from nefia.cli.tasks.outcomes import show_outcome
@@ -155,6 +158,17 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
         return show_outcome(setup, task_id, began)
     show(answer, task_id)
     return 0
+
+
+def _require_same_job(request: api.QueuePush, existing: api.Task) -> None:
+    """Raise Conflict if two schedules share the queue's name. A done task has lost its payload."""
+    if existing.payload not in (None, json.loads(request.payload.text)):
+        raise Conflict(
+            f"task {existing.id} has this period's key and another payload, so this job would "
+            "never run",
+            hint="give each schedule of the queue its own --key. If this is the same schedule, "
+            f"add --key {request.queue}",
+        )
 
 
 def _request(

@@ -12,7 +12,6 @@ import json
 import logging
 import math
 import os
-import re
 import sys
 import threading
 import time
@@ -29,7 +28,7 @@ from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableR
 from nefia.api.queue import Task, is_lease_expiry
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
-from nefia.base.mask import PATH_VARIABLES, Mask, passwords_in
+from nefia.base.mask import PATH_VARIABLES, SECRET_NAME, Mask, passwords_in
 from nefia.base.procfs import Process
 from nefia.base.system import signal_name
 from nefia.base.text import format_duration, printable
@@ -57,9 +56,6 @@ MAX_NAMED = 5
 
 _SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_")
 """Python and a wrapping shell add these to a service's environment."""
-_SECRET_NAME = re.compile(
-    r"(SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY)S?$", re.IGNORECASE
-)
 
 _log = logging.getLogger("nefia.worker")
 
@@ -101,7 +97,7 @@ def _masked_variables(environment: Mapping[str, str], named: Collection[str]) ->
     """
     if unset := [name for name in named if name not in environment]:
         raise InvalidArgument(f"--mask names {unset[0]}, but no such environment variable is set")
-    names = {*named, *filter(_SECRET_NAME.search, environment)}
+    names = {*named, *filter(SECRET_NAME.search, environment)}
     if MARK in environment:
         inherited = {*environment_for(None), *OWN_VARIABLES, *_SET_BY_INTERPRETERS}
         names |= environment.keys() - inherited

@@ -17,6 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from nefia.base.search_path import SearchPath
 from nefia.config.files.sets import BYTECODE
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.services import ServiceConfig
@@ -38,11 +39,14 @@ OPTION = re.compile(r"^-[^=]*=")
 """What precedes the path in an argument such as `--config=/opt/app/app.conf`."""
 
 
-def digests(plan: PushPlan, salt: bytes) -> dict[str, str]:
-    """Return a salted digest of each such file that this node can read, by its path. Blocks."""
+def digests(plan: PushPlan, salt: bytes, *, looks_in_path: bool = True) -> dict[str, str]:
+    """Return a salted digest of each such file that this node can read, by its path. Blocks.
+
+    A member of 0.9.0 does not look in the PATH, so it would seem to lack what is found there.
+    """
     found = {}
     for service in plan.services():
-        for path in _named_paths(service):
+        for path in _named_paths(service, looks_in_path):
             if _is_copied(plan, path) or not _should_be_equal(path):
                 continue
             if digest := _digest(path, salt):
@@ -85,9 +89,11 @@ def _is_compiled(path: str) -> bool:
     return False
 
 
-def _named_paths(service: dict[str, Any]) -> Iterator[Path]:
+def _named_paths(service: dict[str, Any], looks_in_path: bool) -> Iterator[Path]:
     """Yield each word of a service's command lines that may be a path."""
     directory = Path(service.get("directory") or "")
+    variables = service.get("env")
+    search = SearchPath.of(variables if isinstance(variables, dict) else {})
     for key in CODE_KEYS:
         line = service.get(key)
         arguments = [*map(str, line)] if isinstance(line, list) else []
@@ -96,6 +102,8 @@ def _named_paths(service: dict[str, Any]) -> Iterator[Path]:
             path = directory / OPTION.sub("", word)
             if path.is_absolute():
                 yield Path(os.path.normpath(path))
+            if looks_in_path and "/" not in word and (program := search.find(word)):
+                yield Path(os.path.normpath(program))
 
 
 def _is_copied(plan: PushPlan, path: Path) -> bool:

@@ -352,7 +352,7 @@ class ProgramBase(ServiceBase):
     accept_unfenced: bool = setting(
         BOOLEAN,
         False,
-        "Allow a command that starts containers, as `docker run` does. nefia [cannot stop "
+        "Allow a command that starts containers or units, as `docker run` does. nefia [cannot stop "
         "them](../design/guarantees.md#limits-of-fencing), so they may run on two nodes at once.",
     )
 

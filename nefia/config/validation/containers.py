@@ -1,4 +1,4 @@
-"""Finds the commands and hooks that start containers, which nothing fences.
+"""Finds the commands and hooks that start containers or systemd units, which nothing fences.
 
 The search is best effort. It reads the command and the shell scripts that it names, and cannot
 see what other programs do, or what a variable holds.
@@ -11,7 +11,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from nefia.api.remarks.containers import ContainersNotFenced
+from nefia.api.remarks.containers import ContainersNotFenced, UnitNotFenced
+from nefia.api.remarks.remark import KeyMissing
 from nefia.base.scripts import head_of
 from nefia.base.search_path import SearchPath
 from nefia.config.environment import search_path
@@ -28,6 +29,8 @@ _STARTS_CONTAINERS = re.compile(
     rf"(?<![\w.-])(?:docker|podman|nerdctl)(?:-compose|{_OPTIONS}[ \t]+(?:compose|container))?"
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
+_STARTS_UNIT = re.compile(r"(?<![\w.-])systemctl(?:[ \t]+-\S+)*[ \t]+start(?![\w./-])")
+_DETACHED_SYSTEMD_RUN = re.compile(r"(?<![\w.-])systemd-run[ \t](?!.*(?:--wait|--pipe))")
 _COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _WORD = re.compile(r"""[^\s;&|()'"<>`=]+""")
 _SHELL_SCRIPT = re.compile(rb"#!.*\b(?:ba|da)?sh\b")
@@ -36,7 +39,7 @@ _NOT_READ = ("/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", "/proc/", "/sys/")
 
 
 def check_containers(config: Config) -> Iterator[Finding]:
-    """Refuse a command that itself starts containers.
+    """Refuse a command that itself starts containers or a unit.
 
     Its scripts are a fact of the machine, since an edit must not keep the daemon from starting.
     """
@@ -44,24 +47,22 @@ def check_containers(config: Config) -> Iterator[Finding]:
         if service.origin is Origin.CARRIED_OVER:
             continue
         for key, line in _unaccepted_lines(service):
-            if starts_containers(line):
-                refusal = str(ContainersNotFenced(service.name, key))
-                yield Finding((f"services[{number}].{key}",), refusal)
+            for fault in _faults(service, key, line):
+                yield Finding((f"services[{number}].{key}",), str(fault))
 
 
-def in_new_services(config: Config) -> Iterator[ContainersNotFenced]:
+def in_new_services(config: Config) -> Iterator[KeyMissing]:
     """Yield the faults for which commands refuse this machine's scripts. Blocks."""
     for _, service in services_of_kind(config, ProgramBase) if config.cluster.may_lead else ():
         if service.origin is not Origin.CARRIED_OVER:
             yield from unfenced_containers(service)
 
 
-def unfenced_containers(service: ProgramBase) -> Iterator[ContainersNotFenced]:
-    """Yield a fault for each command that starts containers, or whose script does. Blocks."""
+def unfenced_containers(service: ProgramBase) -> Iterator[KeyMissing]:
+    """Yield a fault for each command that starts such things, or whose script does. Blocks."""
     for key, line in _unaccepted_lines(service):
         scripts = [line, *_named_scripts(line, search_path(service, key))]
-        if any(map(starts_containers, scripts)):
-            yield ContainersNotFenced(service.name, key)
+        yield from _faults(service, key, "\n".join(scripts))
 
 
 def _named_scripts(line: str, search: SearchPath) -> Iterator[str]:
@@ -81,6 +82,13 @@ def _unaccepted_lines(service: ProgramBase) -> Iterator[tuple[str, str]]:
             yield key, " ".join(argv)
 
 
-def starts_containers(script: str) -> bool:
+def _faults(service: ProgramBase, key: str, script: str) -> Iterator[KeyMissing]:
     commands = _COMMENT.sub("", script).replace("\\\n", " ")
-    return _STARTS_CONTAINERS.search(commands) is not None
+    if _STARTS_CONTAINERS.search(commands):
+        yield ContainersNotFenced(service.name, key)
+    # A hook's `on_demote` is the operator's own way to stop a unit.
+    leaves_unit = _STARTS_UNIT.search(commands) and not getattr(service, "on_demote", ())
+    # For `run`, systemd-run is refused even if the service ran before.
+    leaves_transient_unit = key == "on_promote" and _DETACHED_SYSTEMD_RUN.search(commands)
+    if leaves_unit or leaves_transient_unit:
+        yield UnitNotFenced(service.name, key)

@@ -320,9 +320,12 @@ class Receiver:
         self.bundles.require_may_lead(peer)
         data = await self.bundles.fetch(version_of(statement), [peer])
 
+        are_all_new = self._node().replica.feature_level >= SAFE_DEFAULTS_LEVEL
+
         def digests() -> dict[str, str]:
             bundle = Bundle.decode(data)
-            return uncopied.digests(PushPlan.of(self._config(), bundle), bundle.salt)
+            plan = PushPlan.of(self._config(), bundle)
+            return uncopied.digests(plan, bundle.salt, looks_in_path=are_all_new)
 
         found = await self.bundles.on_disk(digests)
         return Answer(lines=tuple(f"{digest} {path}" for path, digest in found.items()))

@@ -90,7 +90,7 @@ class Commands:
         mask = self.mask
         account = await self._account(action)
         environment = {**environment_for(account), **environment}
-        runner = CommandRunner(argv, environment, account, text + b"\n")
+        runner = CommandRunner(argv, environment, account, text + b"\n", awaits_group=True)
         self._running.add(runner)
         if self._fenced:
             runner.kill()

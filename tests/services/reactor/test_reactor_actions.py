@@ -87,12 +87,16 @@ class TestCommands:
             await run(shell(script, timeout=100))
         await eventually(lambda: not lives(int(pid.read_text())))
 
-    async def test_leftover_children_are_killed_at_its_exit(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(actions, "OUTPUT_SECONDS", 0.05)
+    @pytest.mark.parametrize("wrapper", ["nohup", "timeout 1h"])
+    async def test_its_work_in_the_background_is_waited_for(self, tmp_path, wrapper) -> None:
+        work = f"{wrapper} sh -c 'sleep 0.3; touch {tmp_path}/sent' >/dev/null 2>&1"
+        assert await run(shell(f"{work} & echo done")) == "done\n"
+        assert (tmp_path / "sent").exists()
+
+    async def test_work_that_outlasts_the_timeout_is_killed(self, tmp_path: Path) -> None:
         pid = tmp_path / "pid"
-        assert await run(shell(f"sleep 60 & echo $! > {pid}; echo done")) == "done\n"
+        with pytest.raises(ActionFailed, match="timeout"):
+            await run(shell(f"sleep 60 & echo $! > {pid}", timeout=1))
         await eventually(lambda: not lives(int(pid.read_text())))
 
     async def test_a_cancelled_one_is_killed(self, tmp_path: Path) -> None:
