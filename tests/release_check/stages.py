@@ -243,6 +243,7 @@ DEBIAN = (
         trial(f"package-{name}", f"test_shipped.py --debian {name}", CONTAINERS + HISTORY)
         for name in ("bookworm", "trixie")
     ),
+    trial("package-settings", "test_upgrade_settings.py", CONTAINERS + HISTORY),
     trial(
         "units",
         "units",

@@ -143,6 +143,7 @@ def pause(company: Company, node: ContainerMachine) -> None:
 
 def replace_containers(company: Company, leader: ContainerMachine, version: str) -> None:
     """Upgrade all nodes, the leader last. Their machines have the new image."""
+    _fail_to_replace(leader)
     for node in [*company.site.others(leader), leader]:
         before = node.inspect("Image")
         node.type(PREPARE)
@@ -151,6 +152,16 @@ def replace_containers(company: Company, leader: ContainerMachine, version: str)
         patiently(partial(node.succeeds, CHECK), "the check succeeds")
     versions = [each["version"] for each in leader.call("members")["members"]]
     assert versions == [version] * len(company.site.machines), versions
+
+
+def _fail_to_replace(node: ContainerMachine) -> None:
+    """The new version refuses the configuration, so the old container goes on."""
+    started_at = node.inspect("State.StartedAt")
+    valid = node.config.read_text()
+    node.config.write_text(valid.replace("enabled: true", "# enabled: true", 1))
+    assert "cluster.enabled" in node.type(RECREATE, fails=True)
+    node.config.write_text(valid)
+    assert node.inspect("State.StartedAt") == started_at
 
 
 def crash(company: Company, node: ContainerMachine) -> None:
