@@ -103,6 +103,13 @@ OPENINGS_LEVEL = 10
 SLOTS_LEVEL = 10
 """A leader knows the parameters of a writer's slot, and the state keeps slots."""
 
+OLDEST_LEVEL = 10
+"""The previous release's level. An older peer is refused, and older data is raised to it."""
+HOW_TO_UPGRADE = (
+    "upgrade all members to nefia 0.9.0 first, one release at a time; or stop nefia on all "
+    "members, upgrade them, and start them again"
+)
+
 # Level 11, in 0.10.0: safe defaults.
 
 SAFE_DEFAULTS_LEVEL = 11

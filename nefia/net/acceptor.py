@@ -53,7 +53,7 @@ from nefia.net.handshake import (
     decode,
     differ,
     encode,
-    welcome_for,
+    welcome_of,
 )
 from nefia.net.interfaces import Level, MeshContext
 from nefia.net.lane import WELCOME_AGAIN, Lane
@@ -172,6 +172,12 @@ class Acceptor:
             if trust.refuse(inbound.peer, inbound.channel.certificate):
                 inbound.scope.cancel()
 
+    def disconnect(self, peer: str, incarnation: str) -> None:
+        """Close the connections that this process of `peer` has dialled."""
+        for inbound in self._inbound:
+            if (inbound.peer, inbound.hello.incarnation) == (peer, incarnation):
+                inbound.scope.cancel()
+
     async def _handle(self, stream: Stream) -> None:
         """Serve one connection to its end. No fault of the other side escapes as an exception."""
         clock = self._context.clock
@@ -262,6 +268,8 @@ class Acceptor:
         if refusal is not None or hello.purpose in ONLY_WELCOME:
             return refusal
         me = self._context.local().node_id
+        if link and link.too_old and link.too_old.incarnation == hello.incarnation:
+            return Rejection("newer_format", link.too_old.message)
         if self.leaving:
             return Rejection("leaving", f"{me} is shutting down")
         open_count = sum(
@@ -296,7 +304,7 @@ class Acceptor:
         if hello.purpose == RAFT and not self._context.local().cluster_id:
             await self._context.events.adopt(hello.cluster_id, hello.lineage)
         view = self._context.events.view() if hello.purpose in ONLY_WELCOME else None
-        return welcome_for(hello, self._context.local(), view)
+        return welcome_of(self._context.local(), view)
 
     # Established connections.
 
@@ -432,7 +440,7 @@ class Acceptor:
     def _pong(self, inbound: Inbound, *, with_welcome: bool = False) -> None:
         context = self._context
         if with_welcome:
-            welcome = welcome_for(inbound.hello, context.local(), None)
+            welcome = welcome_of(context.local(), None)
             inbound.channel.post(FrameKind.HANDSHAKE, encode(welcome))
         else:
             inbound.channel.post(FrameKind.PONG, context.events.term.to_bytes(TERM_BYTES))

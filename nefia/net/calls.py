@@ -1,8 +1,8 @@
 """Typed calls between members: how a node serves them, and how it makes them.
 
 A `Call` declares a request and its answer. `Calls.serve` registers its handler, and `Calls.ask`
-makes the call. All calls to one member share a *standing* connection, unless that member is too old
-for it (`old_calls`) or the call is declared as `alone`.
+makes the call. All calls to one member share a *standing* connection, unless the call is declared
+as `alone`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import trio
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TooLarge
 from nefia.base.feature_levels import STANDING_LEVEL
-from nefia.net import old_calls
 from nefia.net.call import A, Call, Q, Reply
 from nefia.net.callee import Callee, Handler
 from nefia.net.caller import Caller, Pending
@@ -84,12 +83,7 @@ class Calls:
         if (link := self._links.get(peer)) is None:
             raise PeerUnreachable(f"no address of {peer} is known")
         result: A | NefiaError
-        if not self.is_standing(peer):
-            answer = await old_calls.ask(
-                self._context, link, call, _encoded(call, request), seconds
-            )
-            result = _decoded(peer, call, answer)
-        elif call.alone:
+        if call.alone:
             caller = Caller(link, self._context, alone=True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(caller.run)

@@ -8,6 +8,7 @@ from trio.abc import Stream
 
 from nefia.api.status import NOTHING_LISTENS
 from nefia.base.errors import NewerFormat, PeerUnreachable, TLSFailed
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.base.streams import certificate_of, remote_ip, split_address, tls_failure, without_tls
 from nefia.net import public_addresses
 from nefia.net.channel import (
@@ -27,6 +28,7 @@ from nefia.net.handshake import (
     ClusterView,
     Hello,
     LocalIdentity,
+    PeerTooOld,
     PlaintextRejection,
     Rejection,
     UnverifiedClaim,
@@ -159,6 +161,8 @@ async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
         case Welcome():
             if refusal := check_welcome(answer, hello):
                 raise error_of(refusal, address)
+            if answer.features < OLDEST_LEVEL and hello.purpose != LOOK:
+                raise PeerTooOld(answer, hello.node_id)
     if hello.purpose != RAFT:  # On a lane, only small frames come back.
         channel.set_limit(MAX_FRAME_BYTES)
         channel.prepare_for_bulk()

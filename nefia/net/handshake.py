@@ -5,15 +5,14 @@ instead. Each body begins with a preamble whose form never changes, so nodes of 
 at least tell each other why they cannot talk. The three classes keep their fields while
 `OLDEST_VERSION` is supported, because neither side knows the other's version when it sends.
 
-Protocol 2 adds `BuildWelcome`. Both releases called 0.1.0 announce protocol 1, although they do not
-understand each other. The first of them is recognized by its feature level, and refused.
+A hello has no feature level. So it is the dialling side that refuses a peer below `OLDEST_LEVEL`.
+Answers travel on the lanes that their sender has dialled, so such a peer never gets a vote or an
+acknowledgement from this node.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
-from functools import partial
 from typing import TypeAlias
 
 from attrs import field, frozen
@@ -28,16 +27,15 @@ from nefia.base.errors import (
     PeerUnreachable,
     TLSFailed,
 )
+from nefia.base.feature_levels import HOW_TO_UPGRADE
 from nefia.base.text import is_printable, parse_node_id
 from nefia.raft.configuration import Member
 from nefia.raft.validation import MAX_INDEX, MAX_NUMBER
 from nefia.state.codec import FEATURES, Codec, Malformed
 
 PROTOCOL_VERSION = 2
-OLDEST_VERSION = 1
+OLDEST_VERSION = 2
 """The range of protocol versions that this program speaks. Two nodes use the newest they share."""
-FIRST_RELEASE_FEATURES = 1
-"""The feature level of the first release, whose log has format 3. No other release has it."""
 
 MAX_LANES = 8
 MAX_ID_CHARACTERS = 64
@@ -49,7 +47,7 @@ MAX_TIME_MS = 2**53
 RAFT = "raft"
 """The connection is a lane, which carries Raft messages in one direction."""
 CALLS = "calls"
-"""The connection carries any number of calls and their answers. It needs feature level 4."""
+"""The connection carries any number of calls and their answers."""
 ASK = "ask"
 """The connection carries one request and its answer (`old_calls`)."""
 WAIT = "wait"
@@ -120,8 +118,6 @@ class LocalIdentity:
     version: str = ""
     """With `build`, identifies the program."""
     build: str = ""
-    was_format3: bool = False
-    """True while the configuration has a member that was last seen running the first release."""
 
 
 @frozen(kw_only=True)
@@ -200,9 +196,11 @@ class Welcome:
     settings: str = field(default="", validator=_short)
     protocol_version: int = field(default=PROTOCOL_VERSION, validator=_VERSION)
     lineage: str = field(default="", validator=_short)
-    features: int = field(default=0, validator=_VERSION)
+    features: int = field(default=FEATURES, validator=_VERSION)
     may_lead: bool = True
     utc_ms: int = field(default=0, validator=and_(ge(0), le(MAX_TIME_MS)))
+    version: str = field(default="", validator=_label)
+    build: str = field(default="", validator=_label)
 
     @property
     def machine(self) -> str:
@@ -210,20 +208,8 @@ class Welcome:
         return self.settings.partition("/")[2]
 
 
-@frozen(kw_only=True)
-class BuildWelcome(Welcome):
-    """The welcome for a node that speaks protocol 2. It also names the program that answers."""
-
-    version: str = field(validator=_label)
-    build: str = field(validator=_label)
-
-
-def welcome_for(hello: Hello, me: LocalIdentity, view: ClusterView | None) -> Welcome:
-    """Build the newest kind of welcome that the sender of `hello` can read."""
-    kind: Callable[..., Welcome] = Welcome
-    if hello.protocol_version > 1:
-        kind = partial(BuildWelcome, version=me.version, build=me.build)
-    return kind(
+def welcome_of(me: LocalIdentity, view: ClusterView | None) -> Welcome:
+    return Welcome(
         node_id=me.node_id,
         instance_id=me.instance_id,
         cluster_id=me.cluster_id,
@@ -234,14 +220,9 @@ def welcome_for(hello: Hello, me: LocalIdentity, view: ClusterView | None) -> We
         features=me.features,
         may_lead=me.may_lead,
         utc_ms=me.utc_ms,
+        version=me.version,
+        build=me.build,
     )
-
-
-def program_of(welcome: Welcome | None) -> dict[str, str | None]:
-    """Return the `version` and `build` of a member, as far as its welcome reveals them."""
-    if isinstance(welcome, BuildWelcome):
-        return {"version": welcome.version, "build": welcome.build}
-    return {"version": "0.1.0" if welcome else None, "build": None}
 
 
 @frozen
@@ -270,7 +251,7 @@ class PlaintextRejection(Rejection):
 Handshake: TypeAlias = Hello | Welcome | Rejection
 
 _CODEC: Codec[Handshake] = Codec(
-    {1: Hello, 2: Welcome, 3: Rejection, 4: KeyRejection, 5: PlaintextRejection, 6: BuildWelcome}
+    {1: Hello, 3: Rejection, 4: KeyRejection, 5: PlaintextRejection, 6: Welcome}
 )
 
 
@@ -284,6 +265,17 @@ class UnverifiedClaim(TLSFailed):
     def __init__(self, why: NefiaError, claim: ClusterClaim) -> None:
         super().__init__(why.message, hint=why.hint)
         self.claim = claim
+
+
+class PeerTooOld(NewerFormat):
+    """The process `incarnation` has a feature level below `OLDEST_LEVEL`."""
+
+    def __init__(self, welcome: Welcome, me: str) -> None:
+        super().__init__(
+            f"{welcome.node_id} runs nefia {welcome.version}, which is too old to run beside "
+            f"{me}: {HOW_TO_UPGRADE}"
+        )
+        self.incarnation = welcome.incarnation
 
 
 class VersionMismatch(Malformed):
@@ -302,7 +294,7 @@ def decode(body: bytes) -> Handshake:
     if newest < OLDEST_VERSION or oldest > PROTOCOL_VERSION:
         raise VersionMismatch(
             f"one side speaks the protocol versions {oldest} to {newest} and the other "
-            f"{OLDEST_VERSION} to {PROTOCOL_VERSION}: upgrade the older one"
+            f"{OLDEST_VERSION} to {PROTOCOL_VERSION}: {HOW_TO_UPGRADE}"
         )
     return _CODEC.decode(body[_PREAMBLE.size :])
 
@@ -318,8 +310,6 @@ def check_hello(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Reje
     * A node of this cluster with another data directory than the recorded one was added again while
       this node was offline. It may be the leader from which this node has to learn that, so it is
       accepted, but its answers do not count (`acceptor`).
-    * A hello does not distinguish the two releases of protocol 1. But the second of them cannot
-      read a migrated log, so in a migrated cluster the sender can only be the first.
     """
     peer = hello.node_id
     names = _first(
@@ -338,11 +328,6 @@ def check_hello(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Reje
         return names
     return _first(
         *_of_one_cluster(hello, me),
-        (
-            hello.protocol_version == 1 and me.was_format3,
-            "newer_format",
-            _format3_message(peer, me.node_id),
-        ),
         (
             differ(hello.instance_id, recorded_instance) and not hello.cluster_id,
             "other_instance",
@@ -375,11 +360,6 @@ def check_welcome(welcome: Welcome, hello: Hello) -> Rejection | None:
         return name
     return _first(
         *_of_one_cluster(welcome, hello),
-        (
-            (welcome.protocol_version, welcome.features) == (1, FIRST_RELEASE_FEATURES),
-            "newer_format",
-            _format3_message(peer, hello.node_id),
-        ),
         (
             differ(welcome.instance_id, hello.expected_instance) and not welcome.cluster_id,
             "other_instance",
@@ -422,13 +402,6 @@ def _of_one_cluster(peer: Hello | Welcome, me: LocalIdentity | Hello) -> tuple[_
             f"{me.node_id} has {me.lineage or 'original'}: the cluster was recovered without one "
             "of them. Stop the node that was left out, empty its data directory, and add it again",
         ),
-    )
-
-
-def _format3_message(old: str, new: str) -> str:
-    return (
-        f"{old} runs nefia 0.1.0, which cannot run together with {new} after the migration from "
-        f"log format 3: upgrade {old} and keep its data directory, which is migrated at its start"
     )
 
 

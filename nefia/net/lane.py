@@ -21,7 +21,6 @@ import trio
 
 from nefia.base.clock import tick
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import DATAGRAM_LEVEL
 from nefia.net.bypass import Bypass
 from nefia.net.channel import TERM_BYTES, Channel, Disconnected, FrameKind, run_until_disconnected
 from nefia.net.congestion import LongestQueue
@@ -99,8 +98,6 @@ class DialledLane:
         self.channel: Channel | None = None
         self.kick = trio.Event()
         self.renewal = trio.Event()
-        self.knows_datagrams = False
-        """True if both sides of `channel` know datagrams and their messages."""
         self.pinged_at: float | None = None
         """See `bypass.WatchedLane`."""
         self.redialled_at = -math.inf
@@ -248,13 +245,9 @@ class DialledLane:
         if self._number == self._context.lane_count - 1:  # The last lane carries the entries.
             channel.prepare_for_bulk()
         self._set_pinged_at(None)
-        self.knows_datagrams = min(me.features, welcome.features) >= DATAGRAM_LEVEL
         if self._number == Lane.CONTROL:
-            if self.knows_datagrams:
-                self._key = SendingKey(me.node_id)
-                channel.post(FrameKind.KEY, self._key.secret)
-            else:
-                self._link.bypass.drop_key()
+            self._key = SendingKey(me.node_id)
+            channel.post(FrameKind.KEY, self._key.secret)
         if self._link.leaving:
             channel.post(FrameKind.GOODBYE)
         self._link.opened(channel, welcome.incarnation)

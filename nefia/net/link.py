@@ -8,15 +8,13 @@ also owns the connection for calls and the datagrams, and chooses among the peer
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 
 import trio
 from attrs import evolve, frozen
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
-from nefia.base.feature_levels import WELCOME_AGAIN_LEVEL
 from nefia.base.streams import ASK_FOR_TLS, PeerCertificate
 from nefia.net.bypass import DATAGRAM_MESSAGES, Bypass
 from nefia.net.caller import Caller
@@ -24,7 +22,15 @@ from nefia.net.channel import Channel, Disconnected, FrameKind
 from nefia.net.clones import CloneTracker
 from nefia.net.congestion import LongestQueue
 from nefia.net.dialer import PeerRefused, probe
-from nefia.net.handshake import Hello, KeyRevoked, OtherLineage, Rejection, Welcome, differ
+from nefia.net.handshake import (
+    Hello,
+    KeyRevoked,
+    OtherLineage,
+    PeerTooOld,
+    Rejection,
+    Welcome,
+    differ,
+)
 from nefia.net.interfaces import MeshContext, PeerTarget
 from nefia.net.lane import STABLE_SECONDS, DialledLane, Lane, lane_of
 from nefia.net.liveness import LivenessDetector
@@ -32,9 +38,6 @@ from nefia.net.trust import Trust
 from nefia.raft.messages import HeartbeatReply, Message, Resigned
 from nefia.state.codec import MESSAGES, Malformed
 
-MAX_CONCURRENT_ASKS = 12
-"""The limit on concurrent `old_calls` to one peer. It is below the peer's own limit, because the
-peer may learn late that a request is over."""
 MIN_BLOCKED_SECONDS = 0.5
 """A handshake may have met an MTU black hole if a lane answers after it has hung for this long."""
 RENEWAL_SECONDS = 0.2
@@ -70,7 +73,14 @@ class PeerStatus:
 class Link:
     """The connections to one peer. `Mesh` starts one for each peer and stops it by its `scope`."""
 
-    def __init__(self, context: MeshContext, peer: str, target: PeerTarget) -> None:
+    def __init__(
+        self,
+        context: MeshContext,
+        peer: str,
+        target: PeerTarget,
+        disconnect: Callable[[str, str], None],
+    ) -> None:
+        """`disconnect` closes the connections that a peer's incarnation has dialled."""
         self.peer = peer
         self.target = target
         self.scope = trio.CancelScope()
@@ -88,7 +98,9 @@ class Link:
         self.shared_level = 0
         """The feature level that both sides knew when a lane last came up."""
         self.caller = Caller(self, context)
-        self.old_turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
+        self.too_old: PeerTooOld | None = None
+        """The latest refusal of a process of the peer as too old. Its hellos are refused too."""
+        self._disconnect = disconnect
         self._context = context
         self._lanes = [DialledLane(self, context, n) for n in range(context.lane_count)]
         self.bypass = Bypass(context, [*self._lanes, self.caller], lambda: not self.target.is_guest)
@@ -125,13 +137,7 @@ class Link:
         clock = self._context.clock
         while True:
             await sleep(clock, REFRESH_SECONDS)
-            if self.welcome and self.welcome.features >= WELCOME_AGAIN_LEVEL:
-                self._lanes[Lane.CONTROL].ask_for_welcome()
-            elif self.channels:
-                with suppress(NefiaError):  # The lanes report failures.
-                    began = clock.now()
-                    welcome = await self._probe()
-                    self.refreshed(welcome, clock.now() - began)
+            self._lanes[Lane.CONTROL].ask_for_welcome()
 
     def refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         """Accept a newer welcome, if it comes from the process that the lanes are connected to."""
@@ -170,7 +176,7 @@ class Link:
         matters = type(message) is Resigned or (
             type(message) is HeartbeatReply and message.is_stalled
         )
-        if matters and control.channel and control.knows_datagrams:
+        if matters and control.channel:
             is_sent |= control.channel.post(FrameKind.MESSAGE, body)
         return is_sent
 
@@ -389,6 +395,10 @@ class Link:
             self._parted = isinstance(error, OtherLineage)
             if isinstance(error, PeerRefused):
                 self.refused()
+        if isinstance(error, PeerTooOld):
+            # Otherwise an old leader's heartbeats would keep this node from electing another.
+            self.too_old = error
+            self._disconnect(self.peer, error.incarnation)
         if isinstance(error, KeyRevoked):
             self._context.events.on_key_revoked(error.details["index"], error.details["term"])
         self._have_tried()

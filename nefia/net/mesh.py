@@ -19,7 +19,6 @@ from trio.abc import Listener, Stream
 from nefia.api.remarks.net import ClonedNode
 from nefia.base.clock import NodeClock
 from nefia.base.errors import PeerUnreachable
-from nefia.base.feature_levels import NOTE_LEVEL
 from nefia.base.streams import Network, PeerCertificate, certificate_of
 from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
@@ -102,7 +101,7 @@ class Mesh:
             if peer in self._links:
                 self._links[peer].retarget(target)
             elif peer != me:
-                self._start(Link(self._context, peer, target))
+                self._start(Link(self._context, peer, target, self._acceptor.disconnect))
 
     def _start(self, link: Link) -> None:
         self._links[link.peer] = link
@@ -135,8 +134,7 @@ class Mesh:
         link = self._links[peer]
         if link.channels:
             link.channels[0].post(FrameKind.NOTE, note)
-        if link.shared_level >= NOTE_LEVEL:
-            link.bypass.send(FrameKind.NOTE, note)
+        link.bypass.send(FrameKind.NOTE, note)
 
     def shared_level(self, peer: str) -> int:
         """Return the feature level that both sides knew when a lane last came up, or 0."""

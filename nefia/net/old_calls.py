@@ -1,4 +1,4 @@
-"""Calls to and from members below feature level 4, or whose level is not known yet.
+"""Answers the calls that a member of 0.9.0 makes before it knows this node's feature level.
 
 Each call has a connection of its own. A request is the call's number as one byte, and its encoding.
 An answer is tagged likewise, and an error is a line of the admin protocol. A forwarded request and
@@ -7,20 +7,14 @@ its answer have no tag.
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgspec
-import trio
 
-from nefia.base.errors import InvalidArgument, NefiaError, PeerUnreachable
+from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import without_controls
-from nefia.net.call import Call, UnknownCall, decode_error, encode_error
+from nefia.net.call import UnknownCall, encode_error
 from nefia.net.callee import FRAME_COST_BYTES, Callee
 from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_disconnected
-from nefia.net.dialer import PeerBusy, hello_to, reach
-from nefia.net.handshake import ASK, WAIT, Hello
-from nefia.net.interfaces import MeshContext
-from nefia.net.link import Link
+from nefia.net.handshake import ASK, Hello
 from nefia.state.codec import Malformed
 
 FIRST_UNTAGGED = 32
@@ -41,70 +35,6 @@ class _PushAnswer(msgspec.Struct, array_like=True):
     code: str = ""
     message: str = ""
     hint: str = ""
-
-
-class _Refusal(msgspec.Struct):
-    error: msgspec.Raw
-
-
-async def ask(
-    context: MeshContext, link: Link, call: Call[Any, Any], request: bytes, seconds: float
-) -> bytes:
-    """Return the encoded answer. Raises like `Calls.ask`."""
-    is_tagged = call.number < FIRST_UNTAGGED
-    tag = bytes([call.number]) if is_tagged else b""
-    answer = await _exchange(context, link, call, tag + request, seconds)
-    try:
-        return _answer_in(link.peer, call.number, answer) if is_tagged else answer
-    except Malformed as error:
-        raise call.unanswered(link.peer, f"a malformed one came instead: {error}") from None
-
-
-async def _exchange(
-    context: MeshContext, link: Link, call: Call[Any, Any], request: bytes, seconds: float
-) -> bytes:
-    began = context.clock.now()
-    deadline = began + seconds
-    turns = trio.Semaphore(1) if call.alone else link.old_turns
-    hello = hello_to(context.local(), WAIT if call.waits else ASK, link.peer, link.target.instance)
-    with context.clock.deadline_scope(deadline) as queueing:
-        await turns.acquire()
-    if queueing.cancelled_caught:
-        raise PeerBusy(link.peer)
-    try:
-        channel, _ = await reach(context, link.reached_at, hello, deadline)
-        if not call.waits:  # A long poll keeps its turn only for the handshake.
-            return await _send(context, link.peer, call, channel, request, began, seconds)
-    except PeerUnreachable as error:
-        raise link.explained(error, began) from None
-    finally:
-        turns.release()
-    return await _send(context, link.peer, call, channel, request, began, seconds)
-
-
-async def _send(
-    context: MeshContext,
-    peer: str,
-    call: Call[Any, Any],
-    channel: Channel,
-    request: bytes,
-    began: float,
-    seconds: float,
-) -> bytes:
-    """Send the request, read the answer and close the channel. Raises OutcomeUnknown."""
-    end: Exception | str = f"no answer within {seconds:g} s"
-    try:
-        with context.clock.deadline_scope(began + seconds):
-            await channel.send(FrameKind.REQUEST, request)
-            frame = await channel.receive_one()
-            if frame.kind is FrameKind.ANSWER:
-                return frame.body
-            end = f"a {frame.kind.name} frame came in place of the answer"
-    except (Disconnected, Malformed) as error:
-        end = error
-    finally:
-        await channel.close()
-    raise call.unanswered(peer, end)
 
 
 async def serve(callee: Callee, hello: Hello, channel: Channel) -> None:
@@ -170,24 +100,3 @@ def _answer_for(number: int, answer: bytes | NefiaError) -> bytes:
         failed = _PushAnswer(code=answer.code, message=message, hint=answer.hint)
         answer = msgspec.msgpack.encode(failed)
     return _answer_tag(number) + answer
-
-
-def _answer_in(peer: str, number: int, data: bytes) -> bytes:
-    """Undo `_answer_for`. Raises the error in `data`, and Malformed."""
-    try:
-        if data.startswith(b"{"):
-            error = decode_error(bytes(msgspec.json.decode(data, type=_Refusal).error))
-            if isinstance(error, InvalidArgument):  # It took the request for a line of JSON.
-                raise UnknownCall(peer)
-            raise error
-        if not data.startswith(tag := _answer_tag(number)):
-            raise Malformed("it answers another request")
-        if number not in _PUSHES:
-            return data[len(tag) :]
-        it = msgspec.msgpack.decode(data[len(tag) :], type=_PushAnswer)
-    except (msgspec.MsgspecError, UnicodeError, RecursionError) as why:
-        raise Malformed(str(why)) from None
-    if it.code:
-        fields = {"code": it.code, "message": it.message, "hint": it.hint, "changed": False}
-        raise decode_error(msgspec.json.encode(fields))
-    return msgspec.msgpack.encode((it.lines, it.data, it.is_witness))

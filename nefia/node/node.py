@@ -15,7 +15,6 @@ import trio
 import nefia
 from nefia.api.cluster import GetMembers
 from nefia.api.history import Resumed
-from nefia.api.legacy.history import read_unfitness
 from nefia.api.members import Members
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import DaemonStopping
@@ -30,11 +29,9 @@ from nefia.base.streams import Network, PeerCertificate
 from nefia.config import ServiceConfig
 from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import (
-    FIRST_RELEASE_FEATURES,
     ClusterView,
     LocalIdentity,
     Welcome,
-    program_of,
 )
 from nefia.net.interfaces import Level, SnapshotSink
 from nefia.net.mesh import Mesh
@@ -645,10 +642,10 @@ class Node:
             starved=self._findings.starved,
             estimate_ms=self._reconciler.estimate_ms,
         )
-        own = {"version": nefia.__version__, "build": self._build}
         for member in shown:
-            program = own if member.local else program_of(self._mesh.met(member.id))
-            member.version, member.build = program["version"], program["build"]
+            if program := self._identity() if member.local else self._mesh.met(member.id):
+                member.version = program.version
+                member.build = program.build
         return Members(
             members=shown,
             source=self._raft.node_id,
@@ -661,8 +658,6 @@ class Node:
         relayed = await self.forwarder.ask_leader(GetMembers(), RELAY_SECONDS)
         for member in relayed.members:
             member.local = member.id == self._raft.node_id
-            if member.unfit_because and not member.cause:  # The leader runs an earlier version.
-                member.cause = read_unfitness(member.unfit_because).coded()
         return relayed
 
     def _connected(self) -> frozenset[str]:
@@ -692,10 +687,6 @@ class Node:
             utc_ms=_utc_ms(),
             version=nefia.__version__,
             build=self._build,
-            was_format3=any(
-                member.features == FIRST_RELEASE_FEATURES
-                for member in self._raft.log.configuration.members
-            ),
         )
 
     async def check_change(

@@ -161,6 +161,14 @@ class Configuration:
         """The feature level in force: the lowest that is recorded for a voter."""
         return min((member.features for member in self.members if member.voter), default=0)
 
+    def raised_to(self, level: int) -> Configuration:
+        """Return a copy that records at least this feature level for every voter."""
+        members = (
+            evolve(member, features=max(level, member.features)) if member.voter else member
+            for member in self.members
+        )
+        return self.with_members(members, _NO_NOTE)
+
     def with_member(self, member: Member, note: Note = _NO_NOTE) -> Configuration:
         """Return a copy with `member` added, or replaced if its id exists."""
         return self.with_members((*self.without(member.id).members, member), note)

@@ -11,9 +11,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
 from functools import lru_cache
 from typing import Protocol
 
@@ -65,27 +62,10 @@ def free_text(label: str, text: str, limit_bytes: int = MAX_PATH_BYTES) -> None:
     text_bytes(label, text, limit_bytes)
 
 
-_is_printable: ContextVar[Callable[[str], bool]] = ContextVar("is_printable", default=is_printable)
-
-
-@contextmanager
-def as_older_members_check() -> Iterator[None]:
-    """Make `printable` refuse what this Python does not know, as 0.5.0 did.
-
-    A member below `FIXED_CHARACTERS_LEVEL` stops following at such a character, so its leader must
-    not propose one. That protects it if its Python is no older. Replicas never check in this way.
-    """
-    token = _is_printable.set(str.isprintable)
-    try:
-        yield
-    finally:
-        _is_printable.reset(token)
-
-
 def printable(label: str, text: str, limit_bytes: int = MAX_NAME_BYTES) -> None:
     if not text:
         return
-    if not _is_printable.get()(text):
+    if not is_printable(text):
         raise InvalidArgument(f'"{label}" must hold printable characters only.')
     text_bytes(label, text, limit_bytes)
 

@@ -402,27 +402,3 @@ def test_names_follow_the_devices_among_6000(workdir):
             seconds_until(hub.laptop, "pc-1-abcdefgh.vpn.internal", [])
 
         assert {code for _, code in answers} == {NO_ERROR}
-
-
-def test_it_waits_for_the_last_member_of_an_older_release(site: Site):
-    def upgrade(machine: Machine) -> None:
-        with faults.stop(machine):
-            machine.release = None
-        site.settle()
-
-    for each in site.machines:
-        each.release = "fbd323d"
-    hub = DnsHub(site)
-    older = site.leader()
-    for each in site.others(older):
-        upgrade(each)
-    with faults.switchover(older):
-        leader = site.serving(but=older)
-    leader.ok("tunnel", "add", "phone")
-    assert "Upgrade all members" in leader.refused(*ON, "--upstream", hub.old.ip)
-
-    upgrade(older)
-    at_leisure(lambda: leader.ask("tunnel_dns_on", 20, upstreams=[hub.old.ip]), "it is on")
-
-    hub.await_names()
-    assert leader.call("tunnel_dns")["unknown_files"] == 0

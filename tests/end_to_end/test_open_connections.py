@@ -28,8 +28,7 @@ from tests.lab.network import DUAL_STACK
 from tests.lab.office_hub import OfficeHub
 from tests.lab.site import Site
 from tests.lab.tunnels import FAMILIES, IPV4, MASQUERADE, PORT, new_pair
-from tests.releases import RELEASES
-from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure
+from tests.waiting import SLOWDOWN, at_leisure
 
 pytestmark = [
     pytest.mark.end_to_end,
@@ -196,42 +195,6 @@ def test_conntrackd_may_replicate_the_same_connections(site):
         )
         with Moves(site).after("away and back"):
             assert lost_among(traffic) == {}
-
-
-@pytest.mark.skipif(IN_GUEST, reason="the guest has no history to install a release from")
-def test_a_hub_of_the_last_release_is_upgraded_and_then_keeps_its_connections(site):
-    for machine in site.machines:
-        machine.release = RELEASES[4]
-    office = working(site, nat_source=None)
-    moves = Moves(site)
-    upgraded, *rest = moves.in_turn()
-    upgraded.release = None
-    moves.restart(upgraded)
-    assert moves.switch_over(to=upgraded) is upgraded
-    office.await_server()
-    assert "gateway_sends_from_node" in remarks(site)
-    assert "config_drift" not in remarks(site)
-    command = ("tunnel", "gateway", "--nat-source", IPV4.virtual_ip)
-    assert "upgrade all members first" in site.serving().cli(*command).stderr.lower()
-
-    # An operator who edits one file by hand gets no copies, but a hub that works.
-    services = office.services(nat_source=IPV4.virtual_ip)
-    upgraded.configure(services=services)
-    os.kill(site.serving().pid, signal.SIGHUP)
-    at_leisure(
-        lambda: (
-            ["0.4" in (it["error"] or "") for it in office.detail().get("copies", ())]
-            == [True, True]
-        ),
-        "status says why there are no copies",
-    )
-    with office.traffic(IPV4) as traffic:
-        site.configure(services=services)
-        for machine in rest:
-            machine.release = None
-            moves.restart(machine)
-        moves.switch_over()
-        assert lost_among(traffic) == {}
 
 
 def test_without_copies_the_server_cannot_speak_first(site):

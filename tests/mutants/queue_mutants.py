@@ -45,13 +45,6 @@ QUEUE_MUTANTS = (
         (f"{RELEASES}::test_a_leader_does_not_release_for_a_follower_that_goes_on",),
     ),
     _mutant(
-        "release: an older daemon's is obeyed",
-        CLAIMS,
-        "        self._refuse_release_by_old_daemon()\n",
-        "",
-        (f"{RELEASES}::test_an_older_member_may_release_only_for_a_user",),
-    ),
-    _mutant(
         "workers' socket: any action passes",
         GATE,
         "if request.action not in SERVED:",

@@ -6,7 +6,6 @@ from tests.mutants.mistakes import Mutant
 
 REBUILD = "tests/node/test_node_state_rebuild.py"
 DIGESTS = "tests/node/test_node_digests.py"
-NEW_CHARACTERS = "tests/node/test_node_new_characters.py"
 RESTORING = ("tests/state/test_restore.py",)
 NUMBER = 21
 
@@ -15,20 +14,11 @@ STATE_MUTANTS = (
         NUMBER,
         "a replica refuses the characters that its Python does not know",
         "nefia/state/validation.py",
-        "default=is_printable)",
-        "default=str.isprintable)",
+        "if not is_printable(text):",
+        "if not text.isprintable():",
         (
             "tests/state/test_any_python.py::test_a_replica_accepts_characters_that_its_python_lacks",
         ),
-        simulated=False,
-    ),
-    Mutant(
-        NUMBER,
-        "the leader proposes a character that stops an older member",
-        "nefia/state/validation.py",
-        "_is_printable.set(str.isprintable)",
-        "_is_printable.set(is_printable)",
-        (f"{NEW_CHARACTERS}::test_it_is_not_proposed_while_a_member_would_refuse_the_entry",),
         simulated=False,
     ),
     Mutant(

@@ -37,12 +37,10 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.slow
 
 MTU = 1400
-both_ways = pytest.mark.parametrize("features", [3, 4], ids=["old", "standing"])
 
 
-async def pair(meshes, features=4, **fields):
+async def pair(meshes, **fields):
     one, two = meshes.node("one", **fields), meshes.node("two")
-    two.me = evolve(two.me, features=features)
     await connect(meshes.nursery, one, two)
     return one, two
 
@@ -76,14 +74,13 @@ class Sum:
     terms: tuple[int, ...]
 
 
-@both_ways
-async def test_a_call_is_typed_and_may_fail(autojump_clock, meshes, features):
+async def test_a_call_is_typed_and_may_fail(autojump_clock, meshes):
     def add(peer, request):
         if not request.terms:
             raise NotFound("no \x1b[2J terms", hint="give some", asker=peer)
         return sum(request.terms)
 
-    one, two = await pair(meshes, features)
+    one, two = await pair(meshes)
     call = Call(17, Sum, int, level=1, max_bytes=64)
     with pytest.raises(UnknownCall):
         await one.ask("two", Sum((1,)), call=call)
@@ -100,16 +97,14 @@ async def test_a_call_is_typed_and_may_fail(autojump_clock, meshes, features):
     assert await one.ask("two", b"x" * 1_000_000) == b"answer to " + b"x" * 1_000_000
 
 
-@both_ways
-async def test_only_members_may_ask_even_on_an_open_connection(autojump_clock, meshes, features):
-    one, two = await pair(meshes, features)
+async def test_only_members_may_ask_even_on_an_open_connection(autojump_clock, meshes):
+    one, two = await pair(meshes)
     await one.ask("two", b"member")
     two.mesh.set_peers({"one": PeerTarget(one.address, is_guest=True)})
     with pytest.raises(NotMember):
         await one.ask("two", b"removed", call=LONE)
-    if features == 4:
-        with pytest.raises(NotMember):
-            await one.ask("two", bytes(100_000))
+    with pytest.raises(NotMember):
+        await one.ask("two", bytes(100_000))
     assert two.events.requests == [("one", b"member")]
 
 
@@ -125,9 +120,8 @@ async def test_a_witness_may_be_refused(autojump_clock, meshes):
         await one.ask("two", b"", call=call)
 
 
-@both_ways
-async def test_an_error_says_whether_the_request_was_sent(autojump_clock, meshes, features):
-    one, two = await pair(meshes, features)
+async def test_an_error_says_whether_the_request_was_sent(autojump_clock, meshes):
+    one, two = await pair(meshes)
     Slow(two)
     with pytest.raises(PeerUnreachable, match="no address of three is known"):
         await one.ask("three", b"")

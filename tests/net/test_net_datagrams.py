@@ -99,20 +99,6 @@ async def test_without_udp_a_stall_and_a_resignation_are_still_told(
     assert await send_all(*pair) == [STALLED, RESIGNED]
 
 
-@pytest.mark.parametrize("old", ["a", "b"])
-async def test_an_older_version_is_sent_nothing_new(
-    autojump_clock, meshes, monkeypatch, old
-) -> None:
-    monkeypatch.setattr("nefia.net.acceptor.ReceivingKey", lambda _: ReceivingKey(b""))
-    nodes = {node.name: node for node in meshes.nodes("a", "b")}
-    nodes[old].me = evolve(nodes[old].me, features=3)
-    await meshes.start(*(node.knows(*nodes.values()) for node in nodes.values()))
-    await trio.sleep(2)
-    assert await send_all(*nodes.values()) == []
-    assert meshes.net.datagram_count == 0
-    assert [node.mesh.garbage.connections for node in nodes.values()] == [0, 0]
-
-
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "localhost"])
 async def test_real_sockets_carry_them(nursery, host) -> None:
     a, b = (

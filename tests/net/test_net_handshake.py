@@ -37,7 +37,7 @@ from nefia.net.handshake import (
     decode,
     encode,
     error_of,
-    welcome_for,
+    welcome_of,
 )
 from nefia.raft.configuration import Member
 from nefia.state.codec import Malformed
@@ -198,7 +198,7 @@ def test_versions_that_do_not_overlap_are_distinguished_from_garbage(
 ) -> None:
     """That holds even if the remaining bytes have an unknown form."""
     with pytest.raises(
-        VersionMismatch, match=f"versions {oldest} to {newest} .* upgrade the older"
+        VersionMismatch, match=f"versions {oldest} to {newest} .* one release at a time"
     ):
         decode(struct.pack(">5sHH", b"nefia", newest, oldest) + b"\xff whatever")
 
@@ -221,7 +221,7 @@ def test_a_hello_with_impossible_fields_is_malformed(fields: dict[str, object]) 
 
 @given(st.binary(max_size=300), st.booleans())
 def test_garbage_is_malformed(data: bytes, with_preamble: bool) -> None:
-    preamble = struct.pack(">5sHH", b"nefia", 1, 1) if with_preamble else b""
+    preamble = struct.pack(">5sHH", b"nefia", 2, 2) if with_preamble else b""
     try:
         value = decode(preamble + data)
     except Malformed:
@@ -255,14 +255,10 @@ def test_refusals_become_typed_errors(code: str, kind: type[NefiaError]) -> None
             b"\x01\x9b\xa4raft\xa6node-1\xaainstance-1\xa2c1\xa5run-1"
             b"\xa6node-2\xaainstance-2\x01\xa5one:1\x01\xa2l1",
         ),
-        (
-            evolve(WELCOME, settings="s1", lineage="l1", features=1, protocol_version=1),
-            b"\x02\x9b\xa6node-2\xaainstance-2\xa2c1\xa5run-2\xc0\xa2s1\x01\xa2l1\x01\xc3\x00",
-        ),
         (Rejection("busy", "No."), b"\x03\x92\xa4busy\xa3No."),
         (KeyRejection("removed", "No.", 7, 2), b"\x04\x94\xa7removed\xa3No.\x07\x02"),
         (
-            welcome_for(HELLO, evolve(ME, features=3, version="0.2.0", build="b1"), None),
+            welcome_of(evolve(ME, features=3, version="0.2.0", build="b1"), None),
             b"\x06\x9d\xa6node-2\xaainstance-2\xa2c1\xa5run-2\xc0\xa0\x02\xa0\x03\xc3\x00"
             b"\xa50.2.0\xa2b1",
         ),
@@ -270,5 +266,5 @@ def test_refusals_become_typed_errors(code: str, kind: type[NefiaError]) -> None
 )
 def test_the_bytes_do_not_change(value: Handshake, body: bytes) -> None:
     """Other versions of nefia rely on them; a change of these bytes is a new protocol version."""
-    assert encode(value) == b"nefia\x00\x02\x00\x01" + body
-    assert decode(b"nefia\x00\x01\x00\x01" + body) == value
+    assert encode(value) == b"nefia\x00\x02\x00\x02" + body
+    assert decode(b"nefia\x00\x02\x00\x01" + body) == value  # 0.9.0 also speaks protocol 1.

@@ -36,13 +36,9 @@ async def test_messages_arrive_both_ways_and_in_order(
     assert one.events.tried == ["two"]
 
 
-@pytest.mark.parametrize(("features", "probes"), [(2, 1), (3, 0)])
-async def test_a_peers_welcome_is_refreshed(
-    autojump_clock: MockClock, meshes: Meshes, features: int, probes: int
-) -> None:
+async def test_a_peers_welcome_is_refreshed(autojump_clock: MockClock, meshes: Meshes) -> None:
     """Its settings change with a reload, its clock by itself; no lane reconnects for that."""
     one, two = meshes.nodes("one", "two")
-    two.me = evolve(two.me, features=features)
     await connect(meshes.nursery, one, two)
     two.me = evolve(two.me, settings="reloaded", utc_ms=7)
     await trio.sleep(REFRESH_SECONDS + 1)
@@ -50,7 +46,7 @@ async def test_a_peers_welcome_is_refreshed(
     assert welcome is not None
     assert (welcome.settings, welcome.utc_ms) == ("reloaded", 7)
     assert one.events.seen == [welcome]
-    assert len(meshes.net.dials) == 2 * LANES + probes
+    assert len(meshes.net.dials) == 2 * LANES
     assert one.events.met == ["two"]
     assert one.events.broken == []
     two.me = evolve(two.me, incarnation="of another process", settings="its")

@@ -54,17 +54,6 @@ async def test_a_node_that_cannot_start_a_service_makes_way(services):
     assert not services.lives.overlaps()
 
 
-async def test_nothing_moves_beside_a_member_of_an_earlier_version(nodes, nursery):
-    """As the leader, it would see no failure, and transfer back to the higher priority."""
-    services = ServiceCluster(nodes, nursery)
-    nodes.settings = evolve(nodes.settings, features=2)
-    await nodes.form("n1", "n2", "n3")
-    await run_on(services, "n1")
-    break_on(services, "a", "n1")
-    await trio.sleep(4)
-    assert leaders(services) == ["n1"]
-
-
 async def test_two_failures_move_nothing(services):
     break_on(services, "b", "n1")
     await trio.sleep(1)

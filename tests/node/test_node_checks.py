@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.admin.why import degradations
 from nefia.config.schema.services import HookConfig
@@ -220,16 +219,6 @@ async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, n
     services.failing["n1"].clear()
     await trio.sleep(1)
     assert "notices" not in await nodes.ask(nodes.leader, "status")
-
-
-async def test_an_earlier_version_sees_the_weighted_priority_and_gets_no_counts(nodes, nursery):
-    nodes.settings = evolve(nodes.settings, features=3)
-    services = await form(nodes, nursery, proxy=-20, upstream=0, other=0)
-    await fail(services, "proxy", "n2")
-    assert priorities(services, "n3") == [50, 30, 50]
-    await fail(services, "upstream", "n3", "n2", "n1")
-    await fail(services, "other", "n1")
-    assert leaders(services) == ["n1"], "the others might fail even more"
 
 
 def test_a_negative_count_is_refused():

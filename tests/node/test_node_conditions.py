@@ -496,26 +496,3 @@ async def test_failed_fencing_warns_on_all_nodes_and_is_told_once(cluster: Clust
     await trio.sleep(40)
     assert told(cluster) == ["+fencing_failed n2", "-fencing_failed n2"]
     assert heard_by_reactor(cluster, start) == ["fencing_failed", "condition_ended"]
-
-
-@pytest.mark.release
-async def test_an_upgrade_keeps_the_released_events_and_then_records_the_rest(
-    nodes: Cluster,
-) -> None:
-    nodes.settings = evolve(SETTINGS, features=6)
-    await nodes.form("n1", "n2", "n3")
-    start = newest(nodes)
-    nodes.disks["n2"].space = FULL
-    reporting(nodes.up["n1"], OF_NODE)
-    nodes.crash("n3")
-    await trio.sleep(LASTED)
-    assert heard_by_reactor(nodes, start) == ["disk_low", "member_unreachable"]
-    assert changes(nodes) == []
-    nodes.settings = SETTINGS
-    for name in ("n3", "n2", "n1"):
-        await nodes.restart(name)
-        await trio.sleep(4)
-    await trio.sleep(LASTED)
-    assert heard_by_reactor(nodes, start).count("member_returned") == 1
-    assert await listed(nodes, "n1") == [("n2", "warning", "low_disk")]
-    assert told(nodes) == ["+low_disk n2"]

@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from attrs import evolve
 
 from tests.node.moving import break_on, known, leaders, run_on
 from tests.node.service_stubs import ServiceCluster
@@ -125,11 +124,3 @@ async def test_a_detour_that_fails_is_repeated_ever_less(services, monkeypatch):
     await trio.sleep(18)
     assert leaders(services) == ["n1", *["witness", "n1"] * 3]
     assert serving(services) == {"n1"}
-
-
-async def test_a_witness_of_an_earlier_version_is_not_asked(nodes, nursery):
-    nodes.settings = evolve(nodes.settings, features=3)
-    services = await form(nodes, nursery)
-    pull_cable(services)
-    await trio.sleep(4)
-    assert leaders(services) == ["n1"]

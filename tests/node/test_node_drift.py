@@ -2,12 +2,10 @@
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.admin.why import degradations
 from nefia.api.remarks.causes import DaemonStopping
 from nefia.base.errors import CannotServe
-from nefia.node.placement.member_health import REPORTS, MemberHealth
 from tests.admin.statuses import received
 from tests.node.configurations import configure
 from tests.node.moving import run_on
@@ -148,22 +146,3 @@ async def test_a_witness_differs_only_by_its_timeouts(nodes):
         nodes.up["n1"].node.drift_monitor.warning
     )
     assert "a push does not copy these keys" in str(nodes.up["n1"].node.drift_monitor.warning)
-
-
-async def test_a_member_of_an_earlier_version_gets_only_the_report_that_it_knows(
-    nodes, monkeypatch
-):
-    exchanged, answer = set(), MemberHealth._answer
-
-    def noting(self, peer, request):
-        answered = answer(self, peer, request)
-        exchanged.add((self.node_id, REPORTS[type(request)].number, REPORTS[type(answered)].number))
-        return answered
-
-    monkeypatch.setattr(MemberHealth, "_answer", noting)
-    current, nodes.settings = nodes.settings, evolve(nodes.settings, features=2)
-    await nodes.form("n1", "n2", "n3")
-    nodes.settings = current
-    await nodes.restart("n3")
-    await trio.sleep(1)
-    assert {each for each in exchanged if each[0] != "n3"} == {("n1", 3, 3), ("n2", 3, 3)}

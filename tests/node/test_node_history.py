@@ -17,19 +17,19 @@ from nefia.base.errors import (
     NotMember,
     WouldLoseQuorum,
 )
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.node.cluster.member_reconciler import MIN_VOTERS_AFTER_CLEANUP
 from nefia.node.conditions.recorder import REPEAT_MS as QUIET_MS
 from nefia.state.cluster.events import detail_decoder, shown, what_happened
 from nefia.state.codec import FEATURES
-from nefia.state.commands import RemoveTasks
-from nefia.state.limits import CODED_PREFIX
+from nefia.state.commands import ChangeTogether
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import FEW, base_index, fill, held
 
 pytestmark = pytest.mark.slow
 
 DEAD_AFTER_SECONDS = 12.0
-TOO_NEW = f"this cluster has the feature level {FEATURES} and this version of nefia knows 0"
+TOO_NEW = f"the feature level {FEATURES} and this version of nefia knows {OLDEST_LEVEL}"
 
 
 async def history(cluster: Cluster, name: str = "") -> list[dict[str, Any]]:
@@ -143,7 +143,7 @@ async def test_a_moved_member_is_recorded(nodes: Cluster) -> None:
 async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> None:
     """It could not read the existing log."""
     await nodes.form("n1")
-    nodes.settings = evolve(SETTINGS, features=0)
+    nodes.settings = evolve(SETTINGS, features=OLDEST_LEVEL)
     await nodes.start("n2")
     await nodes.ask("n1", "add_peer", id="n2", addr="n2:9700", preflight=False, wait=False)
     await nodes.until(lambda: TOO_NEW in refused_by(nodes, "n2"))
@@ -163,15 +163,15 @@ async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> 
 
 async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -> None:
     """Until then, no leader proposes an entry that an older node cannot read."""
-    nodes.settings = evolve(SETTINGS, features=0)
+    nodes.settings = evolve(SETTINGS, features=OLDEST_LEVEL)
     await nodes.form("n1", "n2")
     nodes.settings = SETTINGS
     await nodes.restart("n2")
     leader = await nodes.new_leader()
     await nodes.until(lambda: _features(nodes, leader, "n2") == FEATURES)
-    assert nodes.up[leader].raft.log.configuration.features == 0
-    with pytest.raises(NewerFormat, match="does not know queue_remove"):
-        await nodes.up[leader].node.replica.change(RemoveTasks(()))
+    assert nodes.up[leader].raft.log.configuration.features == OLDEST_LEVEL
+    with pytest.raises(NewerFormat, match="does not know"):
+        await nodes.up[leader].node.replica.change(ChangeTogether(()))
     await nodes.restart("n1")
     leader = await nodes.new_leader()
     await nodes.until(lambda: nodes.up[leader].raft.log.configuration.features == FEATURES)
@@ -179,7 +179,7 @@ async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -
 
 async def test_a_downgrade_counts_until_the_last_voter_is_upgraded(nodes: Cluster) -> None:
     """Otherwise the level would rise while the downgraded voter cannot follow."""
-    older = evolve(SETTINGS, features=0)
+    older = evolve(SETTINGS, features=OLDEST_LEVEL)
     nodes.settings = older
     await nodes.form("n1", "n2", "n3")
     for settings in (SETTINGS, older):
@@ -192,7 +192,7 @@ async def test_a_downgrade_counts_until_the_last_voter_is_upgraded(nodes: Cluste
         await _met_with(nodes, name, FEATURES)
     await trio.sleep(5)
     leader = await nodes.new_leader()
-    assert nodes.up[leader].raft.log.configuration.features == 0
+    assert nodes.up[leader].raft.log.configuration.features == OLDEST_LEVEL
     assert not nodes.failures
     await nodes.restart("n3")
     leader = await nodes.new_leader()
@@ -202,7 +202,7 @@ async def test_a_downgrade_counts_until_the_last_voter_is_upgraded(nodes: Cluste
 async def test_an_older_node_does_not_start_on_newer_data(nodes: Cluster) -> None:
     await nodes.form("n1", "n2")
     nodes.crash("n2")
-    nodes.settings = evolve(SETTINGS, features=0)
+    nodes.settings = evolve(SETTINGS, features=OLDEST_LEVEL)
     with pytest.raises(NewerFormat, match=TOO_NEW):
         await nodes.restart("n2")
     nodes.settings = SETTINGS
@@ -220,7 +220,7 @@ async def test_an_older_node_does_not_start_on_a_newer_snapshot(nodes: Cluster) 
     nodes.crash("n2")
     snapshots = nodes.disks["n2"].snapshot_area.snapshots
     snapshots.update(nodes.disks["n1"].snapshot_area.snapshots)
-    nodes.settings = evolve(SETTINGS, features=0)
+    nodes.settings = evolve(SETTINGS, features=OLDEST_LEVEL)
     with pytest.raises(NewerFormat):
         await nodes.restart("n2")
 
@@ -233,7 +233,7 @@ async def test_an_older_node_takes_no_newer_snapshot(nodes: Cluster) -> None:
     added = nodes.up["n1"].raft.log.configuration_index
     await fill(nodes, 2 * FEW.threshold)
     await nodes.until(lambda: base_index(nodes, "n1") > added)
-    nodes.settings = evolve(SETTINGS, features=0)
+    nodes.settings = evolve(SETTINGS, features=OLDEST_LEVEL)
     await nodes.start("n2")
     await nodes.until(lambda: TOO_NEW in refused_by(nodes, "n2"))
     assert "offers a snapshot" in refused_by(nodes, "n2")
@@ -421,23 +421,6 @@ async def test_an_unfit_member_has_a_cause_and_its_recovery_is_recorded(cluster)
     health.update(reason="", failing=())
     await trio.sleep(3)
     assert said_about(cluster, "n3", "unfit", "fit") == ["unfit", "fit"]
-
-
-async def test_codes_are_stored_only_once_every_voter_reads_them(nodes):
-    current, nodes.settings = nodes.settings, evolve(nodes.settings, features=3)
-    await nodes.form("n1", "n2", "n3")
-    nodes.settings = current
-    for name, is_coded in (("n1", False), ("n2", False), ("n3", True)):
-        await nodes.restart(name)
-        await trio.sleep(5)
-        await nodes.ask(nodes.leader, "drain", id=name)
-        await trio.sleep(3)
-        events = nodes.up[nodes.leader].machine.history_after(0)
-        [drained] = [each for each in events if (each.kind, each.node_id) == ("maintenance", name)]
-        assert any(each.detail.startswith(CODED_PREFIX) for each in events) is is_coded
-        assert (shown(drained).code, shown(drained).detail) == ("drained", f"{name} is drained")
-        assert len(nodes.digests()) == 1
-        await nodes.ask(nodes.leader, "resume", id=name)
 
 
 async def test_a_node_builds_the_slow_decoder_before_it_leads(nodes: Cluster) -> None:

@@ -3,7 +3,6 @@
 import time
 
 import pytest
-import trio
 from attrs import evolve
 
 from nefia.base.errors import Conflict, NoLeader, NotMember, Permission
@@ -44,17 +43,6 @@ async def test_an_invitation_waits_for_an_election_but_needs_a_majority(cluster)
     cluster.crash("n3")
     with pytest.raises(NoLeader, match="cannot be recorded"):
         await cluster.up["n2"].node.invitations.record(INVITE)
-
-
-async def test_a_leader_of_the_last_release_is_not_asked(nodes):
-    current, nodes.settings = nodes.settings, evolve(nodes.settings, features=3)
-    await nodes.form("n1", "n2", "n3")
-    nodes.settings = current
-    await nodes.restart("n3")
-    await trio.sleep(1)
-    record = nodes.up["n3"].node.invitations.record
-    await record(use(await record(INVITE)))
-    assert await events(nodes) == []
 
 
 @pytest.mark.parametrize("if_needed", [False, True])

@@ -6,11 +6,8 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import evolve
 
-from nefia.base.caller import set_caller
-from nefia.base.errors import NewerFormat
-from tests.node.cluster import SETTINGS, Cluster
+from tests.node.cluster import Cluster
 from tests.node.connections import Connection
 
 pytestmark = pytest.mark.release
@@ -140,45 +137,6 @@ async def test_a_retry_that_leaves_does_not_undo_the_answer_that_was_read(cluste
     cluster.net.reset("n1", "n2")
     cluster.heal()
     assert await in_the_end(cluster) == ("leased", 1, task["token"])
-
-
-@pytest.fixture
-async def mixed(nodes: Cluster) -> Cluster:
-    """A cluster with one task, in which n3 knows only feature level 3."""
-    nodes.settings = evolve(SETTINGS, features=3)
-    await nodes.form("n1", "n2", "n3")
-    nodes.settings = SETTINGS
-    for name in ("n1", "n2"):
-        await nodes.restart(name)
-        await nodes.until(nodes.is_calm)
-    await nodes.ask(await nodes.new_leader(), "transfer_leader", to="n1")
-    await nodes.until(lambda: nodes.leader == "n1" and nodes.is_calm())
-    await nodes.push("n1", 1)
-    return nodes
-
-
-@pytest.mark.parametrize("name", ["n1", "n2"])
-async def test_nothing_is_released_below_feature_level_4(mixed: Cluster, name: str) -> None:
-    with claim(mixed, name) as connection:
-        await connection.readable()
-    assert await in_the_end(mixed) == ("leased", 1, 1)
-
-
-async def test_an_older_member_may_release_only_for_a_user(mixed: Cluster) -> None:
-    await task_of(claim(mixed, "n2"))
-    with pytest.raises(NewerFormat, match="n3 runs a version"):
-        await mixed.ask("n3", "queue_release", claim="r", forward=True)
-    assert await in_the_end(mixed) == ("leased", 1, 1)
-    set_caller("uid 1000")
-    await mixed.ask("n3", "queue_release", claim="r", forward=True)
-    assert await in_the_end(mixed) == ("pending", 0, 1)
-
-
-async def test_a_claim_is_repeated_across_the_upgrade(mixed: Cluster) -> None:
-    task = await task_of(claim(mixed, "n2"))
-    await mixed.restart("n3")
-    await mixed.until(lambda: mixed.up["n2"].node.replica.feature_level >= 4)
-    assert (await task_of(claim(mixed, "n2")))["token"] == task["token"]
 
 
 async def test_a_release_that_arrives_with_its_claim_does_not_overtake_it(cluster: Cluster) -> None:

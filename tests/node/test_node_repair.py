@@ -15,6 +15,7 @@ from nefia.base.errors import (
     DiskFailed,
     NefiaError,
     OutOfResources,
+    Overloaded,
 )
 from nefia.node.settings import SnapshotSettings
 from nefia.node.snapshot.repair import MIN_UPTIME_SECONDS, POLL_SECONDS, SnapshotRepair
@@ -154,20 +155,21 @@ async def test_entries_of_another_branch_do_not_fill_the_end_of_a_log(
 async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its leader runs the previous release, and must get no message that it does not know."""
+    def refuse(*_: object) -> None:
+        raise Overloaded("it cannot send one")
+
     cluster = with_snapshots(nursery, SETTINGS)
-    cluster.settings = evolve(cluster.settings, features=2)
     await cluster.form(*ALL)
     await fill(cluster, 10)
     await compact(cluster, *ALL)
     await stop_all(cluster, "n1")
-    monkeypatch.setattr(SnapshotRepair, "_answer", lambda *_: pytest.fail("n2 was asked"))
+    monkeypatch.setattr(SnapshotRepair, "_answer", refuse)
     await cluster.start("n1")
     await cluster.start("n2")
     assert await cluster.new_leader() == "n2"
     await cluster.push("n2", "committed with the copy on n1")
     await trio.sleep(5)
-    assert "n2 sends no snapshot: it runs an older nefia" in await why(cluster, "n1")
+    assert "n2 sends no snapshot: it cannot send one" in await why(cluster, "n1")
     assert "n1 is repairing" in await why(cluster, "n2")
     with pytest.raises(ChangeInProgress):
         await cluster.ask("n1", "snapshot")

@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.admin.why import explain
 from nefia.state.cluster import placement
@@ -23,9 +22,7 @@ async def services(nodes, nursery):
 # Disks.
 
 
-@pytest.mark.parametrize("features", [4, 5])
-async def test_a_stalled_leader_resigns_after_two_timeouts(nodes, nursery, features):
-    nodes.settings = evolve(nodes.settings, features=features)
+async def test_a_stalled_leader_resigns_after_two_timeouts(nodes, nursery):
     services = await form(nodes, nursery)
     stall(nodes, "n1")
     await nodes.push("n1", 1)

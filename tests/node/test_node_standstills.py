@@ -68,21 +68,6 @@ async def test_it_adds_nothing_to_the_failure_tolerance(nodes, nursery, monkeypa
 
 
 @pytest.mark.release
-async def test_the_leader_warns_of_a_member_of_an_earlier_version(nodes, nursery, monkeypatch):
-    nodes.settings, current = evolve(nodes.settings, features=6), nodes.settings
-    await form(nodes, nursery)
-    nodes.settings = current
-    await nodes.restart("n3")
-    await nodes.until(nodes.is_calm)
-    await trio.sleep(CHECK_SECONDS)
-    await nodes.ask("n1", "transfer_leader", to="n3")
-    refuse_entries(nodes, "n2", monkeypatch)
-    await nodes.push("n3", "refused")
-    await trio.sleep(NOTICED)
-    assert NOT_STORING in check(nodes, "n3")
-
-
-@pytest.mark.release
 async def test_the_warning_lasts_while_no_snapshot_installs(nodes, nursery, monkeypatch):
     nodes.settings = evolve(
         nodes.settings, snapshots=evolve(nodes.settings.snapshots, trailing_logs=0)

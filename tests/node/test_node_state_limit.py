@@ -14,6 +14,7 @@ from nefia.node.settings import SnapshotSettings
 from nefia.state.cluster.events import shown
 from nefia.state.codec import FEATURES
 from tests.node.cluster import SETTINGS
+from tests.node.old_data import at_level
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.release
@@ -80,32 +81,17 @@ async def test_a_new_cluster_has_a_limit(nodes, configured, expected):
 
 @pytest.mark.slow
 async def test_an_upgraded_cluster_has_none_until_it_is_set(nodes):
-    having(nodes, features=2)
-    await nodes.form("n1", "n2", "n3")
     having(nodes)
+    with at_level(nodes, 2):
+        await nodes.form("n1", "n2", "n3")
+        for name in ("n3", "n2", "n1"):
+            nodes.crash(name)
     for name in ("n3", "n2", "n1"):
         await nodes.restart(name)
-        await trio.sleep(5)
     leader = await nodes.new_leader()
     assert await limits(nodes) == {None}
     assert nodes.up[leader].node.replica.feature_level == FEATURES
     reload(nodes, leader, 64)
-    assert await limits(nodes) == {64}
-
-
-@pytest.mark.slow
-async def test_a_configured_limit_waits_for_the_last_upgrade(nodes):
-    having(nodes, features=2)
-    await nodes.form("n1", "n2", "n3")
-    having(nodes, limit_mib=64)
-    for name in ("n1", "n2"):
-        await nodes.restart(name)
-        await trio.sleep(5)
-    if await nodes.new_leader() != "n1":
-        await nodes.ask(nodes.leader(), "transfer_leader", to="n1")
-    assert await limits(nodes) == {None}
-    assert "takes effect once all members are upgraded" in warning(nodes, "n1")
-    await nodes.restart("n3")
     assert await limits(nodes) == {64}
 
 
@@ -160,8 +146,12 @@ async def test_every_node_warns_from_80_percent(nodes):
 
 
 async def test_a_state_without_a_limit_warns_before_it_fills_the_memory(nodes):
-    having(nodes, 160, features=2)
-    await nodes.form("n1")
+    having(nodes, 160)
+    with at_level(nodes, 2):
+        await nodes.form("n1")
+        nodes.crash("n1")
+    await nodes.restart("n1")
+    await nodes.new_leader()
     for count in range(95):
         assert bool(warning(nodes, "n1")) == (count >= 88)
         await nodes.push("n1", PAYLOAD)

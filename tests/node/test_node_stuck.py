@@ -6,7 +6,6 @@ from itertools import combinations
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.base.errors import (
     NefiaError,
@@ -20,7 +19,6 @@ from nefia.base.streams import ASK_FOR_TLS
 from nefia.services.interface import Remains
 from nefia.state.cluster import placement
 from tests.node.moving import break_on, history_of, known, leaders, run_on
-from tests.node.service_stubs import ServiceCluster
 from tests.node.stuck_disks import FIVE, THREE, form, nothing_moves, serving, stall, warning
 
 pytestmark = pytest.mark.release
@@ -166,27 +164,6 @@ async def test_an_unfit_leader_gives_way_to_an_equally_unfit_node(services, node
     black_hole(nodes, "n1", "n2", "n3")
     nodes.begin("n1", "queue_push", payload=LARGE)
     await nodes.new_leader("n1", seconds=8)
-
-
-@pytest.mark.parametrize(("old", "moves"), [(["n3"], True), (["n2", "n3"], False)])
-async def test_a_black_hole_beside_members_of_an_earlier_version(nodes, nursery, old, moves):
-    services, settings = ServiceCluster(nodes, nursery), nodes.settings
-    nodes.settings = evolve(settings, features=3)
-    await nodes.form(*THREE)
-    nodes.settings = settings
-    for name in sorted({*THREE} - {*old}):
-        await nodes.restart(name)
-        await nodes.until(nodes.is_calm)
-    await nodes.ask(nodes.leader, "transfer_leader", to="n1")
-    await nodes.until(
-        lambda: {life.term for life in services.lives.running()} == {nodes.up["n1"].raft.term}
-    )
-    await trio.sleep(0.5)
-    black_hole(nodes, "n1", "n2", "n3")
-    nodes.begin("n1", "queue_push", payload=LARGE)
-    await trio.sleep(8)
-    assert serving(services) == {"n2" if moves else "n1"}
-    assert "between n1 and n3" in warning(nodes, "n1")
 
 
 # Staying.

@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.admin.why import degradations, explanation
 from nefia.alerts.news import is_alerting
@@ -184,19 +183,6 @@ async def test_a_node_whose_check_is_not_yet_a_role_is_no_second_holder(site, no
     await nodes.restart("n2")
     await trio.sleep(GRACE + 2)
     assert site.faults("n1") == []
-
-
-@pytest.mark.release
-async def test_below_its_feature_level_a_role_is_a_plain_check(nodes, nursery):
-    nodes.settings = evolve(nodes.settings, features=7)
-    site = Site(nodes, nursery)
-    await site.give_role("n1", seconds=0)
-    await nodes.form(*NODES)
-    await site.give_role("n2")
-    await site.give_role(seconds=GRACE + 3)
-    assert site.server == "n2"
-    assert site.faults("n2") == ["node_unfit"]
-    assert not any("lacks_role" in each for each in site.alerts())
 
 
 @pytest.mark.release

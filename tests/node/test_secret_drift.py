@@ -8,9 +8,8 @@ from attrs import evolve
 
 from nefia.base.errors import Permission
 from nefia.config import load
-from nefia.config.diff import differing
 from nefia.node.monitors.config_drift import ALL_DIGESTS, SALT_BYTES, DigestsWanted
-from nefia.node.settings import KEY_NAME, PIN, Settings, config_digests, digest_of, file_digests
+from nefia.node.settings import KEY_NAME, Settings, config_digests, digest_of, file_digests
 from nefia.tls.keystore import OPERATOR_PIN, write_file
 from nefia.tls.operator_key import new_files
 from tests.node.configurations import configure
@@ -107,32 +106,6 @@ async def test_a_witness_knows_which_server_has_other_secrets(nodes, nursery, et
     await configure(nodes, n1=digests(etc), n2=digests(etc, env={"PIN": "0"}), n3=digests(etc))
     judged = nodes.up["n4"].raft.eligibility
     assert [judged[name].drift for name in ("n1", "n2", "n3")] == ["", "services[1].env", ""]
-
-
-def as_released(raw):
-    """Return the digests that 0.2.0 has and shows for the same configuration."""
-    return {k: str(it) for k, it in raw.items() if getattr(it, "is_in_level_3", True) and k != PIN}
-
-
-async def test_a_member_of_the_last_release_has_only_true_drift(nodes, etc):
-    scripts = [etc / "up.sh", etc / "down"]
-    for script in scripts:
-        write_file(script, b"#!/bin/sh\n", 0o755)
-    keys = {"run": [str(scripts[0])], "check": [str(scripts[1])], "files": [str(etc / "a.d")]}
-    raw = digests(etc, **keys) | {PIN: "pinned"}
-    old = as_released(raw)
-    assert old.keys() >= {*map(str, scripts), "services[1].env"}
-    current, nodes.settings = nodes.settings, evolve(nodes.settings, features=3)
-    await nodes.form("n1", "n2")
-    nodes.settings = current
-    await nodes.restart("n2")
-    await trio.sleep(5)
-    await configure(nodes, n1=old, n2=raw)
-    assert differing((await nodes.ask("n2", "settings"))["settings"], old) == []
-    assert drift(nodes, "n2") is None
-    assert nodes.up["n2"].node.drift_monitor.pin_warning is None
-    await configure(nodes, n1=as_released(digests(etc, **keys, env={"PIN": "0"})))
-    assert [*drift(nodes, "n2").keys.values()] == ["services[1].env"]
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ import csv
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.link.endpoints import EndpointRecorder
@@ -139,17 +138,6 @@ async def test_a_restore_brings_back_the_old_name_but_not_the_old_group(web):
     await restore(web.office, saved)
     peer = await web.office.peer("tablet")
     assert (peer["public_key"], peer["group"], peer["state"]) == (key, "guests", "active")
-
-
-async def test_beside_an_older_member_the_pages_show_but_refuse_what_it_cannot_store(unformed):
-    cluster, web = unformed.cluster, Web(unformed)
-    cluster.settings = evolve(cluster.settings, features=4)
-    await cluster.form("n1")
-    admin, *_ = await web.admin(), await add(web), await web.staff("anna")
-    renamed = await admin.press(await admin.open("/device/rename?name=tablet"), "Rename", name="x")
-    ended = await end_all_access(admin, await person_page(admin, "Anna"))
-    assert all("needs a newer version" in page.text for page in (renamed, ended))
-    assert await web.names() == {"tablet"}
 
 
 async def test_each_order_holds_across_pages(web, monkeypatch):

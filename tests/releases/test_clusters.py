@@ -7,6 +7,7 @@ import pytest
 
 from nefia import __version__
 from nefia.base.build import build_id
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.state.codec import FEATURES
 from tests.lab.cluster import all_tasks
 from tests.lab.daemon import PATIENT
@@ -50,6 +51,10 @@ def start_and_check(cluster, release, *, keeps_tail):
     first.start()
     lagging.start()
     until(lambda: first.ask("queue_stats") or lagging.ask("queue_stats"), "a leader commits")
+    until(lambda: first.status()["feature_level"] >= OLDEST_LEVEL, "the level rises without one")
+    until(lambda: first.ask("kv_put", key="upgraded", value="", forward=True), "the store works")
+    assert first.status()["feature_level"] == OLDEST_LEVEL
+    until(lambda: first.ask("kv_delete", key="upgraded", forward=True), "the key is deleted")
     last.start()
     leader = cluster.wait_healthy()
     until(lambda: leader.status()["feature_level"] == FEATURES, "today's feature level")

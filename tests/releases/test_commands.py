@@ -5,7 +5,6 @@ import shutil
 
 import pytest
 
-from nefia.state.codec import FEATURES
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
 from tests.waiting import at_leisure
@@ -72,36 +71,3 @@ def test_the_workarounds_of_0_8_0_keep_working(workdir):
         node.ok("config", "rollback", "--yes")
         at_leisure(node.runs_services, "they run after a push and a rollback")
         assert [each["failures"] for each in node.status()["services"]] == [0] * len(services)
-
-
-def test_a_member_of_0_8_0_makes_a_push_with_a_later_key_fail(workdir):
-    with machines(workdir, 2) as (cluster, (old, new)):
-        old.release = WITHOUT_THE_KEYS
-        old.found([IDLE])
-        new.join(old)
-        new.write("app/env", "PORT=8000\n", 0o600)
-        keys = [
-            {"directory": "/usr"},
-            {"env_file": f"{new.seen}/app/env"},
-            {"stop_signal": "QUIT"},
-        ]
-        before = old.config.read_text()
-        for leader in (old, new):
-            cluster.lead_with(leader)
-            for key in keys:
-                set_services(new, [IDLE | key])
-                said = new.refused("config", "push", "--yes")
-                [name] = key
-                assert f"a member runs a version of nefia that does not know {name}" in said
-                assert "Nothing was changed. Upgrade all members first" in said
-        assert old.config.read_text() == before
-        assert "node-1 could not be asked: it runs an older" in new.ok("service", "logs", "idle")
-
-        assert old.stop() == 0
-        old.release = None
-        old.start()
-        cluster.wait_healthy()
-        at_leisure(lambda: new.status()["feature_level"] == FEATURES, "the level has risen")
-        new.ok("kv", "put", "barrier", "")  # Status shows a level before it is committed.
-        set_services(new, [IDLE | keys[0] | keys[1] | keys[2]])
-        assert "in force on node-1, node-2" in new.ok("config", "push", "--yes")

@@ -6,7 +6,7 @@ term. Versions and tokens come from one counter, so nobody claims tasks here.
 
 Most clients write as `nefia.Client` does, in slots. They fork, their attempts are delayed until
 after later writes, and they repeat a write of unknown outcome under its id. In some runs the nodes
-begin without the slots' feature level, and are upgraded one by one.
+begin at the previous feature level, and are upgraded one by one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from attrs import evolve
 from nefia.admin.attempts import IdleSlots, StoreAttempts
 from nefia.api.kv import KvDelete, KvPut
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from nefia.base.feature_levels import SLOTS_LEVEL
+from nefia.base.feature_levels import OLDEST_LEVEL
 from tests.simulation import daemon_simulator
 from tests.simulation.checkers import require
 from tests.simulation.daemon_clients import (
@@ -56,16 +56,15 @@ WRITES = {"kv_put": KvPut, "kv_delete": KvDelete}
 
 
 class UpgradedWorld(World):
-    """A cluster in which the nodes in `older` lack the feature level of slots."""
+    """A cluster in which the nodes in `older` have the previous release's feature level."""
 
     def __init__(self, nursery: trio.Nursery, scenario: Scenario, journal: Journal) -> None:
         super().__init__(nursery, scenario, journal)
-        self.was_mixed = _is_mixed(scenario)
-        self.older = set(self.names if self.was_mixed else ())
+        self.older = set(self.names if _is_mixed(scenario) else ())
         self.pids = count(1)
 
     def level_of(self, name: str) -> int:
-        return SLOTS_LEVEL - 1 if name in self.older else super().level_of(name)
+        return OLDEST_LEVEL if name in self.older else super().level_of(name)
 
     async def upgrade_all(self) -> None:
         for name in sorted(self.older):
@@ -160,7 +159,7 @@ class KvClient(Client):
         if not world.up:
             return unknown
         name = random.choice(sorted(world.up))
-        request = attempts.request if name in world.older else attempts.request_in_slot
+        request = attempts.request_in_slot
         args = request.params() | {"request_id": attempts.request_id, "forward": True}
         if "slot" in args:
             world.journal.count("attempts in a slot")
@@ -169,7 +168,7 @@ class KvClient(Client):
             world.nursery.start_soon(self._later, name, call, "attempts delayed")
             return unknown
         said = await call()
-        if said and said["ok"] and "slot" in args and not world.was_mixed:
+        if said and said["ok"] and "slot" in args:
             # No client sees the copy's answer, so the history shows whatever effect it has.
             copy = partial(world.serve, name, {"action": request.action, **args})
             if random.random() < DUPLICATE_CHANCE:

@@ -120,12 +120,9 @@ class GuestHub:
     def _await_hub(self) -> None:
         at_leisure(lambda: connects(self.laptop, SERVER), "the laptop is served", SECONDS)
 
-    def set_up(self, *, names_tunnel: bool = False) -> None:
-        """`names_tunnel` keeps an earlier release away from the machines' own wg0."""
+    def set_up(self) -> None:
         first, *others = self.site.machines
         first.write(YAML, first_config(PATIENT))
-        if names_tunnel:
-            first.type(f"nefia tunnel init wg1 --virtual-ip {VIRTUAL_IP}/24 --nat")
         first.type(CERTIFICATE)
         first.type(SETUP)
         joins = json.loads((first.root / "root/setup.json").read_text())["join"]

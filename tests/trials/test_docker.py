@@ -263,7 +263,7 @@ def test_a_nightly_backup_is_missed_if_it_fails_and_restores_the_hub(
     assert (first.volume / "config/cluster-ca-key.pem").read_bytes() == ca_key
 
 
-@pytest.mark.parametrize("release", RELEASES[RELEASES.index(HARMFUL_RELEASE) :], scope="module")
+@pytest.mark.parametrize("release", RELEASES[-1:], scope="module")
 def test_an_upgrade_loses_no_connection(company: Company, old_image, image, timeouts):
     def upgrade(company: Company, leader: DockerMachine) -> None:
         load(image, *company.site.machines)

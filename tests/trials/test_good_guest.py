@@ -11,17 +11,15 @@ from tests.releases.installed import export
 from tests.trials.good_guest import GuestHub, image_with_docker
 from tests.trials.host_record import Phase
 
-SINCE_0_5_0 = RELEASES[RELEASES.index("7d08af8") :]
 
-
-@pytest.mark.parametrize("release", [pytest.param(None, id="fresh"), *SINCE_0_5_0])
+@pytest.mark.parametrize("release", [pytest.param(None, id="fresh"), RELEASES[-1]])
 def test_a_hubs_whole_life_leaves_its_hosts_as_they_were(debian, disks, release):
     """A `release` sets the hub up, and is then upgraded."""
     first = export(release, disks / release) if release else ROOT
     image = image_with_docker(debian, disks, first)
     with Site(disks, nspawn(image), count=0, network=MANUAL) as site:
         hub = GuestHub(site)
-        hub.set_up(names_tunnel=release == "7d08af8")
+        hub.set_up()
         if release:
             hub.upgrade()
         hub.fail_over()

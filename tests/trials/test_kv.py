@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 import subprocess
@@ -16,11 +15,9 @@ from pathlib import Path
 import pytest
 
 import nefia
-from nefia.state.codec import FEATURES
 from tests.lab import faults
 from tests.lab.closed_directories import open_python_to_all
-from tests.lab.cluster import all_tasks, new_cluster, store_of
-from tests.lab.daemon import PATIENT
+from tests.lab.cluster import store_of
 from tests.lab.hosts import needs_hosts
 from tests.lab.observer import Check
 from tests.lab.services import command
@@ -33,7 +30,6 @@ PAGE = "docs/guides/kv.md"
 KEY = "importer/cursor"
 NEFIA = (sys.executable, "-m", "nefia")
 FAULTS = (faults.kill, faults.freeze, faults.partition, faults.switchover, faults.freeze_all)
-LAST_WITHOUT_STORE = "03be83a"
 MAX_PUTS = 100_000
 
 
@@ -192,58 +188,3 @@ def test_a_service_with_its_own_user_uses_the_workers_socket(site, importer, pub
     with faults.switchover(old):
         await_progress(site.serving(but=old))
     assert [each.key for each in store_of(old).list()] == [KEY]
-
-
-def test_the_store_is_refused_until_all_members_have_it(tmp_path):
-    def upgrade(daemon):
-        assert daemon.stop() == 0
-        daemon.release = None
-        daemon.start()
-        daemon.wait_ready()
-        cluster.wait_healthy()
-
-    def require_refusals(daemon, text):
-        for words in (("put", KEY, "1"), ("delete", KEY), ("get", KEY, "--default=0"), ("list",)):
-            done = daemon.execute(daemon.argv_of(None, "kv", *words))
-            assert done.returncode != 0, words
-            assert text in done.stderr, (words, done.stderr)
-            assert "Nothing was changed" in done.stderr
-            assert "upgrade" in done.stderr.lower()
-
-    with new_cluster(tmp_path, raft=PATIENT) as cluster:
-        for daemon in cluster.daemons:
-            daemon.release = LAST_WITHOUT_STORE
-        one, two, three = cluster.form().daemons
-        cluster.lead_with(one)
-        one.call("queue_push", tasks=[{"payload": number} for number in range(100)])
-        token = one.call("queue_claim", worker="w", lease="1h")["task"]["token"]
-        session = one.call("session_open", host="web-1")["session"]["id"]
-        for daemon in cluster.daemons:
-            daemon.call("snapshot")
-        one.call("queue_push", payload="after the snapshot")
-        tasks = [(it["id"], it["state"], json.dumps(it["payload"])) for it in all_tasks(one)]
-
-        require_refusals(one, "the daemon runs an earlier version")
-        upgrade(two)
-        cluster.lead_with(one)
-        require_refusals(two, "the leader node-1 runs an earlier version")
-        upgrade(three)
-        cluster.lead_with(two)
-        for daemon in (two, three):
-            require_refusals(daemon, "a member runs a version of nefia that does not know kv_")
-        upgrade(one)
-        until(
-            lambda: cluster.wait_leader().status()["feature_level"] == FEATURES, "the level rises"
-        )
-
-        stored = store_of(three).put(KEY, "1042", if_version=0)
-        assert stored.version > token
-        cluster.wait_equal()
-        one.call("snapshot")
-        upgrade(one)
-        cluster.wait_equal()
-        for daemon in cluster.daemons:
-            assert store_of(daemon).get(KEY, local=True) == stored
-            found = [(it["id"], it["state"], json.dumps(it["payload"])) for it in all_tasks(daemon)]
-            assert found == tasks
-            assert daemon.call("session_get", id=session, consistency="local")

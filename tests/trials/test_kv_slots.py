@@ -6,8 +6,6 @@ import sys
 import time
 from itertools import cycle
 
-from nefia.admin import kept_connections
-from nefia.base.feature_levels import SLOTS_LEVEL
 from tests.lab import faults
 from tests.lab.cluster import new_cluster, store_of
 from tests.lab.daemon import PATIENT
@@ -16,7 +14,6 @@ from tests.lab.services import command
 from tests.waiting import LIMIT_SECONDS, until
 
 KEY = "importer/cursor"
-LAST_WITHOUT_SLOTS = "1c2f50d"
 LIMIT_BYTES = 16 << 20
 FAILOVERS = 10
 IMPORTER = f"""
@@ -27,10 +24,6 @@ cursor = kv.get("{KEY}", default="0")
 while True:
     cursor = kv.put(cursor.key, str(int(cursor.value) + 1), if_version=cursor.version)
 """
-
-
-def request_ids_bytes(node):
-    return node.status()["state_size"]["request_ids_bytes"]
 
 
 def test_an_importer_without_a_pause_leaves_the_state_small(workdir, sized):
@@ -67,39 +60,3 @@ def test_an_importer_without_a_pause_leaves_the_state_small(workdir, sized):
     print(f"{cursors[-1]} cursors in {seconds:.0f} s; the state had at most {largest_bytes} bytes")
     assert cursors == sorted(cursors)
     assert largest_bytes < LIMIT_BYTES // 100
-
-
-def test_the_client_works_at_each_step_of_an_upgrade(workdir):
-    def upgrade(daemon):
-        assert daemon.stop() == 0
-        daemon.release = None
-        daemon.start()
-        daemon.wait_ready()
-        cluster.wait_healthy()
-
-    def growth_by_writes():
-        """Write through each node, and return by how much the request ids have grown."""
-        before = request_ids_bytes(cluster.wait_leader())
-        for daemon in cluster.daemons:
-            kv = store_of(daemon)
-            for _ in range(10):
-                stored = kv.put(KEY, daemon.node_id)
-                assert kv.get(KEY) == stored
-                kv.delete(KEY, if_version=stored.version)
-        return request_ids_bytes(cluster.wait_leader()) - before
-
-    with new_cluster(workdir, raft=PATIENT) as cluster:
-        for daemon in cluster.daemons:
-            daemon.release = LAST_WITHOUT_SLOTS
-        one, two, three = cluster.form().daemons
-        each_id_kept = growth_by_writes()
-        for upgraded, leader in ((two, one), (three, two)):
-            upgrade(upgraded)
-            cluster.lead_with(leader)
-            kept_connections._older_until.clear()
-            assert growth_by_writes() >= each_id_kept
-        upgrade(one)
-        until(lambda: cluster.wait_leader().status()["feature_level"] >= SLOTS_LEVEL, "it rises")
-        kept_connections._older_until.clear()
-        assert growth_by_writes() < each_id_kept / 10
-        cluster.wait_equal()

@@ -10,15 +10,12 @@ import pytest
 from nefia.base.errors import InvalidArgument, TooLarge
 from tests import ROOT
 from tests.lab import faults
-from tests.lab.cluster import all_tasks, new_cluster
+from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.release_check.other_python import LOCKED, UV, find
-from tests.releases.installed import export
-from tests.state.any_python import NEW_CHARACTERS, UnicodeChoices, stories
-from tests.waiting import until
+from tests.state.any_python import UnicodeChoices, stories
 
 VERSIONS = ("3.11", "3.14")
-STOPPED_BY_AN_EMOJI = "7d08af8"
 PUSHES = 300
 
 
@@ -88,25 +85,3 @@ def test_a_mixed_cluster_gives_the_same_answers_whoever_leads(pythons, workdir, 
         with faults.kill(third):
             third.python = new.python
         cluster.wait_equal()
-
-
-def test_a_node_of_0_5_0_that_an_emoji_has_stopped_follows_after_its_upgrade(pythons, workdir):
-    """The old Python's node is stopped by an entry, and then by a snapshot with that entry."""
-    source = export(STOPPED_BY_AN_EMOJI, workdir / "source")
-    released = [environment(each, source, workdir / each) for each in VERSIONS]
-    with new_cluster(workdir, raft=PATIENT | {"trailing_logs": 5}, of=OnAnyPython) as cluster:
-        leader, second, stopped = cluster.daemons
-        stopped.python, leader.python = released
-        second.python = leader.python
-        cluster.form().lead_with(leader)
-        leader.call("queue_push", payload=0, key=NEW_CHARACTERS[0])
-        until(lambda: "printable" in stopped.log_text, "the release refuses the entry")
-        for number in range(20):
-            leader.call("queue_push", payload=number)
-        leader.call("snapshot")
-        assert all_tasks(stopped) == []
-        stopped.stop()
-        stopped.python = pythons[0]
-        stopped.start()
-        cluster.wait_equal()
-        assert all_tasks(stopped)[0]["key"] == NEW_CHARACTERS[0]

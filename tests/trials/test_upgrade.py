@@ -13,11 +13,11 @@ from multiprocessing import get_context
 
 import pytest
 import trio
-from attrs import frozen
 
 import nefia
 from nefia.base.build import build_id
 from nefia.base.errors import EXIT_CODES
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.guard import ipc
 from nefia.state.codec import FEATURES
 from nefia.storage.file_store import open_store
@@ -37,36 +37,18 @@ from tests.releases.record import stories_of
 from tests.releases.setups import SETUPS, SetUpHub
 from tests.waiting import until
 
-
-@frozen
-class Release:
-    """What a release says about itself."""
-
-    version: str
-    feature_level: int
-    guard_version: int
-
-
 FIRST = RELEASES[0]
 TODAY = None
-MIXABLE = {
-    "c22b662": Release("0.1.0", 2, 6),
-    "6a9db37": Release("0.2.0", 3, 7),
-    "83fbd0e": Release("0.3.0", 4, 8),
-    "bda0c91": Release("0.4.0", 5, 9),
-    "7d08af8": Release("0.5.0", 6, 9),
-    "fbd323d": Release("0.6.0", 7, 10),
-    "03be83a": Release("0.7.0", 8, 10),
-    "1c2f50d": Release("0.8.0", 9, 10),
-    "d02d434": Release("0.9.0", 10, 11),
-}
-"""The releases whose nodes can run together with today's."""
+PREVIOUS = RELEASES[-1]
+"""The only release whose nodes can run together with today's."""
+PREVIOUS_GUARD_VERSION = 11
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
 """A node that was away needs a snapshot once the leader has taken one."""
 BAD_EVENTS = ("garbage", "state_differs", "snapshot_damaged", "log_damaged")
 REPLAYED_SEEDS = range(100, 115)
 
+from_previous = pytest.mark.parametrize("old", [PREVIOUS])
 from_each_release = pytest.mark.parametrize("old", RELEASES[1:])
 
 
@@ -108,7 +90,7 @@ def check_logs(cluster):
         assert not bad, (daemon.node_id, bad[:3])
 
 
-@from_each_release
+@from_previous
 def test_a_rolling_upgrade_under_load_loses_nothing(old, tmp_path):
     with running(old, tmp_path) as cluster:
         one, two, three = cluster.form().daemons
@@ -122,12 +104,12 @@ def test_a_rolling_upgrade_under_load_loses_nothing(old, tmp_path):
             commands(cluster, old, TODAY, leader=three, follower=one)
             restart_by_snapshot(cluster, load, two, old)
             builds = {m["id"]: (m["version"], m["build"]) for m in three.call("members")["members"]}
-            assert builds["node-1"][0] == MIXABLE[old].version, builds
+            assert builds["node-1"][0] == "0.9.0", builds
             assert builds["node-1"][1] != build_id(), builds
             assert builds["node-3"] == (nefia.__version__, build_id()), builds
             restart_by_snapshot(cluster, load, two, TODAY)
             cluster.lead_with(one)
-            assert serving(cluster).status()["feature_level"] == MIXABLE[old].feature_level
+            assert serving(cluster).status()["feature_level"] == OLDEST_LEVEL
             assert one.stop() == 0
             load.goes_on()
             start_as(TODAY, one)
@@ -139,10 +121,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(old, tmp_path):
         data.check_requests(serving(cluster), {"requests": load.answered})
         assert run(TODAY, one, "cluster", "members", "-o", "wide").count(build_id()) == 3
         check_logs(cluster)
-        if MIXABLE[old].feature_level < FEATURES:
-            rollback_is_refused(cluster, old)
-        if MIXABLE[old].feature_level < 3:
-            newer_data_is_refused(cluster, old, tmp_path / "level-3.snapshot")
+        rollback_is_refused(cluster, old)
     print(f"{len(load.answered)} changes, none lost; longest wait {load.longest_silence:.1f} s")
 
 
@@ -203,36 +182,10 @@ def rollback_is_refused(cluster, old):
     cluster.wait_equal()
 
 
-def newer_data_is_refused(cluster, old, saved):
-    """Level 3 alone leaves a snapshot readable. With its records it is newer, and never corrupt."""
-    leader, newer = serving(cluster), EXIT_CODES["newer_format"]
-    run(TODAY, leader, "snapshot", "save", str(saved))
-    run(old, leader, "snapshot", "inspect", str(saved))
-    for daemon in cluster.daemons:
-        daemon.configure(state_limit="256MiB")
-        daemon.process.send_signal(signal.SIGHUP)
-
-    def has_level_3_record():
-        run(TODAY, leader, "snapshot", "save", str(saved))
-        return b'"state_limit"' in saved.read_bytes()
-
-    until(has_level_3_record, "the state limit is in a snapshot")
-    assert "has format 2" in run(old, leader, "snapshot", "inspect", str(saved), status=newer)
-    assert leader.stop() == 0
-    leader.config.write_text(leader.config.read_text().replace(', "state_limit": "256MiB"', ""))
-    snapshots = sorted((leader.state_dir / "cluster" / "snapshots").rglob("*"))
-    assert "has format 2" in run(old, leader, "daemon", status=newer)
-    assert sorted((leader.state_dir / "cluster" / "snapshots").rglob("*")) == snapshots
-    start_as(TODAY, leader)
-    serving(cluster)
-    cluster.wait_equal()
-    check_logs(cluster)
-
-
-@from_each_release
+@from_previous
 def test_a_corrupt_snapshot_is_repaired_in_a_cluster_of_two_versions(old, tmp_path):
     with running(old, tmp_path) as cluster:
-        one, two, three = cluster.form().daemons
+        one, _, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
             load.goes_on(100)
@@ -242,12 +195,6 @@ def test_a_corrupt_snapshot_is_repaired_in_a_cluster_of_two_versions(old, tmp_pa
             for path in snapshots_of(three):
                 flip_bit(path / "data", 100)
             start_as(TODAY, three)
-            if MIXABLE[old].feature_level < 3:  # Such a release sends no snapshot for a repair.
-                until(lambda: "older nefia" in run(TODAY, three, "cluster", "why"), "why says why")
-                load.goes_on()
-                assert two.stop() == 0
-                load.goes_on()  # The node without a snapshot still stores entries for the quorum.
-                start_as(TODAY, two)
             until(lambda: three.status()["healthy"], "the snapshot is repaired")
             load.goes_on()
         cluster.wait_equal()
@@ -271,7 +218,7 @@ def own_guard(daemon, release):
         process.wait()
 
 
-@from_each_release
+@from_previous
 def test_an_old_guard_is_named_as_the_cause_and_a_restart_cures_it(old, tmp_path):
     with running(old, tmp_path, size=1) as cluster:
         [node] = cluster.daemons
@@ -279,7 +226,7 @@ def test_an_old_guard_is_named_as_the_cause_and_a_restart_cures_it(old, tmp_path
             serving(cluster.form())
             assert node.stop() == 0
             start_as(TODAY, node)
-            if MIXABLE[old].guard_version == ipc.VERSION:
+            if PREVIOUS_GUARD_VERSION == ipc.VERSION:
                 serving(cluster)
             else:
                 until(lambda: "the guard speaks version" in node.log_text, "the daemon says why")
@@ -292,28 +239,36 @@ def test_an_old_guard_is_named_as_the_cause_and_a_restart_cures_it(old, tmp_path
             assert node.stop() == 0
 
 
-def test_format3_is_migrated_under_load_and_mixed_nodes_refuse_each_other(tmp_path):
-    with running(FIRST, tmp_path) as cluster:
+@pytest.mark.parametrize("old", [FIRST, RELEASES[2], RELEASES[-2]])
+def test_an_older_release_is_refused_and_nothing_is_lost(old, tmp_path):
+    with running(old, tmp_path) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
             load.goes_on(100)
             two.call("snapshot")
             load.goes_on(100)
+            refusal = run(TODAY, three, "config", "check", status=EXIT_CODES["newer_format"])
+            assert "one release at a time" in refusal
             three.kill()
+            run(TODAY, three, "config", "check")
             start_as(TODAY, three)
             refuse_each_other(old=one, new=three)
+            run(TODAY, three, "config", "check")  # A reload runs it.
             index = three.status()["last_index"]
             load.goes_on(300)
             assert three.status()["last_index"] == index
-            undo_migration(three)
+            assert three.stop() == 0
+            if old == FIRST:
+                undo_migration(three)
+            start_as(old, three)
             until(lambda: three.status()["last_index"] > index, "it follows its old leader again")
             three.kill()
             start_as(TODAY, three)
             load.goes_on()
             one.kill()
             two.kill()
-            start_as(FIRST, one)
+            start_as(old, one)
             start_as(TODAY, two)
             load.goes_on()
             refuse_each_other(old=one, new=two)
@@ -330,19 +285,18 @@ def test_format3_is_migrated_under_load_and_mixed_nodes_refuse_each_other(tmp_pa
 
 
 def undo_migration(daemon):
-    """Undo a migration as docs/operate/upgrading.md says."""
-    assert daemon.stop() == 0
+    """Undo a migration as docs/reference/older-releases.md says."""
     data_dir = daemon.state_dir / "cluster"
     shutil.rmtree(data_dir / "raft.db")
     (data_dir / "identity").unlink()
     for path in [*(data_dir / "format3").iterdir()]:
         path.rename(data_dir / path.name)
-    start_as(FIRST, daemon)
 
 
 def refuse_each_other(*, old, new):
-    said = f"{old.node_id} runs nefia 0.1.0, which cannot run together with {new.node_id}"
-    until(lambda: said in old.log_text and said in new.log_text, "both logs say why")
+    said = "one release at a time"
+    until(lambda: said in new.log_text, "the log says why")
+    until(lambda: said in old.log_text or "protocol versions" in old.log_text, "both say why")
     assert said in run(TODAY, new, "cluster", "why")
 
 

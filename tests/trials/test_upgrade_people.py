@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nefia.base.errors import EXIT_CODES
+from contextlib import ExitStack
+
 from nefia.state.codec import FEATURES
 from tests.hub.actions.authenticator import Authenticator
 from tests.lab import faults
@@ -28,10 +29,14 @@ def hire(company: PortalCompany, provider: LemonLdap, account, *groups):
     return visitor
 
 
-def upgrade(company: PortalCompany, hub):
-    with faults.stop(hub):
-        hub.release = None
+def upgrade(company: PortalCompany):
+    """Stop all hubs, since these releases cannot run beside today's."""
+    with ExitStack() as stopped:
+        for hub in company.site.machines:
+            stopped.enter_context(faults.stop(hub))
+            hub.release = None
     company.cluster.wait_healthy()
+    at_leisure(lambda: company.hub().status()["feature_level"] == FEATURES, "the level rises")
 
 
 def check(company: PortalCompany, files, kept_out):
@@ -127,12 +132,7 @@ def test_people_of_0_3_0_keep_their_access_and_can_then_be_removed(tmp_path, tim
         used, unused = map(visitors["admin"].invite, ("guest", "friend"))
         company.nefia("snapshot", "save", saved := str(tmp_path / "old.snapshot"))
 
-        last, *others = company.site.machines
-        for hub in others:
-            upgrade(company, hub)
-        company.cluster.lead_with(others[0])
-        too_early = company.hub().cli("person", "remove", "admin")
-        assert too_early.returncode == EXIT_CODES["newer_format"], too_early.stderr
+        upgrade(company)
         files["tablet"] = visitors["staff"].add_device("tablet")
         files["unmatched"] = hire(company, provider, "newcomer", "interns").add_device("phone")
         assert Visitor(company).sign_in("intern").status == 200
@@ -141,8 +141,6 @@ def test_people_of_0_3_0_keep_their_access_and_can_then_be_removed(tmp_path, tim
         [ungrouped] = [name for name, peer in company.peers().items() if not peer["group"]]
         company.nefia("tunnel", "set", ungrouped, "--group", "staff")
 
-        upgrade(company, last)
-        at_leisure(lambda: company.hub().status()["feature_level"] == FEATURES, "the level rises")
         files["guest"] = Visitor(company).submit(used).file
         company.nefia("person", "remove", "admin")
         assert "Your sign-in has ended" in visitors["admin"].open("/").text
@@ -180,16 +178,7 @@ def test_devices_passkeys_and_tokens_of_0_4_0_survive_and_gain_no_rights(tmp_pat
         expiries = {name: each["expires_at"] for name, each in devices(company).items()}
         assert expiries["endless"] is None
 
-        last, *others = company.site.machines
-        for hub in others:
-            upgrade(company, hub)
-        company.cluster.lead_with(others[0])
-        check_tokens(company, provider)
-        check_sign_ins(company, signed_in, passkey)
-        check_reach(company, files, reach)
-
-        upgrade(company, last)
-        at_leisure(lambda: company.hub().status()["feature_level"] == FEATURES, "the level rises")
+        upgrade(company)
         check_tokens(company, provider)
         check_sign_ins(company, signed_in, passkey)
         check_reach(company, files, reach)

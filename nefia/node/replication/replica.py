@@ -28,7 +28,7 @@ from nefia.base.errors import (
     NotLeader,
     Overloaded,
 )
-from nefia.base.feature_levels import FIXED_CHARACTERS_LEVEL
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.node.monitors.lease_monitor import LeaseMonitor
 from nefia.node.monitors.losses import LossMonitor
 from nefia.node.replication.applier import Applier
@@ -60,7 +60,6 @@ from nefia.state.cluster.clock import ClusterClock
 from nefia.state.commands import GROWN_COMMANDS, Command, PushBeaconEvent, PushTasks, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
-from nefia.state.validation import as_older_members_check
 from nefia.storage.interface import LogStore
 
 MAX_PENDING_READS = 16_384
@@ -218,10 +217,9 @@ class Replica:
         may_refuse = self.raft.leader is None or self.applier.machine.budget.was_full
         proposals: list[Proposal] = []
         refused: list[tuple[int, ChangeResult]] = []
-        check = validate if self.feature_level >= FIXED_CHARACTERS_LEVEL else _validate_for_older
         for position, (command, request_id) in enumerate(changes):
             try:
-                check(command, request_id)
+                validate(command, request_id)
                 if may_refuse or command.level > 1 or type(command) in GROWN_COMMANDS:
                     self._require_possible(command, request_id)
             except NefiaError as error:
@@ -234,7 +232,7 @@ class Replica:
 
     def _require_possible(self, command: Command, request_id: str) -> None:
         self.require_leader()
-        if command.needed_level > max(1, self.feature_level):
+        if command.needed_level > self.feature_level:
             raise unknown_to_a_member(command.action)
         if self.applier.machine.budget.was_full or type(command) is PushBeaconEvent:
             self._require_room(command, request_id)
@@ -252,8 +250,12 @@ class Replica:
 
     @property
     def feature_level(self) -> int:
-        """The committed feature level. Commands up to it may be proposed (`codec.FEATURES`)."""
-        return self.raft.log.configuration_at(self.raft.commit_index)[1].features
+        """The feature level up to which commands may be proposed (`codec.FEATURES`).
+
+        It is the committed one, or `OLDEST_LEVEL` for older data (`_raise_level`).
+        """
+        _, committed = self.raft.log.configuration_at(self.raft.commit_index)
+        return max(OLDEST_LEVEL, committed.features)
 
     def proceed(self) -> None:
         """Turn the queued proposals into an entry now, since the caller has no more to add."""
@@ -455,6 +457,8 @@ class Replica:
         for action in inputs:
             action(now)
         self.raft.tick(now)
+        if self._has_old_level:
+            self._raise_level(now)
         if self._proposals.waiting:
             self._propose(now)
         self._proposals.expire(now, self.why_stuck)
@@ -469,6 +473,22 @@ class Replica:
         self.raft.step(now, message)
         if isinstance(message, AppendEntries) and message.term == self.raft.term:
             self.cluster_clock.heard(now, message.term, message.cluster_ms)
+
+    @property
+    def _has_old_level(self) -> bool:
+        return self.raft.log.configuration.features < OLDEST_LEVEL
+
+    def _raise_level(self, now: float) -> None:
+        """Raise old data to `OLDEST_LEVEL`, without waiting for a voter that is absent.
+
+        No older program takes part in this leader's majority, since it is refused as a peer.
+        Commands wait for this entry (`_may_propose`), so no log has them without the level that
+        keeps an older program from opening it.
+        """
+        leader = None if self.raft.halted else self.raft.leader
+        if leader is not None and leader.may_change and not leader.transferring:
+            self.raft.change(now, self.raft.log.configuration.raised_to(OLDEST_LEVEL))
+            _log.info("feature_level_raised", feature_level=OLDEST_LEVEL)
 
     def _propose(self, now: float) -> None:
         """Put the queued changes into one entry. More accumulate while that entry is written.
@@ -488,7 +508,7 @@ class Replica:
         raft = self.raft
         if raft.leader is None or raft.leader.transferring or raft.write_in_flight:
             return False
-        if raft.now < self._held_until:
+        if raft.now < self._held_until or self._has_old_level:
             return False
         budget = self._proposals.budget
         machine = self.applier.machine
@@ -665,8 +685,3 @@ def unknown_to_a_member(action: str) -> NewerFormat:
         f"a member runs a version of nefia that does not know {action}",
         hint="upgrade all members first; nefia cluster members -o json has their levels",
     )
-
-
-def _validate_for_older(command: Command, request_id: str = "") -> None:
-    with as_older_members_check():
-        validate(command, request_id)

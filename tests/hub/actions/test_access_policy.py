@@ -5,9 +5,8 @@ from __future__ import annotations
 from unittest.mock import AsyncMock
 
 import pytest
-from attrs import evolve
 
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound, TooLarge
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, TooLarge
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.actions.rule_admin import RuleAdmin
 from tests.hub.actions.office import MEMBER_PORT, WG0, Office, new_key
@@ -149,28 +148,6 @@ async def test_a_route_that_no_rule_opens_is_named(office):
     assert (await office.tunnel("name_server_check", device="pc"))["routes"] == warnings
 
 
-async def test_an_older_member_never_gets_a_rule_without_its_exception(unformed):
-    office = unformed
-    office.cluster.settings = evolve(office.cluster.settings, features=7)
-    await office.cluster.form("n1")
-    for command, asked in (
-        ("allow", {"group": "staff", "to": ["any"], "excluded": ["10.99.0.20"]}),
-        ("allow", {"group": "staff", "to": ["any"], "comment": "for now"}),
-        ("name", {"name": "payroll", "networks": ["10.99.0.20"]}),
-        ("apply", {"policy": POLICY}),
-    ):
-        with pytest.raises(NewerFormat, match="older"):
-            await office.tunnel(f"access_{command}", **asked)
-    for command, asked in (
-        ("allow", {"group": "staff", "to": ["hub", "peers"], "ports": ["tcp", "icmp"]}),
-        ("revoke", {"group": "staff", "ports": ["tcp"]}),
-        ("default", {"default": "any"}),
-        ("off", {}),
-    ):
-        result = await office.tunnel(f"access_{command}", **asked)
-        assert result["access"]["policy"] == await stored(office)
-
-
 async def test_an_expectation_also_holds_once_a_standby_is_the_hub(office):
     standby, _ = MEMBER_PORT
     for forbidden, opened in ((standby, "hub"), ("hub", standby)):
@@ -257,16 +234,6 @@ async def test_only_may_list_the_devices_without_a_group_and_have_ports(office):
     with pytest.raises(Conflict, match="only devices without a group and finance"):
         await office.tunnel("access_off")
     assert (await stored(office))["only"] == only
-
-
-async def test_only_is_not_stored_beside_a_member_that_could_not_judge_it(unformed):
-    office = unformed
-    office.cluster.settings = evolve(office.cluster.settings, features=8)
-    await office.cluster.form("n1")
-    for dry_run in (True, False):
-        with pytest.raises(NewerFormat, match=r"nefia 0\.7"):
-            await office.tunnel("access_apply", policy=ONLY_FINANCE, dry_run=dry_run)
-    assert (await office.tunnel("access_apply", policy=POLICY))["changed"]
 
 
 async def test_who_tells_of_another_tunnel_that_reaches_the_target(office):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from random import Random
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.api.hub.rechecks import ProviderAnswer
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
@@ -38,20 +39,26 @@ def push(office: Office, change: str = "") -> None:
     office.files["wg0"] = parse_tunnel_file(WG0.replace(HUB_KEY, key))
 
 
-async def upgrade(office: Office, settings) -> None:
-    cluster = office.cluster
-    cluster.settings = settings
-    cluster.crash("n1")
-    await cluster.restart("n1")
-    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > 5)
+async def upgrade(office: Office, released: ExitStack) -> None:
+    released.close()
+    await office.cluster.restart("n1")
+    await office.cluster.new_leader()
 
 
-async def of_0_4_0(office: Office):
-    """Form a cluster at the feature level of 0.4.0, and return today's settings."""
-    current = office.cluster.settings
-    office.cluster.settings = evolve(current, features=5)
-    await office.cluster.form("n1")
-    return current
+@pytest.fixture
+def released():
+    """Until it is closed, leaders store no deadlines and no lifetimes, like those of 0.4.0."""
+    with ExitStack() as patches:
+        for name in (
+            "people.deadlines.Deadlines.start",
+            "people.deadlines.Deadlines.renew",
+            "actions.rechecks.start_lifetimes",
+            "actions.lifetimes._apply_lifetime",
+        ):
+            patches.enter_context(patch(f"nefia.hub.{name}", AsyncMock()))
+        keeps_tokens = "nefia.hub.people.deadlines.Deadlines.could_rollback_help"
+        patches.enter_context(patch(keeps_tokens, return_value=True))
+        yield patches
 
 
 @pytest.mark.parametrize("change", CHANGES)
@@ -175,15 +182,15 @@ async def test_without_recheck_nobody_has_to_sign_in(office):
     assert not office.tunnels.of(UncheckedPerson).records
 
 
-async def test_the_time_starts_no_earlier_than_the_upgrade(unformed):
+async def test_the_time_starts_no_earlier_than_the_upgrade(unformed, released):
     office = unformed
-    current = await of_0_4_0(office)
+    await office.cluster.form("n1")
     directory = await staffed(office)
     push(office, "client")
     await office.sign_in("anna")
     await directory.round()
     await trio.sleep(DEADLINE)
-    await upgrade(office, current)
+    await upgrade(office, released)
     await directory.round()
     assert not await kept_out(office)
     assert len(office.tunnels.of(SealedSecret).records) == len(STAFF)
@@ -265,13 +272,15 @@ async def test_a_device_that_is_invited_for_staff_has_their_lifetime(
     assert hours_left(office, key) == after_sign_in
 
 
-async def test_existing_devices_get_their_lifetime_from_the_upgrade(unformed, monkeypatch):
+async def test_existing_devices_get_their_lifetime_from_the_upgrade(
+    unformed, released, monkeypatch
+):
     office = unformed
-    current = await of_0_4_0(office)
+    await office.cluster.form("n1")
     await office.sign_in("anna")
     keys = {name: new_key() for name in ("invited", "assigned", "forever", "routed", "guest")}
-    with monkeypatch.context() as released:
-        released.setattr("nefia.hub.actions.portal.with_lifetime", lambda asked, _: asked)
+    with monkeypatch.context() as older:
+        older.setattr("nefia.hub.actions.portal.with_lifetime", lambda asked, _: asked)
         await (await office.invite("invited", person="anna")).use(keys["invited"])
     await (await office.invite("forever", person="anna", unset=["expires"])).use(keys["forever"])
     await (await office.invite("guest")).use(keys["guest"])
@@ -280,7 +289,7 @@ async def test_existing_devices_get_their_lifetime_from_the_upgrade(unformed, mo
         await office.ask("person_assign", service="wg0", name=name, who="anna")
     await Directory(office).round()
     assert not any(hours_left(office, key) for key in keys.values())
-    await upgrade(office, current)
+    await upgrade(office, released)
     await Directory(office).round()
     left = {name: hours for name, key in keys.items() if (hours := hours_left(office, key))}
     assert left == {"invited": 24, "assigned": 24}
@@ -313,13 +322,13 @@ async def test_a_shorter_lifetime_binds_the_existing_devices(office):
     assert "cut to 8h, which ends 1 of them" in (await office.history())[-1][0]
 
 
-async def test_an_upgrade_alone_shortens_no_lifetime(unformed):
+async def test_an_upgrade_alone_shortens_no_lifetime(unformed, released):
     office = unformed
-    current = await of_0_4_0(office)
+    await office.cluster.form("n1")
     key = (await (await office.sign_in("anna")).add_device("phone"))["public_key"]
     assert not (await office.ask("lifetime_preview", lifetime="8h"))["are_bound"]
     await push_lifetime(office, hours=8)
-    await upgrade(office, current)
+    await upgrade(office, released)
     await push_lifetime(office, hours=8)
     assert hours_left(office, key) == 24
     await push_lifetime(office, hours=7)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import pytest
-from attrs import evolve
+from msgspec.structs import replace
 
 from nefia.api.hub.people import LOST
-from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.errors import Conflict
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.hub.hubs import Hubs
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from tests.hub.actions.office import new_key, restrict
 from tests.hub.actions.restoring import access, restore, save
+from tests.node.old_data import at_level, rewriting_commands
 
 pytestmark = pytest.mark.slow
 
@@ -111,28 +113,28 @@ async def test_a_deleted_expiry_brings_back_the_lifetime(office):
 
 async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unformed):
     office, cluster = unformed, unformed.cluster
-    current = cluster.settings
-    cluster.settings = evolve(current, features=5)
-    await cluster.form("n1")
-    await restrict(office)
-    office.configure(groups=())
-    pinned = await contractors_device(office, "pinned")
-    await office.tunnel("set", name=pinned, unset=["group"])
-    office.configure()
-    routed = await contractors_device(office, "routed")
-    with pytest.raises(NewerFormat, match="follow its person's claims again"):
-        await office.tunnel("set", name=routed, unset=["group"])
-    await office.tunnel("set", name=routed, allowed_ips=ROUTED)
-    handed = await contractors_device(office, "handed", "carl")
-    await (await office.invite("gina", group="contractors")).use()
-    await (await office.invite("second", person="gina")).use()
-    await assign(office, handed, "gina")
-    before = access(office)
 
-    cluster.settings = current
-    cluster.crash("n1")
+    def as_in_0_4_0(command):
+        later = {"copies_nothing", "is_unmapped"}.intersection(command.__struct_fields__)
+        return replace(command, **dict.fromkeys(later, False))
+
+    with at_level(cluster, OLDEST_LEVEL), rewriting_commands(as_in_0_4_0):
+        await cluster.form("n1")
+        await restrict(office)
+        office.configure(groups=())
+        pinned = await contractors_device(office, "pinned")
+        await office.tunnel("set", name=pinned, unset=["group"])
+        office.configure()
+        routed = await contractors_device(office, "routed")
+        await office.tunnel("set", name=routed, allowed_ips=ROUTED)
+        handed = await contractors_device(office, "handed", "carl")
+        await (await office.invite("gina", group="contractors")).use()
+        await (await office.invite("second", person="gina")).use()
+        await assign(office, handed, "gina")
+        before = access(office)
+
     await cluster.restart("n1")
-    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > 5)
+    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > OLDEST_LEVEL)
     assert access(office) == before
     assert named_by_status(office) == {
         "access_group_pinned": ["pinned"],

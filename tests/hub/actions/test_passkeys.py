@@ -11,7 +11,7 @@ import trio
 from attrs import evolve
 
 from nefia.api.hub.passkeys import MAX_PASSKEYS_PER_PERSON
-from nefia.base.errors import InvalidConfiguration, NefiaError, NewerFormat
+from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.node.cluster.from_backup import _carried_over
 from nefia.state.machine import Machine
 from nefia.state.records import Passkey
@@ -194,14 +194,6 @@ async def test_a_portal_without_a_host_name_makes_no_such_link(office, url):
     office.portal = evolve(PORTAL, url=url)
     with pytest.raises(InvalidConfiguration, match="host name"):
         await office.link(passkey=True)
-
-
-async def test_a_voter_with_0_3_0_holds_back_only_the_links_that_enrol(unformed):
-    unformed.cluster.settings = evolve(unformed.cluster.settings, features=4)
-    await unformed.cluster.form("n1")
-    await unformed.admin()
-    with pytest.raises(NewerFormat):
-        await unformed.link(passkey=True)
 
 
 async def test_no_visitor_loads_the_library_while_nobody_has_a_passkey(office, monkeypatch):

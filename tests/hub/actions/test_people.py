@@ -8,7 +8,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.api.hub.people import LOST
-from nefia.base.errors import Conflict, NewerFormat, TooLarge
+from nefia.base.errors import Conflict, TooLarge
 from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AddGrant, ChangePerson
 from nefia.state.records import (
@@ -177,37 +177,6 @@ async def test_the_state_denies_what_was_checked_before_a_suspension(office):
     assert people.add_grant(AddGrant(late, 1000), 0) == Denial("suspended")
     resume = ChangePerson(late.holder, "eve", is_suspended=False, by=hashed)
     assert people.change(resume, 0) == Denial("signed_out")
-
-
-async def test_the_people_of_0_3_0_come_with_the_upgrade(unformed):
-    office, cluster = unformed, unformed.cluster
-    current, cluster.settings = cluster.settings, evolve(cluster.settings, features=4)
-    await cluster.form("n1")
-    eve, ada = await office.sign_in("eve", "it", "staff"), await office.admin()
-    phone, laptop = await eve.add_device("phone"), await eve.add_device("laptop")
-    await office.tunnel("set", name=laptop["name"], group="guests", expires="1h", owner="Robert")
-    await office.tunnel("add", name="labelled", public_key=new_key(), owner="Eve")
-    links = [await invited_by(eve, "a"), await invited_by(ada, "b")]
-    guest = await office.invite("gina")
-    with pytest.raises(NewerFormat, match=r"nefia 0\.3"):
-        await office.ask("person_suspend", who="eve")
-    before = await office.ask("person_show", who="eve")
-    assert [each["group"] for each in before["devices"]] == ["guests", "office"]
-
-    cluster.settings = current
-    cluster.crash("n1")
-    await cluster.restart("n1")
-    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > 4)
-    assert await office.ask("person_show", who="eve") == before
-    await guest.use()
-    admitted = access(office).keys()
-    for who, link in zip(("eve", "ada"), links, strict=True):
-        await link("invitation")
-        await office.ask("person_suspend", who=who)
-        with refused("bad_link"):
-            await link.use()
-    assert admitted - access(office).keys() == {phone["public_key"], laptop["public_key"]}
-    assert (await states(office))["gina"] == ("active", 1)
 
 
 async def test_the_preview_takes_an_unrecorded_persons_group_from_their_devices(office):

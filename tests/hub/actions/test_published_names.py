@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
+from nefia.base.errors import Conflict, InvalidArgument, NotFound, Permission
 from tests.hub.actions.dns_stubs import OLD, without_dnsmasq  # noqa: F401
 from tests.hub.actions.office import PORTAL, Office, new_key
 from tests.hub.actions.payroll_policy import POLICY
@@ -119,12 +119,3 @@ async def test_a_restore_that_leaves_nothing_to_follow_warns_and_blocks_no_chang
     assert "has no address" in about_names(allowed["effect"]["warnings"])[0]
     await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
     assert await in_dns(office) == {NAME: ["10.99.0.21"]}
-
-
-async def test_an_older_member_gets_no_name_that_it_could_not_answer(unformed):
-    office = unformed
-    office.cluster.settings = evolve(office.cluster.settings, features=8)
-    await office.cluster.form("n1")
-    with pytest.raises(NewerFormat, match="published name"):
-        await publish(office)
-    assert await in_dns(office) == {}

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from attrs import evolve
 
-from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.errors import Conflict
 from nefia.state.commands import AddPeerByGrant, AddTunnelPeerV4, ChangePeerByGrant, SetKeyDisabled
 from nefia.state.records import Denial
 from nefia.state.tunnels.visitors import Visitors
@@ -144,12 +143,3 @@ async def test_the_state_lets_the_link_do_nothing_else(office):
     assert isinstance(state.add(AddPeerByGrant(link.hash, addition), 0), Denial)
     enabling = ChangePeerByGrant(link.hash, SetKeyDisabled(key, is_disabled=False), (), False)
     assert state.change(enabling, 0) == Denial("not_allowed")
-
-
-async def test_beside_an_older_member_nothing_changes(unformed):
-    unformed.cluster.settings = evolve(unformed.cluster.settings, features=5)
-    await unformed.cluster.form("n1")
-    key = await guests_device(unformed)
-    with pytest.raises(NewerFormat, match=r"nefia 0\.4"):
-        await link_for(unformed, "gina", lost=True)
-    assert key in access(unformed)

@@ -30,7 +30,6 @@ from nefia.state.cluster.events import what_happened
 from nefia.tls import operator_key
 from nefia.tls.keystore import write_files
 from tests.config.pushed_files import (
-    as_root,
     open_directory,
 )
 from tests.config.pushed_files import open_directory as open_directory
@@ -402,58 +401,11 @@ async def test_a_rollback_names_the_kept_version_with_a_file_that_stays_deleted(
     assert own.read_text() == "only here"
 
 
-async def test_older_members_take_part_in_all_but_files(machines):
-    machines.settings = evolve(machines.settings, features=3)
-    await machines.form("n1", "n2")
-    await machines.until(lambda: machines.starts)
-    await machines.push_script("n1", "second")
-    assert (await machines.check("n1")).unchanged
-    await machines.push("n1", "0")
-    assert machines.script("n2") == "first"
-    serve_files(machines, "n1", "one")
-    with pytest.raises(NewerFormat, match="does not know files:"):
-        await machines.check("n1")
-
-
-@pytest.mark.parametrize(
-    ("level", "key", "value"),
-    [
-        (8, "finishes_jobs", "true"),
-        (9, "directory", "/"),
-        (9, "stop_signal", "QUIT"),
-        (9, "env_file", "{}/app.env"),
-    ],
-)
-async def test_older_members_are_never_pushed_a_newer_key(machines, level, key, value):
-    machines.settings = evolve(machines.settings, features=level)
-    await machines.form("n1", "n2")
-    (machines.directory("n1") / "app.env").touch()
-    value = value.format(machines.directory("n1"))
-    await machines.until(lambda: machines.starts)
-    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write(f"  - {{name: jobs, kind: command, run: ['true'], {key}: {value}}}\n")
-    with pytest.raises(NewerFormat, match=f"does not know {key}"):
-        await machines.check("n1")
-
-
-@as_root
-async def test_older_members_are_never_pushed_a_compose_project(machines, open_directory):
-    machines.settings = evolve(machines.settings, features=9)
-    await machines.form("n1", "n2")
-    await machines.until(lambda: machines.starts)
-    (open_directory / "compose.yaml").touch(0o644)
-    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write(f"  - {{name: shop, kind: compose, file: {open_directory}/compose.yaml}}\n")
-    with pytest.raises(NewerFormat, match="does not know kind: compose"):
-        await machines.check("n1")
-
-
-async def test_older_members_are_never_pushed_a_portal(machines, monkeypatch):
-    monkeypatch.setattr("nefia.config.validation.portal.tunnel_names", lambda _: ["wg0"])
-    machines.settings = evolve(machines.settings, features=3)
+async def test_older_members_are_never_pushed_a_newer_key(machines):
+    machines.settings = evolve(machines.settings, features=10)
     await machines.form("n1", "n2")
     await machines.until(lambda: machines.starts)
     with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write("  - {name: p, kind: portal, url: 'https://a.example', listen: '[::1]:80'}\n")
-    with pytest.raises(NewerFormat, match="does not know kind: portal"):
+        file.write("  - {name: jobs, kind: command, run: ['true'], accept_unfenced: true}\n")
+    with pytest.raises(NewerFormat, match="does not know accept_unfenced"):
         await machines.check("n1")

@@ -14,7 +14,6 @@ from nefia.base.errors import (
     Conflict,
     InvalidConfiguration,
     NefiaError,
-    NewerFormat,
     NoQuorum,
     Permission,
 )
@@ -269,10 +268,3 @@ async def test_a_node_that_has_lost_its_record_installs_the_version_again(three)
     three.edit("n3", "first")
     await three.restart("n3")
     await three.until(lambda: three.script("n3") == "second")
-
-
-async def test_nothing_is_sent_to_a_cluster_with_an_older_member(machines):
-    machines.settings = evolve(machines.settings, features=2)
-    await machines.form("n1", "n2")
-    with pytest.raises(NewerFormat, match="does not know config push"):
-        await machines.check("n1")
