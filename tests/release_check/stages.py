@@ -264,7 +264,8 @@ DEBIAN = (
     ),
     trial(
         "compose-life",
-        "compose/test_life.py compose/test_projects.py compose/test_leftovers.py",
+        "compose/test_life.py compose/test_projects.py compose/test_leftovers.py "
+        "compose/test_batches.py",
         CONTAINERS,
         sample="first_push or deployment or local_data",
     ),
