@@ -6,17 +6,10 @@ files, certificates and JSON payloads.
 
 from __future__ import annotations
 
+import json
 import re
 import unicodedata
 
-_ENCODINGS = (
-    # The byte order mark of UTF-32 begins with that of UTF-16, so it comes first.
-    (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
-    (rb"\xff\xfe|\xfe\xff", "utf-16"),
-    # Without a mark, ASCII characters in UTF-16 show by their zero bytes.
-    (rb"(?:[\t-~]\0){4}", "utf-16-le"),
-    (rb"(?:\0[\t-~]){4}", "utf-16-be"),
-)
 TYPOGRAPHIC_QUOTES = tuple("\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb")
 GARBLED = "\N{REPLACEMENT CHARACTER}"
 """What stands for bytes that could not be decoded."""
@@ -37,9 +30,8 @@ def decode_text(content: bytes, errors: str = "strict") -> str:
 
     Raises NotText, unless `errors` is "replace".
     """
-    encoding = next((name for start, name in _ENCODINGS if re.match(start, content)), "utf-8")
     try:
-        return content.decode(encoding, errors).lstrip("\ufeff")
+        return content.decode(json.detect_encoding(content), errors).lstrip("\ufeff")
     except UnicodeDecodeError as error:
         raise NotText(error.object.count(b"\n", 0, error.start) + 1) from None
 
