@@ -9,16 +9,7 @@ docs/design/fencing.md.
 
 from __future__ import annotations
 
-import sys
-
-# hashlib would load OpenSSL, and the guard would lock all 5 MB of it into memory.
-try:
-    if sys.version_info >= (3, 12):
-        from _sha2 import sha256  # type: ignore[import-not-found,unused-ignore]
-    else:
-        from _sha256 import sha256  # type: ignore[import-not-found,unused-ignore]
-except ImportError:  # Some distributions build Python without its own hashes.
-    from hashlib import sha256
+from hashlib import sha256
 
 SECRET_BYTES = 32
 COMMITMENT_CHARACTERS = 64
@@ -26,4 +17,4 @@ COMMITMENT_CHARACTERS = 64
 
 def commitment_of(secret: bytes) -> str:
     """Return the SHA-256 of `secret` as 64 hex digits."""
-    return str(sha256(secret).hexdigest())
+    return sha256(secret).hexdigest()
