@@ -9,7 +9,6 @@ The header is optional, and the separator may also be a semicolon or a tab.
 
 from __future__ import annotations
 
-import csv
 import re
 from collections.abc import Iterable
 
@@ -19,15 +18,17 @@ from nefia.base import spreadsheets
 from nefia.base.errors import InvalidArgument
 
 HEADER = "Device, Person"
-_ROW = re.compile(r"([^\t;,]*)(?:([\t;,])(.*))?")
+_SEPARATOR = re.compile(r"[\t;,]")
 """A device's name or key has none of the separators, so the first one ends it."""
 
 
 def read(text: str, most: int = MAX_ASSIGNMENTS) -> tuple[Assignment, ...]:
     """Return the rows that name a person. Raises InvalidArgument."""
     found: list[Assignment] = []
-    for number, line in enumerate(spreadsheets.lines(text.removeprefix("\ufeff")), 1):
-        device, person = _cells(number, line.removesuffix("\n"))
+    first = _SEPARATOR.search(text)
+    separator = first[0] if first else ","
+    for number, cells in spreadsheets.rows(text.removeprefix("\ufeff"), separator):
+        device, person = _device_and_person(number, cells)
         is_header = not found and f"{device}, {person}".casefold() == HEADER.casefold()
         if person and not is_header:
             found.append(Assignment(device, person))
@@ -38,23 +39,16 @@ def read(text: str, most: int = MAX_ASSIGNMENTS) -> tuple[Assignment, ...]:
     return tuple(found)
 
 
-def _cells(number: int, line: str) -> tuple[str, str]:
-    """Return the device and the person in line `number`. Raises InvalidArgument."""
-    if not line.strip():
-        return "", ""
-    row = _ROW.fullmatch(line)
-    if row is None or row[2] is None:
-        raise _wrong(number, "needs a device and a person, with a comma between them")
-    if len(line) > 4 * MAX_PERSON_CHARACTERS:
-        raise _wrong(number, "is too long")
-    try:
-        [cells] = csv.reader([row[3].strip()], delimiter=row[2], strict=True)
-    except csv.Error:
-        raise _wrong(number, "has a misplaced quote") from None
-    if any(each.strip() for each in cells[1:]):
+def _device_and_person(number: int, cells: list[str]) -> tuple[str, str]:
+    """Check the row in line `number`. Raises InvalidArgument."""
+    if len(cells) < 2 or _SEPARATOR.search(cells[0]):
+        raise _wrong(number, "needs a device and a person, with the same separator on every line")
+    if any("\n" in each for each in cells):
+        raise _wrong(number, "has a misplaced quote, or a line break in a cell")
+    if any(cells[2:]):
         raise _wrong(number, 'has more than two cells. Put a name like "Surname, Name" in quotes')
-    device = spreadsheets.unescape(row[1].strip().strip('"'))
-    person = " ".join(spreadsheets.unescape("".join(cells).strip()).split())
+    device = spreadsheets.unescape(cells[0])
+    person = " ".join(spreadsheets.unescape(cells[1]).split())
     if person and not device:
         raise _wrong(number, "has no device")
     if not (device + person).isprintable() or max(len(device), len(person)) > MAX_PERSON_CHARACTERS:

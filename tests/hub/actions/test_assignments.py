@@ -115,7 +115,8 @@ def test_a_list_is_read_as_spreadsheets_write_it(text):
     [
         ("a Zoe", "Line 1 needs a device and a person"),
         ("a,Zoe\nb,Roe, Zoe", "Line 2 has more than two cells"),
-        ('a,"Zoe', "misplaced quote"),
+        ('a,"Zoe\nb,Tom', "Line 1 has a misplaced quote"),
+        ("a,Zoe\nb;Roe, Zoe", "Line 2 .* the same separator"),
         (",Zoe", "no device"),
         ("a,Z\0oe", "hidden character"),
         ("Device,Person\na,", "gives 0"),
