@@ -17,56 +17,68 @@ from nefia.admin.client import new_request_id
 from nefia.api.action import Request
 from nefia.api.kv import KvDelete, KvPut
 from nefia.base.errors import (
-    AddressUnavailable,
-    DataDamaged,
-    DataInUse,
+    Conflict,
     DiskFailed,
+    Internal,
+    LeaseLost,
     NefiaError,
     NoDaemon,
     NoLeader,
     NoQuorum,
-    NotInitialized,
+    NotFound,
     NotLeader,
     OutcomeUnknown,
-    Overloaded,
     ShuttingDown,
 )
 
 R = TypeVar("R")
 
 RETRY_SECONDS = 0.2
-TRANSIENT = (NoDaemon, NoLeader, NoQuorum, NotLeader, OutcomeUnknown, ShuttingDown, DiskFailed)
+BETWEEN_LEADERS = (NoLeader, NoQuorum, NotLeader, ShuttingDown)
+TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, NoDaemon, DiskFailed)
 """The errors of a failover or of a daemon's restart."""
-UNAVAILABLE = (Overloaded, NotInitialized, AddressUnavailable, DataDamaged, DataInUse)
-"""The errors of a node that may serve no request for a long time. It gives them without looking up
-the request id, so they say nothing about an earlier attempt."""
+DECISIVE = (Conflict, LeaseLost, NotFound, Internal)
+"""The errors that are raised as they are, whatever an earlier attempt has done. The state looks up
+the request id before it refuses, and a bug must not pass for a failover."""
 
 
 class Attempts(Generic[R]):
-    """The attempts at one request, all under the same request id.
+    """The attempts at one request, or at a command's step if `request` is None.
 
     Suppose that the first attempt times out, and the last finds no leader. The last has changed
     nothing, but the first may have. So the caller gets OutcomeUnknown instead of NoLeader.
     """
 
-    def __init__(self, request: Request[R], request_id: str | None) -> None:
+    def __init__(
+        self,
+        request: Request[R] | None = None,
+        request_id: str | None = None,
+        *,
+        transient: tuple[type[NefiaError], ...] = TRANSIENT,
+        decisive: tuple[type[NefiaError], ...] = DECISIVE,
+    ) -> None:
         self.request = request
         self.request_id = request_id
+        self._transient = transient
+        self._decisive = decisive
         self._may_have_happened = False
 
     def raise_if_final(self, error: NefiaError, *, is_last: bool) -> None:
         """Take note of a failed attempt, and return only if another one should follow."""
-        if not isinstance(error, TRANSIENT + UNAVAILABLE):
+        if isinstance(error, self._decisive):
             raise error
-        if error.changed is not False and not self.request.reads_only:  # True or "unknown"
+        reads_only = self.request is not None and self.request.reads_only
+        if error.changed is not False and not reads_only:  # True or "unknown"
             self._may_have_happened = True
-        if isinstance(error, TRANSIENT) and not is_last:
+        if isinstance(error, self._transient) and not is_last:
             return
-        if self._may_have_happened:
+        if self._may_have_happened and error.changed is not True:
             raise self._unknown_outcome(error) from error
         raise error
 
     def _unknown_outcome(self, last: NefiaError) -> OutcomeUnknown:
+        if self.request is None:
+            return OutcomeUnknown(last.message, hint="run it again")
         request_id = self.request_id
         return OutcomeUnknown(
             f"{self.request.action} may or may not have happened; the last attempt ended with: "

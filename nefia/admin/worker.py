@@ -15,18 +15,22 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.attempts import TRANSIENT, UNAVAILABLE
+from nefia.admin.attempts import TRANSIENT
 from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.task_text import error_text, result_text, shortened_error
 from nefia.admin.termination import exits_noted, sigterm_deferred
 from nefia.admin.typed_client import Client, Task
 from nefia.base.errors import (
+    AddressUnavailable,
     Conflict,
+    DataDamaged,
+    DataInUse,
     Internal,
     InvalidArgument,
     LeaseLost,
     NefiaError,
     NotFound,
+    NotInitialized,
     Overloaded,
     TooLarge,
 )
@@ -44,7 +48,7 @@ ERROR_DROPPED = "the error was dropped, since the state was full"
 CERTAIN_SHARE = 0.95
 """The part of a lease that a worker relies on. The rest allows for clocks that drift."""
 
-_RETRYABLE = (*TRANSIENT, *UNAVAILABLE)
+_RETRYABLE = (*TRANSIENT, Overloaded, NotInitialized, AddressUnavailable, DataDamaged, DataInUse)
 _TASK_IS_GONE = (LeaseLost, Conflict, NotFound)
 
 _log = logging.getLogger("nefia.worker")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 import click
 
-from nefia.admin.attempts import RETRY_SECONDS
+from nefia.admin.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts
 from nefia.admin.client import AdminClient, Answer, CallOptions, new_request_id
 from nefia.admin.state_dir import socket_for_client
 from nefia.api.action import Access, Request
@@ -24,12 +24,8 @@ from nefia.base.errors import (
     InvalidConfiguration,
     NefiaError,
     NoDaemon,
-    NoLeader,
-    NoQuorum,
     NotInitialized,
-    NotLeader,
     OutcomeUnknown,
-    ShuttingDown,
     UnknownAction,
     lack_of_resources,
 )
@@ -46,7 +42,6 @@ if TYPE_CHECKING:
 SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
 LEADER_WAIT_SECONDS = 30.0
-BETWEEN_LEADERS = (NoLeader, NotLeader, NoQuorum, ShuttingDown)
 _LOCAL_CHANGES = ("init", "invite", "config_push", "renew_certificate")
 """The actions that change the cluster although this node answers them itself."""
 _PASSING_CHANGES = ("tunnel_probe_admit", "tunnel_probe_end")
@@ -69,21 +64,15 @@ def with_retries(
 ) -> T:
     """Repeat `attempt` while it raises a `transient` error, as it does during a failover.
 
-    Suppose that the first attempt times out, and the second is refused. The first may still have
-    taken effect, so OutcomeUnknown is raised instead of the refusal. `decisive` lists the errors
-    that settle the outcome, and that are raised as they are.
+    `decisive` lists the refusals that prove that no earlier attempt has taken effect.
     """
     deadline = time.monotonic() + (LEADER_WAIT_SECONDS if seconds is None else seconds)
-    is_unknown = False
+    attempts = Attempts[T](transient=transient, decisive=decisive)
     while True:
         try:
             return attempt()
         except NefiaError as error:
-            is_unknown |= error.changed == "unknown"
-            if not isinstance(error, transient) or time.monotonic() > deadline:
-                if is_unknown and not isinstance(error, decisive):
-                    raise OutcomeUnknown(error.message, hint="run it again") from None
-                raise
+            attempts.raise_if_final(error, is_last=time.monotonic() > deadline)
         time.sleep(RETRY_SECONDS)
 
 

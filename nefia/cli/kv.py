@@ -13,13 +13,14 @@ from typing import Any, TypeVar
 
 import click
 
+from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.admin.client import Answer
 from nefia.admin.kv_client import socket_of_service, term_of_write
 from nefia.api.action import Change
 from nefia.api.kv import KeyValue, KeyValuePage, KeyVersion, KvDelete, KvGet, KvList, KvPut
 from nefia.api.values import MAX_PAGE_RECORDS, MAX_VALUE_BYTES
-from nefia.base.errors import Conflict, InvalidArgument, LeaseLost, NotFound, TooLarge
-from nefia.cli.framework import BETWEEN_LEADERS, Group, Setup, given, pass_setup, with_retries
+from nefia.base.errors import InvalidArgument, NotFound, TooLarge
+from nefia.cli.framework import Group, Setup, given, pass_setup, with_retries
 from nefia.cli.options import changing, if_needed_option, reading_state
 from nefia.cli.output import line, show, show_data, show_records
 
@@ -182,8 +183,7 @@ def _write(setup: Setup, request: Change[KeyVersion]) -> Answer[KeyVersion]:
     from nefia.cli.retries import through_failover
 
     _choose_socket(setup)
-    # The state looks up the request id first, so these refusals also settle an earlier attempt.
-    return through_failover(setup, request, decisive=(LeaseLost, Conflict, NotFound))
+    return through_failover(setup, request)
 
 
 def _choose_socket(setup: Setup) -> None:

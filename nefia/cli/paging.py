@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.admin.client import Answer
 from nefia.api.action import Read
 from nefia.api.values import MAX_PAGE_RECORDS
-from nefia.cli.framework import BETWEEN_LEADERS, Setup, with_retries
+from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import form, json_line, note, show_data, write_data
 
 if TYPE_CHECKING:

@@ -5,26 +5,18 @@ from __future__ import annotations
 import sys
 from typing import TypeVar
 
-from nefia.admin.attempts import TRANSIENT
+from nefia.admin.attempts import DECISIVE, TRANSIENT
 from nefia.admin.client import Answer, new_request_id
 from nefia.api.action import Change
-from nefia.base.errors import NefiaError, OutcomeUnknown
+from nefia.base.errors import OutcomeUnknown
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 
 T = TypeVar("T")
 
 
-def through_failover(
-    setup: Setup,
-    request: Change[T],
-    request_id: str = "",
-    decisive: tuple[type[NefiaError], ...] = (),
-) -> Answer[T]:
-    """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once.
-
-    For `decisive`, see `with_retries`.
-    """
+def through_failover(setup: Setup, request: Change[T], request_id: str = "") -> Answer[T]:
+    """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once."""
     request_id = request_id or setup.request_id or new_request_id()
     must_explain = sys.stderr.isatty()
 
@@ -39,7 +31,7 @@ def through_failover(
             raise
 
     try:
-        return with_retries(attempt, setup.timeout, transient=TRANSIENT, decisive=decisive)
+        return with_retries(attempt, setup.timeout, transient=TRANSIENT, decisive=DECISIVE)
     except OutcomeUnknown as error:
         if setup.request_id:
             error.details["request_id"] = setup.request_id

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import click
 from msgspec.structs import asdict, astuple
 
+from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.admin.client import Answer
 from nefia.api.action import MemberChange
 from nefia.api.certificates import CertificateSurvey
@@ -19,7 +20,7 @@ from nefia.api.remarks.net import ListensOnLoopback
 from nefia.base.errors import ChangeInProgress, NefiaError
 from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
-from nefia.cli.framework import BETWEEN_LEADERS, NefiaCommand, Setup, pass_setup, with_retries
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import argument_or_option, changing, if_needed_option
 from nefia.cli.output import Spinner, joined, label_of, line, note, show, show_data, show_table
 

@@ -18,6 +18,7 @@ import structlog
 import trio
 
 from nefia.admin.actions.action import performs
+from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, SignedFiles
 from nefia.base.caller import caller_user, describe_caller, set_caller
 from nefia.base.errors import (
@@ -26,13 +27,10 @@ from nefia.base.errors import (
     InvalidConfiguration,
     NefiaError,
     NewerFormat,
-    NoLeader,
     NoQuorum,
-    NotLeader,
     OutcomeUnknown,
     Overloaded,
     PeerUnreachable,
-    ShuttingDown,
 )
 from nefia.config import Config
 from nefia.config.push import uncopied
@@ -69,7 +67,7 @@ RESUME_SECONDS = 600
 """For this long after its confirmation, an interrupted push continues by itself. Later it would
 surprise the operator."""
 UPGRADE_HINT = "upgrade all members first; nefia cluster members -o wide has their versions"
-TRANSIENT = (NoLeader, NoQuorum, NotLeader, OutcomeUnknown, Overloaded, ShuttingDown)
+TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, Overloaded)
 UNREACHABLE = (PeerUnreachable, OutcomeUnknown)
 
 Answers: TypeAlias = dict[str, Answer | NefiaError]

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING
 import click
 from msgspec import to_builtins
 
+from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.api.hub.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
 from nefia.cli.confirmation import confirm
-from nefia.cli.framework import BETWEEN_LEADERS, NefiaCommand, Setup, pass_setup, with_retries
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
 from nefia.hub.commands.tunnel.options import service_option
