@@ -14,7 +14,7 @@ from hashlib import sha256
 from starlette.responses import Response
 
 from nefia.api.hub.access import case_advice
-from nefia.api.hub.access_answers import Regrouping
+from nefia.api.hub.access_answers import UNCHECKED, Regrouping
 from nefia.api.hub.groups import PortalNewcomers
 from nefia.api.hub.tunnels import Handover
 from nefia.base.text import listed
@@ -46,14 +46,14 @@ def is_confirmed(visit: Visit, regroupings: Iterable[Regrouping]) -> bool:
 
 def needs_answer(visit: Visit, regroupings: Sequence[Regrouping]) -> bool:
     """Tell whether there are guarded gains that the submitted form does not confirm."""
-    return any(each.guarded for each in regroupings) and not is_confirmed(visit, regroupings)
+    return any(each.openings for each in regroupings) and not is_confirmed(visit, regroupings)
 
 
 async def question(visit: Visit, regroupings: Sequence[Regrouping], back: str) -> Response | None:
     """Return the page that asks, or None if nothing guarded is gained or it is confirmed."""
     if not needs_answer(visit, regroupings) or await visit.is_repeat():
         return None
-    return page(visit, f"Open {_places(regroupings)}?", regroupings, back)
+    return page(visit, f"Open {_places(regroupings) or UNCHECKED}?", regroupings, back)
 
 
 def page(visit: Visit, title: str, regroupings: Sequence[Regrouping], back: str) -> Response:
@@ -76,6 +76,8 @@ async def of_newcomers(visit: Visit, groups: dict[str, str]) -> Sequence[Regroup
 def warnings(regroupings: Sequence[Regrouping]) -> list[str]:
     """Return short sentences for the notice after a change."""
     said = [case_advice(it.group or "", it.similar_group) for it in regroupings if it.similar_group]
+    if any(each.why_incomplete for each in regroupings):
+        said.insert(0, f"This may have opened {UNCHECKED}.")
     if places := _places(regroupings):
         said.insert(0, f"This has opened {places}.")
     return [*dict.fromkeys(said)]

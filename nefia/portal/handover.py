@@ -34,7 +34,7 @@ async def _give(visit: Visit, device: Device) -> Response:
     assert kept.handover is not None
     dropped = await _with_group_dropped(visit, request)
     effects = [*kept.regroupings, *(dropped.regroupings if dropped else ())]
-    needs_answer = device.person or visit.form["confirmed"] or any(it.guarded for it in effects)
+    needs_answer = device.person or visit.form["confirmed"] or any(it.openings for it in effects)
     leavers = gains.leavers_among([kept.handover])
     has_answer = gains.is_confirmed(visit, effects) and visit.form["leavers"] == leavers
     if needs_answer and not has_answer and not await visit.is_repeat():

@@ -6,7 +6,8 @@ from itertools import count
 
 import pytest
 
-from nefia.base.errors import Conflict, OutcomeUnknown
+from nefia.base.errors import Conflict, OutcomeUnknown, ServiceFailed
+from nefia.hub.actions import regrouping
 from nefia.node.replication.replica import Replica
 from tests.portal.payroll_office import *  # noqa: F403
 from tests.portal.payroll_office import (
@@ -166,3 +167,18 @@ async def test_a_search_of_the_history_finds_each_who_has_gained_payroll(web, ad
 
     found = " ".join((await admin.open("/history?search=payroll")).rows)
     assert [name for name in ("Ann", "Ben", *people) if name not in found] == []
+
+
+async def test_the_portal_says_if_it_cannot_tell_what_a_change_opens(web, admin, monkeypatch):
+    async def unreadable(*_):
+        raise ServiceFailed("wg0.conf cannot be read")
+
+    monkeypatch.setattr(regrouping, "survey_of", unreadable)
+    form = await admin.open("/people/assign")
+    await web.office.ask("person_set", who="Ivy", group="staff")
+
+    page = await admin.press(form, "Preview", list="pc,Ivy")
+
+    assert "may open addresses that nefia could not check to pc of Ivy" in page.text
+    assert "wg0.conf cannot be read" in page.text
+    assert "This may have opened" in (await admin.press(page, "Assign devices")).text

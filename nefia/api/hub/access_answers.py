@@ -22,6 +22,7 @@ MAX_REGROUPED_DIFFERENCES = 20
 MAX_REGROUPED_GUARDED = 30
 MAX_LISTED_PLACES = 12
 MAX_NAMED_MEMBERS = 5
+UNCHECKED = "addresses that nefia could not check"
 MORE_GUARDED = "this opens more addresses that an exception or an expectation guards"
 
 
@@ -139,6 +140,9 @@ class Regrouping(Struct, frozen=True, kw_only=True):
     """No rule applies to `group`."""
     similar_group: str | None = None
     """If `group` has no rules, a group with rules whose name differs from it only in case."""
+    why_incomplete: str | None = None
+    """Why the leader could not look up the addresses of the hub and of the devices. Gains and
+    losses of those addresses are then missing, also guarded ones."""
 
     def __str__(self) -> str:
         new = self.group or "no group"
@@ -148,8 +152,10 @@ class Regrouping(Struct, frozen=True, kw_only=True):
 
     @property
     def openings(self) -> list[str]:
-        """A clause for each guarded gain."""
+        """A clause for each guarded gain, and one if there may be gains that are not known."""
         clauses = [each.told(self.whom) for each in self.guarded]
+        if self.why_incomplete:
+            clauses.append(f"this may open {UNCHECKED} to {self.whom}: {self.why_incomplete}")
         return [*clauses, MORE_GUARDED] if self.has_more_guarded else clauses
 
 

@@ -21,7 +21,7 @@ from nefia.api.history import (
     Happening,
 )
 from nefia.api.hub import access as api
-from nefia.api.hub.access_answers import Effect, GuardedGain, Regrouping
+from nefia.api.hub.access_answers import UNCHECKED, Effect, GuardedGain, Regrouping
 from nefia.base.text import listed
 from nefia.hub.access import edits
 from nefia.state.records import AccessPolicy, AccessRule
@@ -90,6 +90,9 @@ def opened_by_groups(
 
 
 def _clauses(labels: list[str], regrouping: Regrouping) -> Iterator[str]:
+    if regrouping.why_incomplete:
+        for some in _in_portions(labels, MAX_NAMES_BYTES):
+            yield f"possibly {UNCHECKED} to {replace(regrouping, whom=', '.join(some))}"
     gains = regrouping.guarded
     if not gains:
         return

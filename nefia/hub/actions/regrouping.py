@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 
 from attrs import evolve
@@ -176,11 +175,12 @@ async def findings_of(hubs: Hubs, moves: Iterable[Move]) -> Findings:
     for service, of_service in by_service.items():
         labelled = await _effects_in(hubs, service, of_service)
         found += [regrouping for _, regrouping in labelled]
-        openings += opened_by_groups(service, labelled)
-    found.sort(key=lambda each: not each.guarded)
+        if has_guards(hubs.node.machine.tunnels.access.policy_of(service)):
+            openings += opened_by_groups(service, labelled)
+    found.sort(key=lambda each: not each.openings)
     first = found[: answers.MAX_REGROUPINGS]
     if len(first) < len(found):
-        has_more_guarded = first[-1].has_more_guarded or bool(found[len(first)].guarded)
+        has_more_guarded = first[-1].has_more_guarded or bool(found[len(first)].openings)
         first[-1] = replace(first[-1], has_more_differences=True, has_more_guarded=has_more_guarded)
     return Findings(tuple(first), openings)
 
@@ -193,25 +193,30 @@ async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[_Labe
     for each in moves:
         labels[each.old_group, each.group].append(each.label)
 
-    def work(terrain: Terrain) -> list[_Labelled]:
-        found = (
-            (whom, _regrouping(terrain, policy, Move(service, listed(whom), *groups)))
-            for groups, whom in labels.items()
-        )
-        return [(whom, it) for whom, it in found if not it.is_newcomer or _is_notable(it)]
+    def work(terrain: Terrain, why_incomplete: str | None = None) -> list[_Labelled]:
+        found = []
+        for groups, whom in labels.items():
+            regrouping = _regrouping(terrain, policy, Move(service, listed(whom), *groups))
+            regrouping = replace(regrouping, why_incomplete=why_incomplete)
+            if not regrouping.is_newcomer or _is_notable(regrouping):
+                found.append((whom, regrouping))
+        return found
 
-    if has_guards(policy) or any(each.old_group is not None for each in moves):
-        with suppress(InvalidArgument, NotFound, Overloaded, ServiceFailed):
-            survey = await survey_of(hubs, service)
-            return await hubs.in_thread(lambda: work(survey.terrain))
     # This needs neither the tunnel's file nor a pass over all peers. It knows the policy's
     # networks, but no addresses of `hub`, `peers` or `group:NAME`.
-    return work(Terrain(Spans(), Spans(), {}, frozenset()))
+    only_networks = Terrain(Spans(), Spans(), {}, frozenset())
+    if not has_guards(policy) and all(each.old_group is None for each in moves):
+        return work(only_networks)  # Of a newcomer, only guarded gains are listed.
+    try:
+        survey = await survey_of(hubs, service)
+        return await hubs.in_thread(lambda: work(survey.terrain))
+    except (InvalidArgument, NotFound, Overloaded, ServiceFailed) as error:
+        return work(only_networks, why_incomplete=error.message)
 
 
 def _is_notable(newcomer: answers.Regrouping) -> bool:
     """An answer has all that a newcomer reaches in its `may_reach`."""
-    return bool(newcomer.guarded or newcomer.similar_group)
+    return bool(newcomer.openings or newcomer.similar_group)
 
 
 def _regrouping(terrain: Terrain, policy: AccessPolicy, move: Move) -> answers.Regrouping:

@@ -28,7 +28,7 @@ def note_regroupings(regroupings: Iterable[Regrouping]) -> None:
             note(f"{each}:")
             for difference in each.differences:
                 note(f"  {difference}")
-            if not each.differences:
+            if not (each.differences or each.why_incomplete):
                 note("  gains and loses nothing")
         if each.has_more_differences:
             note("There are more gains and losses. See nefia tunnel access show.")

@@ -301,6 +301,24 @@ async def test_an_overloaded_leader_still_announces_a_gain(office, monkeypatch):
     assert "laptop of Lea" in (await openings(office))[-1]
 
 
+async def test_a_leader_that_cannot_look_up_the_peers_says_that_it_does_not_know(
+    office, monkeypatch
+):
+    async def too_slow(*_):
+        raise Overloaded("looking up the peers took too long")
+
+    await with_laptop(office, "finance")
+    monkeypatch.setattr(regrouping, "survey_of", too_slow)
+
+    moved = await office.ask("person_set", who="Lea", group="staff")
+    added = await office.tunnel("add", name="phone", public_key=new_key(), group="staff")
+
+    for answer in (moved, added):
+        [effect] = answer["regroupings"]
+        assert effect["why_incomplete"] == "looking up the peers took too long"
+    assert "possibly addresses that nefia could not check to phone" in (await openings(office))[-1]
+
+
 async def test_status_does_not_warn_of_a_spare_without_group_and_key(office):
     await with_laptop(office)
     await give(office, "", drop_group=True, end_key=True)
