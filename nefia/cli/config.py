@@ -170,8 +170,8 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although files that may be data stay as they are. With --yes, also accept a "
-    "version that is not verified.",
+    help="Go on although files that may be data stay as they are, or deleted peers come back. "
+    "With --yes, also accept a version that is not verified.",
 )
 @pass_setup
 def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:
@@ -183,7 +183,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     from nefia.config.push.bundle import repack
     from nefia.config.push.history import History
     from nefia.config.push.replaced_keys import with_present_keys
-    from nefia.config.push.rollback import for_rollback
+    from nefia.config.push.rollback import for_rollback, require_no_deleted_peer
 
     _require_root()
     config = config_history.load_leniently(setup)
@@ -194,6 +194,8 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     name = _previous(status) if version is None else version
     kept = history.find(name)
     as_kept = history.bundle(kept)
+    if not force:
+        require_no_deleted_peer(config, as_kept)
     with_keys = with_present_keys(config, as_kept)
     if with_keys != as_kept:
         note(f"The hub's key of version {name} has been replaced, so the present key stays.")

@@ -71,7 +71,7 @@ def of_checks(config: Config) -> list[Fault]:
 
 async def of_units(config: Config) -> list[Fault]:
     services = config.services if config.cluster.may_lead else ()
-    return await systemd_units.faults(services, TrioNodeClock())
+    return [*await systemd_units.faults(services, TrioNodeClock())]
 
 
 async def find(config: Config) -> list[Fault]:

@@ -27,13 +27,18 @@ def with_present_keys(config: Config, kept: Bundle) -> Bundle:
     """Return the bundle with this node's present key in place of each replaced key."""
     files = dict(kept.files)
     for name, file in kept.files.items():
-        path = Path(name)
-        if path.is_relative_to(kept.directory):
-            path = directory_of(config) / path.relative_to(kept.directory)
-        here = _keys_at(path)
+        here = _keys_at(path_here(config, kept, name))
         if here.present and HubKeys.of(file.content).present in here.former:
             files[name] = evolve(file, content=here.written_into(file.content))
     return replace(kept, files=files)
+
+
+def path_here(config: Config, kept: Bundle, name: str) -> Path:
+    """Return where this node has a file of a bundle, whose sender may have another directory."""
+    path = Path(name)
+    if path.is_relative_to(kept.directory):
+        return directory_of(config) / path.relative_to(kept.directory)
+    return path
 
 
 def require_no_replaced_key(config: Config, arriving: Mapping[Path, File]) -> None:

@@ -6,23 +6,51 @@ command signs the result and the daemon builds it again, so both must get the sa
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from nefia.base.errors import InvalidConfiguration
+from nefia.base.encodings import decode_text
+from nefia.base.errors import Conflict, InvalidConfiguration
+from nefia.base.text import listed
 from nefia.config.alert_channels import FILE_NAME, read_channels
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.history import History
-from nefia.config.push.replaced_keys import with_present_keys
+from nefia.config.push.replaced_keys import path_here, with_present_keys
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import File, channels_file, read_files
+
+_PUBLIC_KEY = re.compile(r"(?im)^[ \t]*PublicKey[ \t]*=[ \t]*([A-Za-z0-9+/]{43}=)")
 
 
 def for_rollback(config: Config, history: History, kept: Bundle) -> Bundle:
     """Return what a rollback to a kept version pushes. Raises NefiaError."""
     return with_present_channels(config, history, with_present_keys(config, kept))
+
+
+def require_no_deleted_peer(config: Config, kept: Bundle) -> None:
+    """Raise Conflict if a version has a peer that its tunnel's file has lost since.
+
+    Deleting a leaver's [Peer] revokes their access, which the rollback of another change must not
+    give back. The present file is only searched, since it may be why the operator rolls back.
+    """
+    for name, file in kept.files.items():
+        path = path_here(config, kept, name)
+        if path.suffix != ".conf" or not path.is_file():
+            continue
+        deleted = _public_keys(file.content) - _public_keys(File.read(path).content)
+        if deleted:
+            raise Conflict(
+                f"this version would admit peers again that {path} no longer has: "
+                f"{listed(sorted(deleted))}",
+                hint="undo the change by hand and push, or add --force if they may come back",
+            )
+
+
+def _public_keys(content: bytes) -> set[str]:
+    return set(_PUBLIC_KEY.findall(decode_text(content, "replace")))
 
 
 def with_present_channels(config: Config, history: History, kept: Bundle) -> Bundle:
