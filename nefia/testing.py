@@ -20,7 +20,6 @@ from nefia.admin.protocol import AdminRequest, BadLine
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
 from nefia.guard import TERM
-from nefia.state.codec import FEATURES
 from nefia.state.commands import Change, validate
 from nefia.state.machine import Machine
 from nefia.state.records import KvOutcome, unless_refused
@@ -70,7 +69,7 @@ class Store:
             return actions.value_in(machine.kv, request.params)
         if isinstance(request.params, api.KvList):
             return actions.page_in(machine.kv, request.params)
-        command = actions.command_of(request.params, FEATURES)
+        command = actions.command_of(request.params)
         validate(command, request.request_id)
         change = Change(machine.time_ms, request.request_id, command)
         [outcome] = machine.apply(machine.applied_index + 1, [change], term=self.term)

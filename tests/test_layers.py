@@ -22,6 +22,7 @@ pytestmark = pytest.mark.slow
 LAYERS = {
     "nefia": 0,  # the version
     "nefia.base": 1,
+    "nefia.migrations": 1,  # the package alone: see `HOMES`
     "nefia.api": 2,
     "nefia.linux": 2,
     "nefia.raft": 2,
@@ -162,9 +163,19 @@ OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})
 OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
+HOMES = {
+    "nefia.hub.commands": "nefia.cli",
+    "nefia.migrations.entries_format3": "nefia.state",
+    "nefia.migrations.former_hooks": "nefia.config",
+    "nefia.migrations.log_format3": "nefia.storage",
+    "nefia.migrations.sentences": "nefia.api",
+}
+"""A feature's commands are part of the command line, and a migration is part of its caller."""
+
+
 def package_of(module: str) -> str:
-    """A feature's commands are part of the command line."""
-    return "nefia.cli" if within(module, "nefia.hub.commands") else ".".join(module.split(".")[:2])
+    homes = (home for part, home in HOMES.items() if within(module, part))
+    return next(homes, ".".join(module.split(".")[:2]))
 
 
 def layer_of(module: str) -> int:
@@ -270,16 +281,12 @@ def test_the_parts_of_a_package_have_no_import_cycle(package: str) -> None:
     assert import_cycle(graph) == []
 
 
-LEADERS_SWITCH = {"nefia.state.validation": ["contextvars.ContextVar"]}
-"""For `as_older_members_check`, which a leader uses only before it proposes."""
-
-
 @pytest.mark.parametrize(
     "module", [module for module in MODULES if any(within(module, pure) for pure in PURE_IMPORTS)]
 )
 def test_pure_packages_stay_pure(module: str) -> None:
     [allowed] = [names for package, names in PURE_IMPORTS.items() if within(module, package)]
-    assert impurities(tree_of(MODULES[module]), allowed) == LEADERS_SWITCH.get(module, [])
+    assert impurities(tree_of(MODULES[module]), allowed) == []
 
 
 @pytest.mark.parametrize(

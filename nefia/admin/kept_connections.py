@@ -13,21 +13,17 @@ thread. The list of them takes no lock, since a fork could copy the lock while i
 
 from __future__ import annotations
 
-import math
 import os
 import socket
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 
 from nefia.admin.client import FROZEN_HINT, AdminClient
 from nefia.api.kv import KvConnect
-from nefia.base.errors import OutcomeUnknown, UnknownAction
+from nefia.base.errors import OutcomeUnknown
 
 MAX_IDLE = 8
 """The most idle connections of one process, to all sockets together."""
-OLDER_DAEMON_SECONDS = 60.0
-"""For this long, a daemon that did not know `kv_connect` is not asked again."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -57,8 +53,6 @@ class _Idle:
 
 _idle: list[_Idle] = []
 """The idle connections, the most recently used one last."""
-_older_until: dict[str, float] = {}
-"""For the socket of each older daemon, the monotonic time at which it is asked again."""
 
 
 class StoreConnection(AdminClient):
@@ -73,13 +67,11 @@ class StoreConnection(AdminClient):
         self.is_kept = borrowed is not None
 
     def declare(self, timeout: float, request_id: str | None) -> None:
-        """Make a new connection one that `is_kept`, unless the daemon is of 0.8.0 or older."""
-        if self.is_kept or time.monotonic() < _older_until.get(self.path, -math.inf):
+        """Make a new connection one that `is_kept`."""
+        if self.is_kept:
             return
         try:
             self.call(KvConnect.action, timeout=timeout)
-        except UnknownAction:
-            _older_until[self.path] = time.monotonic() + OLDER_DAEMON_SECONDS
         except OutcomeUnknown:  # The caller's own request was not sent yet.
             raise OutcomeUnknown(
                 f"the daemon at {self.path} has not answered within {timeout:.3g} s",
@@ -87,8 +79,7 @@ class StoreConnection(AdminClient):
                 hint=FROZEN_HINT,
                 request_id=request_id,
             ) from None
-        else:
-            self.is_kept = True
+        self.is_kept = True
 
     def close(self) -> None:
         if not (self.is_kept and self.is_idle):

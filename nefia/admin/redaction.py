@@ -1,6 +1,6 @@
 """Removes what programs have printed from the data of the HTTP listener, which has no login.
 
-Output may hold secrets that nefia does not know, and older members and old history have not even
+Output may hold secrets that nefia does not know, and old history has not even
 masked `env`. It cannot be told from nefia's own words in an error, so all such texts are hidden.
 Each warning, cause and event is worded again from its data (`api.public`). The other fields of a
 result are shown, so one that can quote a program must be hidden here by name.
@@ -16,7 +16,6 @@ from nefia.api.cluster import History
 from nefia.api.conditions import Condition, Conditions
 from nefia.api.eligibility import Fitness
 from nefia.api.history import HistoryEvent, LastFailover, Switchover
-from nefia.api.legacy.history import happening_of, read_unfitness
 from nefia.api.members import Members
 from nefia.api.public import HIDDEN, in_words, public, public_data, whole
 from nefia.api.services import ServiceDetail, ServiceStatus
@@ -75,9 +74,9 @@ def _detail(detail: ServiceDetail) -> ServiceDetail:
 
 
 def _fitness(fitness: F) -> F:
-    if not fitness.unfit_because:
-        return fitness
-    cause = public(fitness.cause or read_unfitness(fitness.unfit_because).coded())
+    if fitness.cause is None:
+        return replace(fitness, unfit_because=fitness.unfit_because and HIDDEN)
+    cause = public(fitness.cause)
     said = whole(cause.message) or "only the nefia command shows why"
     return replace(fitness, unfit_because=said, cause=replace(cause, message=said))
 
@@ -91,7 +90,7 @@ def _failover(last: LastFailover) -> LastFailover:
 
 
 def _event(event: HistoryEvent) -> HistoryEvent:
-    what = public_data(happening_of(event))
+    what = public_data(event.happening())
     # Only a switchover has a reason that nefia has worded. The others are an operator's.
     reason = whole(what.reason) if event.kind == Switchover.kind() else event.reason
     detail = whole(str(what)) or (str(what) and in_words(what.code()))

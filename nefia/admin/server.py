@@ -378,7 +378,7 @@ class _Connection:
         self._forward_sender.close()
 
     async def _forward(self) -> None:
-        """Start the tasks of the changes for an older leader, as this connection's caller."""
+        """Start the tasks of the changes that no batch has taken, as this connection's caller."""
         async for request in self._forward_receiver:
             self._count(-TASK_BYTES)
             self._handle(request)

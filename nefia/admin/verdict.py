@@ -111,7 +111,7 @@ def ask_verdict(daemon: Daemon, status: Status) -> Verdict:
 
 
 def ask_recorded(daemon: Daemon, leader_services: LeaderServices) -> list[Condition]:
-    """Return the recorded conditions, or none if the daemon is before 0.6.0 or has no state."""
+    """Return the recorded conditions, or none if the daemon has no state."""
     for consistency in consistencies_to_try(leader_services):
         with suppress(NefiaError):
             answer = daemon.answer(GetConditions(), consistency=consistency, timeout=LEADER_SECONDS)

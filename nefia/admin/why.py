@@ -15,7 +15,6 @@ from msgspec import Struct
 from nefia.api import faults as found
 from nefia.api.conditions import subject_of
 from nefia.api.faults import LeaderServices as LeaderServices
-from nefia.api.legacy.status import is_because, remarks_of
 from nefia.api.members import Members
 from nefia.api.remarks import Coded, Fault
 from nefia.api.remarks.causes import FailedRecently, GaveUpOnService
@@ -72,7 +71,7 @@ def explanation(status: Status, leader_services: LeaderServices = None) -> list[
             said += _following(status, leader_services)
     worded = {each.code for each in said if isinstance(each, Sentence)}
     said += (_stated(each.coded()) for each in faults if each.code() not in worded)
-    for each in remarks_of(status):
+    for each in status.warnings_first():
         said.append(Sentence(_capitalized(f"{each.level}: {each.message}"), each.level, each.code))
     for by_hand in status.find(RenewByHand):
         said += map(_step, by_hand.steps())
@@ -87,7 +86,7 @@ def explain(status: Status, leader_services: LeaderServices = None) -> list[str]
 def own_conditions(status: Status, leader_services: LeaderServices = None) -> list[Coded]:
     """Return the faults, the warnings and the notices that this node sees, in that order."""
     faults = [each.coded() for each in found.faults_of(status, leader_services)]
-    return faults + _reported_faults(status) + remarks_of(status)
+    return faults + _reported_faults(status) + status.warnings_first()
 
 
 def degradations(status: Status, leader_services: LeaderServices = None) -> list[str]:
@@ -197,7 +196,7 @@ def _leading(status: Status) -> Sentences:
         )
     elif evidence.fitness.unfit_because:
         yield _ineligibility(status)
-        if is_because(evidence.fitness, FailedRecently):
+        if evidence.fitness.is_because(FailedRecently):
             yield "It stays the leader as long as its services work."
     if hung := found.hung_disk(status):
         yield _stated(hung.coded())
@@ -396,7 +395,7 @@ def _not_eligible(status: Status) -> str:
         "is not preferred as leader" if fitness.fitness == "suspect" else "is not eligible to lead"
     )
     said = f"{status.node_id} {verdict}: {fitness.unfit_because}"
-    if not is_because(fitness, GaveUpOnService):
+    if not fitness.is_because(GaveUpOnService):
         return said
     if status.is_leader:
         return f"{said}; this clears by itself once the service has run here for a while"

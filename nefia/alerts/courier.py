@@ -31,7 +31,6 @@ from nefia.alerts.servers import other_servers
 from nefia.api.remarks.alerts import AlertChannelFails, AlertRefused
 from nefia.base.clock import NodeClock
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFailed
-from nefia.base.feature_levels import ALERTS_LEVEL, RECEIPTS_LEVEL
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.node import Node
@@ -70,12 +69,6 @@ class Errand(msgspec.Struct, frozen=True):
     """A `Message` in JSON."""
 
 
-SEND_FOR_LEADER = Call(
-    221, Errand, bool, level=ALERTS_LEVEL, max_bytes=32 * 1024, witness_may_ask=False, waits=True
-)
-"""0.6.0 knows only this call, whose answer does not say who has the message."""
-
-
 class Attempt(msgspec.Struct, frozen=True):
     errand: Errand
     reached: tuple[str, ...]
@@ -86,8 +79,7 @@ ATTEMPT_FOR_LEADER = Call(
     223,
     Attempt,
     Receipt,
-    level=RECEIPTS_LEVEL,
-    max_bytes=SEND_FOR_LEADER.max_bytes + MAX_RECEIPT_BYTES,
+    max_bytes=32 * 1024 + MAX_RECEIPT_BYTES,
     witness_may_ask=False,
     waits=True,
 )
@@ -100,12 +92,6 @@ class Courier:
         self._node = node
         self._clock = clock
         self._channels = channels
-
-    async def send_for_leader(self, peer: str, errand: Errand) -> bool:
-        """Answer `SEND_FOR_LEADER`. Raises NefiaError."""
-        self._require_leader(peer)
-        await self._channels.send(*await self._channel_and_message(errand))
-        return True
 
     async def attempt_for_leader(self, peer: str, attempt: Attempt) -> Receipt:
         """Answer `ATTEMPT_FOR_LEADER`. Raises NefiaError."""
@@ -215,23 +201,17 @@ class Courier:
     ) -> Receipt:
         """Have `server` send the message to all recipients except those already `reached`.
 
-        A server of 0.6.0 cannot skip recipients, so this node makes such an attempt itself. Raises
-        InvalidArgument if the channel has been removed, which cancels the task.
+        Raises InvalidArgument if the channel has been removed, which cancels the task.
         """
         errand = Errand(name, msgspec.json.encode(message))
         channel, _ = await self._channel_and_message(errand)
-        calls = self._node.calls
-        knows_receipts = calls.knows(server, ATTEMPT_FOR_LEADER)
-        if server == self._node.node_id or (reached and not knows_receipts):
+        if server == self._node.node_id:
             return await self._channels.attempt(channel, message, reached)
+        attempt = Attempt(errand, reached)
         try:
-            if knows_receipts:
-                attempt = Attempt(errand, reached)
-                return await calls.ask(server, ATTEMPT_FOR_LEADER, attempt, ERRAND_SECONDS)
-            await calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
+            return await self._node.calls.ask(server, ATTEMPT_FOR_LEADER, attempt, ERRAND_SECONDS)
         except NefiaError as error:
             return Receipt(error=error.message, reached=reached)
-        return Receipt()
 
     async def record_refusal(self, name: str, why: str) -> None:
         """Begin the channel's warning, or end it with "". If that fails, the next message does."""
@@ -257,10 +237,8 @@ class Courier:
         replica = self._node.replica
         if replica.applier.failure is not None:
             return
-        # A leader of 0.6.0 would never end the warning about a refusal.
-        are_refusals_current = self._node.leads or replica.feature_level >= RECEIPTS_LEVEL
         for channel in self._channels.now.for_messages:
-            if are_refusals_current and (why := self._refusal(channel.name)):
+            if why := self._refusal(channel.name):
                 yield AlertRefused(channel.name, why)
             if self._node.leads:
                 now_ms = replica.cluster_ms(self._clock.now())

@@ -15,7 +15,7 @@ from functools import partial
 import trio
 
 from nefia.alerts.channels import KnownChannels
-from nefia.alerts.courier import ATTEMPT_FOR_LEADER, SEND_FOR_LEADER, Courier
+from nefia.alerts.courier import ATTEMPT_FOR_LEADER, Courier
 from nefia.alerts.heartbeat import Heartbeat
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.probe import SEND_TEST, Probe
@@ -54,7 +54,6 @@ class Alerts:
             yield from heartbeat.warnings()
 
         self._lost_quorum.attach(node)
-        node.calls.serve(SEND_FOR_LEADER, courier.send_for_leader)
         node.calls.serve(ATTEMPT_FOR_LEADER, courier.attempt_for_leader)
         node.calls.serve(SEND_TEST, probe.send_test)
         node.leader_tasks += [reporter.run, heartbeat.run]

@@ -32,7 +32,6 @@ from nefia.alerts.situation import situation_of
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import ALERTS_LEVEL
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.monitors.stalled_disks import stalled_disks_warning
@@ -62,7 +61,7 @@ class ToldWanted(msgspec.Struct, frozen=True):
     channel: str
 
 
-HAS_TOLD = Call(220, ToldWanted, bool, level=ALERTS_LEVEL, max_bytes=256, witness_may_ask=False)
+HAS_TOLD = Call(220, ToldWanted, bool, max_bytes=256, witness_may_ask=False)
 """Asks whether a member has reported its present loss of the quorum to this channel."""
 
 

@@ -20,7 +20,6 @@ from nefia.alerts.message import Message
 from nefia.api.alerts import AlertsTest, AlertsTestUrl, ChannelTested, ServerTested, UrlTested
 from nefia.base.caller import caller_user
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, ServiceFailed
-from nefia.base.feature_levels import RECEIPTS_LEVEL
 from nefia.config.alert_channels import MAX_URL_CHARACTERS, Channel
 from nefia.net.call import Call
 from nefia.node.node import Node
@@ -30,9 +29,7 @@ class ProbeWanted(msgspec.Struct, frozen=True):
     channel: str
 
 
-SEND_TEST = Call(
-    224, ProbeWanted, str, level=RECEIPTS_LEVEL, max_bytes=4096, witness_may_ask=False, waits=True
-)
+SEND_TEST = Call(224, ProbeWanted, str, max_bytes=4096, witness_may_ask=False, waits=True)
 """The answer is why the test has failed, or ""."""
 
 
@@ -78,8 +75,6 @@ class Probe:
             error = await self.send_test(server, ProbeWanted(name))
         elif server not in node.member_health.connected():
             return ServerTested(name, server, "untested", "it is not reachable")
-        elif not node.calls.knows(server, SEND_TEST):
-            return ServerTested(name, server, "untested", "it runs an older version of nefia")
         else:
             try:
                 error = await node.calls.ask(server, SEND_TEST, ProbeWanted(name), ERRAND_SECONDS)

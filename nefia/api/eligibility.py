@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nefia.api.remarks import Coded, causes
+from nefia.api.remarks import Cause, Coded, causes
 
 
 class Fitness(Struct, kw_only=True):
@@ -21,8 +21,10 @@ class Fitness(Struct, kw_only=True):
     config_drift: str | None = None
     """The settings in which the member differs from the leader."""
 
+    def is_because(self, cause: type[Cause]) -> bool:
+        return self.cause is not None and self.cause.code == cause.code()
+
     @property
     def is_fault(self) -> bool:
         """True if it is `unfit`, and not only for a role that belongs to one node at a time."""
-        lacks_only_role = self.cause is not None and self.cause.code == causes.LacksRole.code()
-        return self.fitness == "unfit" and not lacks_only_role
+        return self.fitness == "unfit" and not self.is_because(causes.LacksRole)

@@ -25,8 +25,7 @@ def folded(conditions: Sequence[Condition]) -> list[Fold]:
     folds: dict[tuple[str, str], Fold] = {}
     for each in conditions:
         root = _root_cause(each, conditions)
-        # A daemon before 0.3.0 sends no codes.
-        fold = folds.setdefault((root.code or root.message, root.level), Fold([], []))
+        fold = folds.setdefault((root.code, root.level), Fold([], []))
         if root is each:
             fold.causes.append(each)
         else:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Literal, TypeAlias
 
-from msgspec import Struct, field
+from msgspec import Struct, ValidationError, convert, field
 from msgspec.structs import astuple
 
 from nefia.api.fields import Public, derived_from
@@ -24,8 +24,6 @@ from nefia.api.remarks.worded import Seconds, Size, Worded
 from nefia.api.setting_words import setting_in_words
 from nefia.base.feature_levels import (
     CODED_LEVEL,
-    FINISHES_JOBS_LEVEL,
-    OPENINGS_LEVEL,
     SAFE_DEFAULTS_LEVEL,
 )
 from nefia.base.text import format_duration, format_size
@@ -105,7 +103,6 @@ class Switchover(Happening, tag="transfer"):
 class SwitchoverCalledOff(Happening, tag="transfer_cancelled"):
     """An operator has called off a switchover before any service but the workers was stopped."""
 
-    coded_from = FINISHES_JOBS_LEVEL
     says = "the switchover is called off"
 
 
@@ -449,7 +446,6 @@ class JobsTimedOut(Happening, tag="jobs_timed_out"):
     """A worker has not finished its jobs within its `stop_timeout`."""
 
     group = "service"
-    coded_from = FINISHES_JOBS_LEVEL
     says = "any running jobs were interrupted, since the stop_timeout of {service} has run out"
     service: Public[str]
 
@@ -722,7 +718,6 @@ class AccessOpened(Happening, tag="access_opened"):
     """A change of the policy, of a group or of a device's holder opens a guarded address."""
 
     group = "tunnel"
-    coded_from = OPENINGS_LEVEL
     says = "a change in {service} opens {openings}"
     service: Public[str]
     openings: str
@@ -814,6 +809,12 @@ class HistoryEvent(Struct, kw_only=True):
     """What has happened. It is stable across versions."""
     data: dict[str, Any] = {}
     """The fields that the reference lists for the code."""
+
+    def happening(self) -> Happening:
+        try:
+            return convert(self.data, HAPPENINGS[self.code])
+        except (KeyError, ValidationError):
+            return Undescribed(self.kind, self.detail)
 
     @property
     def sentence(self) -> str:

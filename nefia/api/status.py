@@ -280,6 +280,10 @@ class Status(Struct, kw_only=True, omit_defaults=True):
         notes = (each.detail.note for each in self.services if each.detail)
         self.note = "; ".join(dict.fromkeys(filter(None, notes)))
 
+    def warnings_first(self) -> list[Coded]:
+        """Return the remarks: the warnings, and then the notices."""
+        return sorted(self.remarks, key=lambda each: each.level != "warning")
+
     def find(self, kind: type[R]) -> Iterator[R]:
         """Yield the data of the conditions of one kind, even if they are ignored."""
         return filter(None, (each.read(kind) for each in (*self.faults, *self.remarks)))

@@ -65,12 +65,6 @@ def caller_origin(here: str) -> str:
     return caller.node_id or here
 
 
-def calling_daemon() -> str:
-    """Return the member that has sent the request by itself and not for a user, or ""."""
-    caller = _CALLER.get()
-    return "" if caller.user else caller.node_id
-
-
 def describe_caller(here: str) -> str:
     """Return text such as "uid 1000 on node-2", or "" if nefia acts by itself.
 

@@ -122,6 +122,7 @@ MESSAGES = {
     "data_damaged": "Stored data are corrupt.",
     "log_damaged": "The Raft log is corrupt.",
     "log_healed": "A corrupt Raft log was repaired.",
+    "feature_level_raised": "Raised the feature level of an older release's data.",
     "log_migrated": "Migrated the Raft log to the current format.",
     "log_set_aside": "Kept a copy of the Raft log before replacing it.",
     "member_heals": "A member is repairing its corrupt log.",

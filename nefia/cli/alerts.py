@@ -14,7 +14,7 @@ import re
 import sys
 from contextlib import ExitStack
 from itertools import count
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
@@ -22,7 +22,6 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from nefia.alerts.message import ALERTS_QUEUE
-from nefia.api.action import Request
 from nefia.api.alerts import AlertsTest, AlertsTestUrl, ServerTested
 from nefia.api.cluster import GetStatus
 from nefia.api.queue import QueueList
@@ -33,14 +32,11 @@ from nefia.base.errors import (
     Conflict,
     InvalidArgument,
     NefiaError,
-    NewerFormat,
     NotFound,
     Permission,
     ServiceFailed,
     TooLarge,
-    UnknownAction,
 )
-from nefia.base.feature_levels import ALERTS_LEVEL
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import is_data, line, note, show, show_data, show_error, show_objects
 from nefia.cli.turns import turn_in
@@ -57,8 +53,6 @@ MANUAL = "docs/operate/alerts.md explains URLs, proxies and private CAs"
 TEST_SECONDS = 90.0
 """The time limit for the daemon's answer. It exceeds the limit on each server's attempt."""
 SHELL_SETTINGS = ("https_proxy", "http_proxy", "ssl_cert_file", "ssl_cert_dir")
-
-R = TypeVar("R")
 
 
 @click.group(cls=Group)
@@ -201,7 +195,7 @@ def test(setup: Setup, name: str | None) -> None:
         raise NotFound("there is no channel", hint="run nefia alerts add")
     results = []
     for channel in channels:
-        tested = _ask(setup, AlertsTest(channel.name)).results
+        tested = setup.call(AlertsTest(channel.name), timeout=TEST_SECONDS).results
         _show_results(channel, tested)
         results += tested
     show({"tested": [each.name for each in channels], "results": results})
@@ -289,11 +283,6 @@ def _status_for_change(setup: Setup) -> Status:
     status = setup.call(GetStatus())
     if status.state in ("Uninitialized", "Removed"):
         raise Conflict("this node belongs to no cluster", hint="run the command on a member")
-    if status.feature_level < ALERTS_LEVEL:
-        raise NewerFormat(
-            "a member runs a version of nefia that has no alerts, or has not been seen yet",
-            hint="upgrade nefia on all members, and restart it",
-        )
     return status
 
 
@@ -332,20 +321,10 @@ def _mails_only_its_sender(url: str) -> bool:
     return bool(re.match("mailtos?://", url)) and not re.search(r"[?&]to=|\w/[^?]", url)
 
 
-def _ask(setup: Setup, request: Request[R]) -> R:
-    try:
-        return setup.call(request, timeout=TEST_SECONDS)
-    except UnknownAction:
-        raise NewerFormat(
-            "this node's daemon is older than this command, and cannot send a test",
-            hint="restart the daemon",
-        ) from None
-
-
 def _test_url(setup: Setup, request: AlertsTestUrl) -> str:
     """Return the name of the URL's service. Raises NefiaError."""
     try:
-        return _ask(setup, request).service
+        return setup.call(request, timeout=TEST_SECONDS).service
     except ServiceFailed as error:
         hint = f"correct that, and try again; {MANUAL}{_about_the_shell()}"
         raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
@@ -353,7 +332,7 @@ def _test_url(setup: Setup, request: AlertsTestUrl) -> str:
 
 def _test_existing(setup: Setup, channel: Channel) -> None:
     """Test a channel that is added a second time, since its first test may have failed."""
-    results = _ask(setup, AlertsTest(channel.name)).results
+    results = setup.call(AlertsTest(channel.name), timeout=TEST_SECONDS).results
     _show_results(channel, results)
     _require_no_failure(results)
     unchanged = _shown(channel) | {"changed": False, "results": results}
@@ -366,7 +345,9 @@ def _test_other_servers(setup: Setup, channel: Channel) -> list[ServerTested]:
     The channel stays even then, since it still gets the alerts of the remaining servers.
     """
     try:
-        results = _ask(setup, AlertsTest(channel.name, only_others=True)).results
+        results = setup.call(
+            AlertsTest(channel.name, only_others=True), timeout=TEST_SECONDS
+        ).results
         _show_results(channel, results)
         _require_no_failure(results)
     except NefiaError as error:

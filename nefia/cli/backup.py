@@ -31,7 +31,6 @@ from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
     TooLarge,
-    UnknownAction,
 )
 from nefia.base.secret_files import OversizedFile, read_file
 from nefia.base.text import format_size
@@ -187,8 +186,6 @@ def _record(setup: Setup, made: BackupMade) -> bool:
     """
     try:
         setup.call(made, timeout=setup.timeout or RECORD_SECONDS)
-    except UnknownAction:
-        note("The backup is not on record, since this node or the leader runs nefia 0.6 or older.")
     except NefiaError as error:
         note(f"The backup is written, but the cluster could not record it: {error.message}.")
     else:

@@ -6,7 +6,6 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
-from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
@@ -26,7 +25,6 @@ from nefia.base.errors import (
     NoDaemon,
     NotInitialized,
     OutcomeUnknown,
-    UnknownAction,
     lack_of_resources,
 )
 from nefia.base.places import require_config
@@ -138,8 +136,7 @@ class Setup:
                 if self.via and not request.reads_only:
                     from nefia.api.cluster import Identify
 
-                    with suppress(UnknownAction):  # The daemon is older than 0.8.0.
-                        client.ask(Identify(self.via), timeout=options["timeout"])
+                    client.ask(Identify(self.via), timeout=options["timeout"])
                 answer = client.answer(request, **options)
         except KeyboardInterrupt:
             if self.request_id:

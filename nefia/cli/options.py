@@ -135,8 +135,7 @@ if_needed_option = click.option(
     "--if-needed", is_flag=True, help="If this is done already, succeed and change nothing."
 )
 
-# A follower forwards every write by itself, except membership changes, which need this flag. The
-# other commands accept it so that scripts that pass it keep working.
+# A follower forwards every write by itself, except membership changes, which need this flag.
 forward_option = click.option(
     "--forward", is_flag=True, hidden=True, expose_value=False, callback=remember
 )
@@ -178,7 +177,7 @@ def changing(function: F) -> F:
         callback=lambda context, option, text: remember(context, option, text or new_request_id()),
         expose_value=False,
     )
-    return forward_option(request_id(timeout_option(function)))
+    return request_id(timeout_option(function))
 
 
 def argument_or_option(

@@ -38,8 +38,8 @@ from nefia.base.errors import (
     OtherMachine,
     OutcomeUnknown,
     RecoveryRefused,
-    UnknownAction,
 )
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.base.text import format_duration, parse_address
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import (
@@ -239,13 +239,13 @@ def restore(
         what = f"{peers} tunnel peers, {what}"
     tell = line if dry_run else note
     tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
-    present = _present_rights(setup, summary, dry_run=dry_run, old_rights=old_rights)
-    kept = None if old_rights else present
-    for sentence in _dropped_peers(setup, summary, status, kept or ()):
+    present = _present_rights(setup, dry_run=dry_run)
+    kept = [] if old_rights else present
+    for sentence in _dropped_peers(setup, summary, status, kept):
         tell(sentence)
     for sentence in _about_rights(setup, summary, present, dry_run=dry_run, old_rights=old_rights):
         tell(sentence)
-    others = changes(setup, file, kept or (), info.described.cluster_ms, dry_run=dry_run)
+    others = changes(setup, file, kept, info.described.cluster_ms, dry_run=dry_run)
     if others:
         tell("Besides the peers and the rights:")
         for sentence in others:
@@ -261,12 +261,11 @@ def restore(
     question = "Replace all sessions, tasks, kv keys and tunnel peers?"
     confirm(question, yes=yes, refusal=RecoveryRefused)
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
-    level = status.feature_level or 2
-    says_so = old_rights and present is not None  # An older daemon lacks the parameter.
+    level = max(status.feature_level, OLDEST_LEVEL)
     with opened(file) as (_, records):
-        made = steps(restore_id, records, info.place.term, level, kept or ())
+        made = steps(restore_id, records, info.place.term, level, kept)
         for number, step in enumerate(made):
-            send = partial(setup.call, SnapshotRestore(encode_step(step), says_so))
+            send = partial(setup.call, SnapshotRestore(encode_step(step), old_rights))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
     problem = _await_epoch(setup, status.term)
     show(result, f"Restored {what}.")
@@ -274,39 +273,24 @@ def restore(
         note(f"warning: the services may not have restarted yet: {problem}. See nefia status.")
 
 
-def _present_rights(
-    setup: Setup, summary: Summary, *, dry_run: bool, old_rights: bool
-) -> list[Rights] | None:
-    """Return the cluster's present rights.
-
-    An older daemon cannot list them. The result is then None if the restore does not need them, and
-    otherwise UnknownAction is raised.
-    """
+def _present_rights(setup: Setup, *, dry_run: bool) -> list[Rights]:
     from nefia.state.tunnels.rights import decode_rights
 
     consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
-    try:
-        pages = with_retries(partial(all_pages, setup, SnapshotRights(), consistency=consistency))
-    except UnknownAction as error:
-        if old_rights or not (summary.peers or summary.rights):
-            return None
-        error.hint = "finish the upgrade, or add --old-rights to accept the snapshot's rights"
-        raise
+    pages = with_retries(partial(all_pages, setup, SnapshotRights(), consistency=consistency))
     return decode_rights(pages.result.records)
 
 
 def _about_rights(
-    setup: Setup, summary: Summary, present: list[Rights] | None, *, dry_run: bool, old_rights: bool
+    setup: Setup, summary: Summary, present: list[Rights], *, dry_run: bool, old_rights: bool
 ) -> Iterator[str]:
     """Yield the preview's lines about the rights."""
     from nefia.cli.snapshot_rights import differences, openings
 
     saved = (*summary.peers, *summary.rights, *summary.disabled)
     saved_ms = summary.info.described.cluster_ms
-    cases = []
-    if present is not None:
-        ports = _member_ports(summary.info)
-        cases = [*differences(saved, present, saved_ms, old_rights=old_rights, member_ports=ports)]
+    ports = _member_ports(summary.info)
+    cases = [*differences(saved, present, saved_ms, old_rights=old_rights, member_ports=ports)]
     if not saved and not cases:
         return
     yield OLD_RIGHTS if old_rights else PRESENT_RIGHTS

@@ -9,7 +9,6 @@ from itertools import groupby
 from pathlib import Path
 
 from nefia.api.cluster import SnapshotRecords
-from nefia.base.errors import UnknownAction
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 from nefia.cli.paging import all_pages
@@ -28,11 +27,7 @@ def changes(
 ) -> list[str]:
     """Return a sentence for each difference. `kept` are the present rights that stay."""
     consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
-    try:
-        pages = with_retries(partial(all_pages, setup, SnapshotRecords(), consistency=consistency))
-    except UnknownAction:
-        note("warning: A daemon before 0.8.0 cannot tell which settings would change.")
-        return []
+    pages = with_retries(partial(all_pages, setup, SnapshotRecords(), consistency=consistency))
     present = [RECORDS.decode(b64decode(each)) for each in pages.result.records]
     with opened(file) as (_, records):
         saved = [record for _, record in records if is_restored(record)]

@@ -17,7 +17,6 @@ from nefia.admin.verdict import Verdict, ask_recorded, ask_verdict, verdict_of
 from nefia.admin.why import Sentence, degradations, services_in
 from nefia.api.cluster import TOPICS, GetHistory, GetMembers, GetStatus
 from nefia.api.history import HistoryEvent
-from nefia.api.legacy.status import remarks_of
 from nefia.api.members import Members
 from nefia.api.queue import TaskEvent
 from nefia.api.sessions import SessionEvent
@@ -121,7 +120,7 @@ def why(setup: Setup) -> None:
         "why": [each.text for each in verdict.explanation],
         "verdict": verdict,
         "evidence": status.evidence,
-        "remarks": remarks_of(status),
+        "remarks": status.warnings_first(),
     }
     show(result, *(with_code(each.text, each.code) for each in verdict.explanation))
 

@@ -18,11 +18,10 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.context import Context
 from nefia.api.history import Happening
-from nefia.api.hub.tunnels import Hub, Peer, needs_upgrade
+from nefia.api.hub.tunnels import Hub, Peer
 from nefia.api.services import Traffic
 from nefia.base.caller import caller_origin, describe_caller
-from nefia.base.errors import InvalidArgument, NewerFormat, NotFound, Overloaded, ServiceFailed
-from nefia.base.feature_levels import ORIGINS_LEVEL, PROFILES_LEVEL
+from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import format_address, format_second
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.references import competing_routes
@@ -41,7 +40,7 @@ from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
 from nefia.services.tenure import TenureManager
 from nefia.state.commands import RecordFiles
-from nefia.state.records import IssuedFile, PeerState, Person
+from nefia.state.records import IssuedFile, PeerState
 
 THREAD_SECONDS = 10.0
 FILES_AT_ONCE = 500
@@ -184,11 +183,9 @@ class Hubs:
         An existing record is replaced only with `again`. `is_new` says that the caller has just
         added these keys, and so is their origin.
         """
-        if self.node.replica.feature_level < RecordFiles.level:
-            return
         now = evolve(directory, registry=tunnel.store.registry())
         files = self.files(tunnel, now)
-        origin = caller_origin(self.node.node_id) if is_new and self.records_origins else ""
+        origin = caller_origin(self.node.node_id) if is_new else ""
         new = await self.in_thread(lambda: files.unknown(keys or now.records, origin, again=again))
         for first in range(0, len(new), FILES_AT_ONCE):
             await self.node.replica.change(RecordFiles(tuple(new[first : first + FILES_AT_ONCE])))
@@ -213,28 +210,6 @@ class Hubs:
     def now(self) -> int:
         """Return the present cluster time. The state's own time stands still between changes."""
         return self.node.replica.cluster_ms(self.node.history.clock.now())
-
-    def require_level(self) -> None:
-        if self.node.replica.feature_level < PROFILES_LEVEL:
-            raise needs_upgrade()
-
-    @property
-    def has_people(self) -> bool:
-        return self.node.replica.feature_level >= Person.stored.level
-
-    @property
-    def records_origins(self) -> bool:
-        """Tell whether the state can store on which member something was made."""
-        return self.node.replica.feature_level >= ORIGINS_LEVEL
-
-    def require_people(self) -> None:
-        if not self.has_people:
-            raise NewerFormat(
-                "a member runs nefia 0.3 or older, which cannot store what binds a person",
-                changed=False,
-                hint="upgrade all members; until then, nefia tunnel disable keeps a device out, "
-                "and its owner from adding another",
-            )
 
     async def sync_all(self) -> bool:
         """Bring all hubs up to date, since several may have a key. Return False if one is not."""
@@ -266,8 +241,7 @@ def connected_keys(tunnel: Tunnel) -> set[str]:
 
 def files_of(node: Node, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
     records = node.machine.tunnels.of(IssuedFile).records
-    level = node.replica.feature_level
-    return IssuedFiles(directory, _endpoint_of(tunnel, directory), records, level)
+    return IssuedFiles(directory, _endpoint_of(tunnel, directory), records)
 
 
 def _endpoint_of(tunnel: Tunnel, directory: PeerDirectory) -> str | None:
@@ -277,7 +251,7 @@ def _endpoint_of(tunnel: Tunnel, directory: PeerDirectory) -> str | None:
     return tunnel.config.endpoint or virtual
 
 
-def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
+def hub_of(tunnel: Tunnel, directory: PeerDirectory) -> Hub:
     defaults = peer_settings.shown_defaults(directory.defaults)
     portals = (each for each in tunnel.store.configured() if isinstance(each, PortalConfig))
     return Hub(
@@ -285,7 +259,7 @@ def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
         public_key=directory.public_key,
         endpoint=_endpoint_of(tunnel, directory),
         networks=[*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
-        defaults=defaults if level >= PROFILES_LEVEL else None,
+        defaults=defaults,
         mtu=directory.hub.mtu or tunnel.client_mtu,
         up=tunnel.is_up,
         gateway=tunnel.config.gateway or is_gateway(directory.hub),

@@ -35,7 +35,7 @@ class WorkingKeys:
     public_keys: tuple[str, ...]
 
 
-WORKING_KEYS = Call(81, WorkingKeys, bool, level=9, max_bytes=8192, witness_may_ask=False)
+WORKING_KEYS = Call(81, WorkingKeys, bool, max_bytes=8192, witness_may_ask=False)
 
 
 def send_working_keys(node: Node, service: str, keys: Sequence[str]) -> None:

@@ -1,6 +1,6 @@
 """The declaration of a call between members, and the encoding of its request, answer and error.
 
-LAST_SEEN = Call(17, LastSeenRequest, LastSeen, level=3, max_bytes=256)
+LAST_SEEN = Call(17, LastSeenRequest, LastSeen, max_bytes=256)
 
 calls.serve(LAST_SEEN, lambda peer, request: LastSeen(...))
 seen = await calls.ask("node-2", LAST_SEEN, LastSeenRequest(term), 0.5)
@@ -16,6 +16,7 @@ import msgspec
 from attrs import frozen
 
 from nefia.base.errors import NefiaError, NewerFormat, OutcomeUnknown
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.base.text import nesting, without_controls
 from nefia.state.codec import Codec, Malformed
 
@@ -57,7 +58,7 @@ class Call(Generic[Q, A]):
         request: type[Q] | Form[Q],
         answer: type[A] | Form[A],
         *,
-        level: int,
+        level: int = OLDEST_LEVEL,
         max_bytes: int = 1024,
         max_answer_bytes: int = 0,
         max_running: int = 12,

@@ -15,7 +15,6 @@ from typing import Any
 import trio
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TooLarge
-from nefia.base.feature_levels import STANDING_LEVEL
 from nefia.net.call import A, Call, Q, Reply
 from nefia.net.callee import Callee, Handler
 from nefia.net.caller import Caller, Pending
@@ -64,15 +63,9 @@ class Calls:
         link = self._links.get(peer)
         return bool(link and link.channels and link.welcome and link.shared_level >= call.level)
 
-    def shared_level(self, peer: str) -> int:
-        """Return the feature level that both this node and `peer` know, or 0."""
-        link = self._links.get(peer)
-        return link.shared_level if link else 0
-
-    def is_standing(self, peer: str) -> bool:
-        """Return whether calls to `peer` share a connection, which `start` needs."""
-        link = self._links.get(peer)
-        return link is not None and link.shared_level >= STANDING_LEVEL
+    def has_address(self, peer: str) -> bool:
+        """Return whether this node knows where to call `peer`, which `start` needs."""
+        return peer in self._links
 
     async def ask(self, peer: str, call: Call[Q, A], request: Q, seconds: float) -> A:
         """Return the answer of `peer`, or raise its error.
@@ -108,7 +101,6 @@ class Calls:
 
         The requests of one `call` and `order` reach their handler in the order of their start.
         """
-        assert self.is_standing(peer)
         return self._start(self._links[peer].caller, peer, call, request, seconds, reply, order)
 
     async def _result(

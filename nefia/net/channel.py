@@ -68,7 +68,7 @@ class FrameKind(IntEnum):
     """Keeps an idle lane alive. The dialling side sends it, and each batch gets one answer."""
     PONG = 6
     """Answers a ping or a message of an earlier term, or says that other data arrives while the
-    pings are held up. Its body is the sender's term in `TERM_BYTES`; before 0.3.0 it was empty."""
+    pings are held up. Its body is the sender's term in `TERM_BYTES`."""
     GOODBYE = 7
     """Says that the sender's process is about to exit on purpose."""
     DATA = 8

@@ -136,9 +136,9 @@ class Mesh:
             link.channels[0].post(FrameKind.NOTE, note)
         link.bypass.send(FrameKind.NOTE, note)
 
-    def shared_level(self, peer: str) -> int:
-        """Return the feature level that both sides knew when a lane last came up, or 0."""
-        return self._links[peer].shared_level if peer in self._links else 0
+    def has_met(self, peer: str) -> bool:
+        """Return whether a lane to `peer` has ever been up, which `send_note` needs."""
+        return peer in self._links and self._links[peer].welcome is not None
 
     def poll(self) -> dict[str, float]:
         """Ping each peer, and return when it last answered, on a lane or by datagram."""

@@ -317,7 +317,7 @@ class Node:
             services=lambda: self.services,
             switchover_lock=self._switchover_lock,
         )
-        self.invitations = InvitationRecorder(self.history, mesh.calls, mesh.met)
+        self.invitations = InvitationRecorder(self.history, mesh.calls)
         self._reconciler = MemberReconciler(
             replica=replica,
             clock=clock,

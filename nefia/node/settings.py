@@ -64,8 +64,6 @@ class FileDigest(SecretDigest):
     """`nefia config push` copies this file."""
     is_code = False
     """It is a script of `CODE_KEYS`. No planned move goes to a node that has another version."""
-    is_in_level_3 = False
-    """Members of feature level 3 compare this file too."""
 
 
 @frozen
@@ -217,7 +215,6 @@ def file_digests(config: Config) -> dict[str, str]:
         is_listed = any(Path(path).is_relative_to(tree) for tree in trees)
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
         digest.is_code = path in code
-        digest.is_in_level_3 = path in scripts
         digests[path] = digest
     for service in config.services if config.cluster.may_lead else ():
         for name, value in kind_of(service).images():

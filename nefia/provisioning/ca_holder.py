@@ -51,8 +51,7 @@ class HolderSearch:
     async def search_if_time(self, own: Description, ca: x509.Certificate, *, is_due: bool) -> bool:
         """Search unless the last search is recent. Return whether a new one has found a holder."""
         node = self._reports.node()
-        members = node.configuration.ids if self._reports.may_ask else {self._reports.node_id}
-        connected = sorted(each for each in members if node.certificate_of(each))
+        connected = sorted(each for each in node.configuration.ids if node.certificate_of(each))
         if (connected, is_due) == self._searched and self._clock.now() < self._next_search:
             return False
         lifetime_seconds = own_ca.lifetime_of(own).total_seconds()
@@ -65,7 +64,7 @@ class HolderSearch:
     async def search(self, connected: list[str], ca: x509.Certificate) -> None:
         """Set `holder`. The previous holder is asked first."""
         previous = self.holder
-        is_certain = self._reports.may_ask
+        is_certain = True
         for node_id in sorted(connected, key=lambda each: each != previous):
             try:
                 report = await self._reports.of(node_id)

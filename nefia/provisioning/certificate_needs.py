@@ -7,7 +7,6 @@ Take a certificate of nefia's own CA that lasts a year:
 | in its first half year                         | `NOTHING`        |
 | in its second                                  | `RENEWAL`        |
 | after that, since the machine was off          | `LATE_RENEWAL`   |
-| the same, if an older version has the CA key   | `EITHER_RENEWAL` |
 | if it is due or expired just after a start     | `PATIENCE`       |
 | whenever the operator has signed a new CA      | `ROTATION`       |
 
@@ -47,9 +46,6 @@ class Need(Enum):
     LATE_RENEWAL = auto()
     """It is not valid now, or only provisional. It is replaced by an earlier certificate that is
     valid, or through `late_renewal`."""
-    EITHER_RENEWAL = auto()
-    """It has expired, and the holder's version makes no late renewal. So the holder is also asked
-    for an ordinary one, which works while the old connections last."""
 
 
 @frozen(kw_only=True)
@@ -66,8 +62,6 @@ class Situation:
     is_from_own_ca: bool
     may_renew: bool
     """The value of `tls_auto_renew`."""
-    holder_renews_late: bool
-    """False if the member with the CA key runs a version without late renewals."""
     step: Step | None
     """This node's next step of a CA rotation."""
 
@@ -89,18 +83,10 @@ def need_of(it: Situation) -> Need:
         return Need.OPERATOR
     is_due = own_ca.is_due(it.credentials, it.now)
     if it.own.is_provisional or not it.own.is_valid_at(it.now):
-        return _need_if_not_valid(it, is_due=is_due)
+        return Need.LATE_RENEWAL if it.is_date_steady else Need.PATIENCE
     if not is_due:
         return Need.NOTHING
     return Need.RENEWAL if it.is_date_steady and it.is_in_use else Need.PATIENCE
-
-
-def _need_if_not_valid(it: Situation, *, is_due: bool) -> Need:
-    if not it.is_date_steady:
-        return Need.PATIENCE
-    if it.holder_renews_late or it.own.is_provisional:
-        return Need.LATE_RENEWAL
-    return Need.EITHER_RENEWAL if is_due and it.is_in_use else Need.LATE_RENEWAL
 
 
 def warning_of(

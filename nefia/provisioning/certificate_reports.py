@@ -9,9 +9,8 @@ from attrs import frozen
 
 from nefia.api.action import R, Request
 from nefia.api.certificates import CertificateReport, Report
-from nefia.base.errors import NefiaError, NewerFormat
+from nefia.base.errors import NefiaError
 from nefia.node.node import Node
-from nefia.state.commands import PutStatement
 
 ASK_SECONDS = 5.0
 
@@ -24,25 +23,12 @@ class Reports:
     node: Callable[[], Node]
     own_report: Callable[[], Awaitable[Report]]
 
-    @property
-    def may_ask(self) -> bool:
-        """False while a member runs a release that does not know these requests."""
-        return self.node().replica.feature_level >= PutStatement.level
-
-    def require_may_ask(self) -> None:
-        if not self.may_ask:
-            raise NewerFormat(
-                "a member runs a version of nefia that cannot renew certificates or replace the CA",
-                hint="upgrade all members first; nefia cluster members -o json has their levels",
-            )
-
     async def ask(self, node_id: str, request: Request[R]) -> R:
         return await self.node().forwarder.ask(node_id, request, ASK_SECONDS)
 
     async def of(self, node_id: str) -> Report:
         if node_id == self.node_id:
             return await self.own_report()
-        self.require_may_ask()
         return (await self.ask(node_id, CertificateReport())).report
 
     async def of_all(self, node_ids: Iterable[str]) -> dict[str, Report | NefiaError]:

@@ -34,7 +34,6 @@ from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import Remark, StatusWarning
 from nefia.base.clock import tick
 from nefia.base.errors import NefiaError, NoLeader, NotMember, TLSFailed
-from nefia.base.feature_levels import LATE_LEVEL
 from nefia.base.text import format_second, printable
 from nefia.net.trust import Trust
 from nefia.node.node import Node
@@ -61,8 +60,6 @@ LATE_TICKS = 2
 """The pause between two attempts to replace a certificate that is not valid now."""
 MAX_REASON_CHARACTERS = 500
 
-_ORDINARY = (Need.RENEWAL, Need.EITHER_RENEWAL)
-_LATE = (Need.LATE_RENEWAL, Need.EITHER_RENEWAL)
 
 _log = structlog.get_logger("nefia.certificates")
 
@@ -150,16 +147,11 @@ class CertificateManager:
             case Need.LATE_RENEWAL:
                 await self._find_holder(is_due=False)
                 await self._renew_late()
-            case Need.EITHER_RENEWAL:
-                await self._renew_ordinarily()
-                await self._renew_late()
 
     def _situation(self) -> Situation:
         """Raises NefiaError."""
         self._refresh()
         plan = self._rotation.plan()
-        holder = self._configuration.get(self.holder)
-        renews_late = holder is None or holder.id == self._node_id or holder.features >= LATE_LEVEL
         return Situation(
             credentials=self._loaded,
             now=self._clock.now(),
@@ -167,7 +159,6 @@ class CertificateManager:
             is_in_use=self._loaded is self._reloader.in_use,
             is_from_own_ca=self._issuer is not None,
             may_renew=self._renews,
-            holder_renews_late=renews_late,
             step=plan.next_step(self._node_id, self._own) if plan else None,
         )
 
@@ -248,7 +239,7 @@ class CertificateManager:
             return
         await self._late.poll()
         situation = self._situation()
-        if need_of(situation) not in _ORDINARY:  # The other voters' clocks say otherwise.
+        if need_of(situation) is not Need.RENEWAL:  # The other voters' clocks say otherwise.
             return
         old = situation.credentials.certificate
         request = RenewCertificate(own_ca.pem_of(old).decode())
@@ -265,12 +256,15 @@ class CertificateManager:
 
     async def _renew_late(self) -> None:
         """Fall back on an earlier certificate, or get a new one through `late_renewal`."""
-        if need_of(self._situation()) not in _LATE or self._outside.clock.now() < self._next_late:
+        if (
+            need_of(self._situation()) is not Need.LATE_RENEWAL
+            or self._outside.clock.now() < self._next_late
+        ):
             return
         found = await self._late.poll()
         self._next_late = self._outside.clock.now() + LATE_TICKS * TICK_SECONDS
         situation = self._situation()
-        if need_of(situation) not in _LATE:  # The voters' clocks say otherwise.
+        if need_of(situation) is not Need.LATE_RENEWAL:  # The voters' clocks say otherwise.
             return
         loaded = situation.credentials
         now = self._clock.now()
@@ -381,7 +375,6 @@ class CertificateManager:
         """Ask all members for their reports. Raises NefiaError."""
         node = self._node()
         node.replica.require_member()
-        self._reports.require_may_ask()
         configuration = self._configuration
         plan = self._rotation.plan()
         reports = await self._reports.of_all(configuration.ids)

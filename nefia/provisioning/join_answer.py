@@ -32,7 +32,6 @@ from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 from nefia.config.files.sparing import data_faults, refuse
 from nefia.config.parsing.writer import shared_part
-from nefia.config.push.bundle import KIND
 from nefia.config.push.store import Version
 from nefia.config.service_files import (
     File,
@@ -44,8 +43,7 @@ from nefia.config.service_files import (
 )
 from nefia.node.placement.member_health import Attachment
 from nefia.services.virtual_ip.placement import own_attachments
-from nefia.state.cluster.statements import decode_statement
-from nefia.tls.certificates import describe, parse_certificates, untrusted
+from nefia.tls.certificates import untrusted
 from nefia.tls.invitation import MAX_ANSWER_BYTES
 from nefia.tls.keystore import OPERATOR_PIN, STATEMENTS, read_file
 from nefia.tls.own_ca import read_certificates
@@ -130,16 +128,8 @@ class JoinAnswer(Struct, kw_only=True):
             raise ValueError(f"the answer is malformed: {error}") from None
 
     def version(self) -> Version:
-        """Return the push that the files include. A member of 0.2.0 does not say, but it installs
-        each one that it accepts."""
-        if describe(parse_certificates(self.certificate.encode())[0]).shown.is_witness:
-            return Version()  # It has got the statements, but no files.
-        if self.installed is not UNSET:
-            return self.installed
-        saved = json.loads(self.trust.get(STATEMENTS, "{}"))
-        statements = saved["statements"] if saved.get("cluster_id") == self.cluster_id else ()
-        pushes = (each for each in map(decode_statement, statements) if each.kind == KIND)
-        return next((Version(each.version, each.body) for each in pushes), Version())
+        """Return the push that the files include. A witness gets no files."""
+        return Version() if self.installed is UNSET else self.installed
 
 
 class Newcomer(Struct):

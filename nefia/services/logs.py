@@ -24,8 +24,7 @@ from msgspec.structs import replace
 from nefia.api.service_logs import MAX_LOG_ENTRIES, EntryKind, LogEntry, ServiceLog, ServiceLogs
 from nefia.base.clock import NodeClock
 from nefia.base.container import guard_log_command, is_container
-from nefia.base.errors import NefiaError, NewerFormat, NotFound, PeerUnreachable, ServiceFailed
-from nefia.base.feature_levels import SERVICE_LOGS_LEVEL
+from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, ServiceFailed
 from nefia.base.mask import Mask
 from nefia.config import ServiceConfig
 from nefia.guard.ipc import MAX_TAIL_BYTES, MAX_TAIL_ENTRIES
@@ -77,7 +76,6 @@ SERVICE_LOG = Call(
     100,
     _as_json(_Wanted),
     _as_json(_Found),
-    level=SERVICE_LOGS_LEVEL,
     max_answer_bytes=MAX_MEMBER_BYTES + 1024,
     max_running=2,
 )
@@ -144,8 +142,6 @@ class LogCollector:
             return await self._read(wanted)
         if member not in self._node.member_health.connected():
             raise PeerUnreachable("it is not connected")
-        if not self._node.calls.knows(member, SERVICE_LOG):
-            raise NewerFormat("it runs an older version of nefia")
         found = await self._node.calls.ask(member, SERVICE_LOG, wanted, ASK_SECONDS)
         return replace(found, entries=[replace(each, node_id=member) for each in found.entries])
 

@@ -16,7 +16,6 @@ from msgspec import to_builtins
 from nefia.api import history
 from nefia.api.watch import ServiceEvent
 from nefia.base.clock import NodeClock
-from nefia.base.feature_levels import ATTEMPTS_LEVEL
 from nefia.config.schema.service_base import AUTO, RETRY, YIELD
 from nefia.node.node import Node
 from nefia.services.service_history import ServiceHistory
@@ -63,8 +62,6 @@ class Reports:
         self._history.failed(each)
         may_move = each.is_vital or each.companion_of is not None
         on_failure = each.service.config.on_failure if may_move else RETRY
-        if on_failure == AUTO and self._node.replica.feature_level < ATTEMPTS_LEVEL:
-            return  # A leader of an earlier version would transfer the services back.
         if on_failure == AUTO and self._supervisor().would_block_others(each):
             return
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):

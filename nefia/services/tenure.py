@@ -316,8 +316,7 @@ class TenureManager(LeaderServices):
                 return False
             self._state.guard_accepted()
             self._guard.renew(self._lease_end)  # The lease may have been extended meanwhile.
-            if self._replica.feature_level >= PledgeTenure.level:
-                acquired = PledgeTenure(tenure.term, commitment)
+            acquired = PledgeTenure(tenure.term, commitment)
         await self._commit(acquired)
         return True
 

@@ -11,5 +11,4 @@
   outside.
 * `tables` stores records and computes the digest, and `codec` encodes values as bytes.
 * `levels` lets released records and commands gain fields.
-* `format3` has the rules for entries that the first release wrote.
 """

@@ -27,13 +27,13 @@ from cattrs import Converter
 
 from nefia.base.errors import NewerFormat
 from nefia.base.feature_levels import NEWEST_LEVEL
+from nefia.migrations.entries_format3 import Format3Batch
 from nefia.raft import messages
 from nefia.raft.configuration import MAX_REVOCATIONS, Configuration
 from nefia.raft.entries import Entry
 from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
 from nefia.raft.messages import Message
 from nefia.state.commands import GROWN_COMMANDS, Batch, Change
-from nefia.state.format3 import Format3Batch
 from nefia.state.levels import has_grown, trimmed
 from nefia.state.records import KINDS, Record
 
@@ -58,6 +58,7 @@ because commands proposed under it stay in the log. A node that does not know th
 refuses the leader's entries, and exits if its own log already has them.
 
 `Replica.propose` refuses a command until a committed configuration has put its `level` in force.
+Only the step from an older level to `OLDEST_LEVEL` needs no voter's word (`Replica._raise_level`).
 """
 
 T = TypeVar("T")
@@ -435,7 +436,7 @@ def _require_commands(data: bytes) -> None:
 BATCH_BYTE = b"\x01"
 """The type byte of a batch."""
 FORMAT3_BATCH_BYTE = b"\x02"
-"""The type byte that the migration gives to the batches of the first release (see `format3`)."""
+"""The type byte that the migration gives to the batches of the first release."""
 
 _BATCH_PARSERS: dict[bytes, Callable[[memoryview], Batch]] = {
     BATCH_BYTE: _parser(Batch),

@@ -22,7 +22,8 @@ from hashlib import blake2b
 
 from msgspec.structs import astuple, replace
 
-from nefia.state import footprint, format3
+from nefia.migrations import entries_format3
+from nefia.state import footprint
 from nefia.state.commands import (
     ClaimTasks,
     ClaimTasksV4,
@@ -63,7 +64,7 @@ AS_PUSHED = b"="
 
 def fingerprint(command: Command, *, as_format3: bool = False) -> bytes:
     """Hash the content of a request, to detect a request id that is reused for another request."""
-    content = format3.content(command) if as_format3 else command.content()
+    content = entries_format3.content(command) if as_format3 else command.content()
     encoded = canonical_plain((command.action, content))
     return blake2b(encoded, digest_size=FINGERPRINT_BYTES).digest()
 
@@ -88,7 +89,7 @@ class RequestCache:
         self._first, self._next = 0, len(self.table)
         """No request has a number below `_first`. `_next` is the next number to assign."""
         self.format3 = False
-        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
+        """True while an entry of the first release is applied (`entries_format3`)."""
         self.size_bytes = 0
         """The sum of `Request.size_bytes`, for the fixed bound."""
         self._footprint_bytes = 0

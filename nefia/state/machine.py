@@ -22,6 +22,7 @@ from itertools import chain, islice
 from typing import Any
 
 from nefia.base.errors import InvalidArgument, OtherMachine
+from nefia.migrations.entries_format3 import Format3Change
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
@@ -32,7 +33,6 @@ from nefia.state.cluster.statements import StatementTable
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
-from nefia.state.format3 import Format3Change
 from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
 from nefia.state.queue.index import timer_ms

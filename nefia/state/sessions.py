@@ -47,7 +47,7 @@ class Sessions:
         self.footprint_bytes = sum(map(footprint.of_session, records.values()))
         """The bytes that the sessions count against the state limit."""
         self.format3 = False
-        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
+        """True while an entry of the first release is applied (`entries_format3`)."""
 
     # Commands.
 

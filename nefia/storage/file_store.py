@@ -20,11 +20,11 @@ from outcome import Outcome, Value
 from nefia.api.remarks.node import LostEntries
 from nefia.base import errors
 from nefia.base.clock import NodeClock, TrioNodeClock, sleep, tick
+from nefia.migrations.log_format3.migration import migrate_if_needed
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Loss
 from nefia.storage import files
 from nefia.storage.commit_mark import MarkWriter, read_mark
-from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.interface import LOW_BYTES, NO_MARK, DiskSpace, Ended, Identity, Mark, Stored
 from nefia.storage.io_thread import IoThread, Job, Then
 from nefia.storage.locking import DirectoryLock

@@ -50,7 +50,7 @@ MAX_ANSWER_BYTES = 16 * 1024 * 1024
 EXCHANGE_SECONDS = 15.0
 """The time limit for the whole exchange."""
 EXCHANGE_VERSION = 1
-"""The version in the member's greeting. nefia 0.1.0 sends none, which means 1."""
+"""The version in the member's greeting."""
 
 JOIN = b"join"
 WELCOME = b"welcome"

@@ -362,7 +362,6 @@ class TestDegradations:
                 status(BOTH, write_out_ms=1500),
                 [f"the {HANGS} 1.5s"],
             ),
-            (status(BOTH, warning="the certificate ends soon"), ["the certificate ends soon"]),
             (status(BOTH, healing=GAP), ["node-1 is repairing its corrupt log"]),
             (
                 status(
@@ -455,11 +454,6 @@ class TestRemarks:
         assert explanation(shown)[-1] == Sentence(f"Ignored: {WARNING}.", "ignored", "low_disk")
         assert degradations(shown) == []
 
-    def test_an_older_daemon_sends_sentences(self):
-        shown = status(BOTH, warning="a; b", note="c; d")
-        assert explain(shown)[-2:] == ["Warning: a; b.", "Notice: c; d."]
-        assert degradations(status(BOTH, warning="a; b", warnings=["a", "b"])) == ["a", "b"]
-
 
 @pytest.mark.parametrize(
     ("cause", "advice"),
@@ -474,7 +468,6 @@ def test_advice_goes_by_the_code_of_the_cause(cause, advice):
 
     fitness = because("suspect", cause)
     assert advice in said(replace(fitness, unfit_because="in other words"))
-    assert advice in said(replace(fitness, cause=None)), "an older daemon sends no code"
     assert advice not in said(because("suspect", causes.ChecksFail(str(cause))))
 
 

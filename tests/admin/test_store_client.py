@@ -19,7 +19,6 @@ import nefia
 from nefia.admin import kept_connections, server, typed_client
 from nefia.admin.attempts import SLOTS, IdleSlots
 from nefia.admin.client import AdminClient
-from nefia.base.errors import UnknownAction
 from nefia.testing import Store
 
 WRITTEN = {"key": "a", "version": 1}
@@ -202,16 +201,6 @@ def test_a_connection_that_is_closed_with_the_request_unread_is_no_unknown_outco
             with pytest.raises(nefia.NefiaError) as raised:
                 nefia.Client(client.socket, timeout=0.3).kv.put("a", "1")
     assert raised.value.changed is False
-
-
-def test_an_older_daemon_gets_neither_slots_nor_idle_connections(client, tmp_path):
-    with daemon_in(tmp_path, kv_connect=UnknownAction('there is no action "kv_connect"')) as daemon:
-        client.kv.put("a", "1")
-        client.kv.put("a", "2")
-        assert not kept_connections._idle
-    assert connections_to(daemon) == 1
-    assert [each.slot for each in puts(daemon)] == ["", ""]
-    assert all(each.request_id for each in puts(daemon))
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")

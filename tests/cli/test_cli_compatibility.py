@@ -9,12 +9,10 @@ ADD = ("cluster", "add-peer", "node-2", "--addr", "10.0.0.2:9700")
 REMOVE = ("cluster", "remove-peer", "node-2")
 
 
-@pytest.mark.parametrize("flags", [(), ("--forward",)])
-def test_a_change_is_forwarded_with_or_without_the_flag(tmp_path, flags):
+def test_a_change_is_forwarded_without_a_flag(tmp_path):
     answer = {"task": TASK, "changed": True}
-    result, request = ask(tmp_path, "queue_push", answer, "queue", "push", "1", *flags)
+    result, request = ask(tmp_path, "queue_push", answer, "queue", "push", "1")
     assert (result.exit_code, request.forward) == (0, True)
-    assert "--forward" not in run("queue", "push", "--help").stdout
 
 
 @pytest.mark.parametrize("flags", [(), ("--forward",)])

@@ -228,9 +228,7 @@ async def test_the_files_of_a_unit_replace_those_of_its_package(elsewhere, is_va
 
 
 @pytest.mark.parametrize("pushes", [0, 3])
-@pytest.mark.parametrize("is_released", [False, True])
-async def test_an_older_script_is_replaced_once_there_was_a_push(elsewhere, pushes, is_released):
-    """A member of 0.2.0 sends only the statement of the push."""
+async def test_an_older_script_is_replaced_once_there_was_a_push(elsewhere, pushes):
     write_file(path := elsewhere.shared / "up.sh", b"ours", 0o755)
     elsewhere.configure(services=command(path))
     version = Version(pushes, b"d" * 32) if pushes else Version()
@@ -240,7 +238,7 @@ async def test_an_older_script_is_replaced_once_there_was_a_push(elsewhere, push
         statements = [encode_statement(Statement("config", pushes, 1, version.digest, b"s" * 64))]
         saved = {"cluster_id": answer.cluster_id, "statements": statements if pushes else []}
         answer.trust[STATEMENTS] = json.dumps(saved)
-        answer.installed = UNSET if is_released else version
+        answer.installed = version
 
     elsewhere.before = before
     result = await elsewhere.join()

@@ -1,4 +1,4 @@
-"""The programs and configuration files in each release's documents work today, unchanged."""
+"""The programs and configuration files in the last release's documents work today, unchanged."""
 
 import json
 import os
@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 from base64 import b64decode, b64encode
-from shutil import which
 
 import pytest
 from ruamel.yaml import YAML
@@ -17,9 +16,8 @@ from tests import ROOT
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.manual.pages import blocks, program
-from tests.manual.workers import install, running
+from tests.manual.workers import running
 from tests.processes import free_ports
-from tests.releases import RELEASES
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -31,8 +29,6 @@ EXAMPLES = {
 TOKEN = "0123456789abcdef"
 
 each_release = pytest.mark.parametrize("release", EXAMPLES)
-WITH_SCRIPTS = RELEASES[: RELEASES.index("7d08af8")]
-"""The later manuals have commands in place of worker.sh and tick.sh."""
 
 
 @pytest.fixture(scope="module")
@@ -71,27 +67,6 @@ def test_the_worker_in_python_on_a_follower(nodes, release):
             ("done", {"squared": 49}),
             ("dead", None),
         ]
-
-
-@pytest.mark.parametrize("release", WITH_SCRIPTS)
-@pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
-def test_the_worker_in_shell_on_a_follower(nodes, release, workdir):
-    leader, follower, _ = nodes
-    deliver = "#!/bin/sh\nexec jq -e .to\n"
-    path = install(workdir, worker=program(EXAMPLES[release], "worker.sh"), deliver=deliver)
-    queue, state_dir = f"shell-{release}", str(follower.state_dir)
-    with running("worker", queue, PATH=path, NEFIA_STATE_DIR=state_dir, TMPDIR=str(workdir)):
-        assert outcomes(leader, queue, {"to": "a"}, {}) == [("done", "a"), ("dead", None)]
-
-
-@pytest.mark.parametrize("release", WITH_SCRIPTS[1:])
-def test_the_timer_script_on_both_nodes(nodes, release, workdir):
-    queue = f"ticks-{release}"
-    path = install(workdir, tick=program(EXAMPLES[release], "tick.sh"))
-    for node in nodes[:2]:
-        environment = os.environ | {"PATH": path, "NEFIA_STATE_DIR": str(node.state_dir)}
-        subprocess.run(["tick", queue, str(2**32)], env=environment, check=True, timeout=60)
-    assert [task["payload"] for task in all_tasks(nodes[0], queue=queue)] == [{"tick": 0}]
 
 
 @each_release

@@ -59,7 +59,6 @@ class FakeStore:
         self.driver = Driver()
         self.members: dict[str, str] = {}
         self.service = "wg0"
-        self.has_sightings = False
 
     def registry(self) -> PeerRegistry:
         tunnels, now = self.driver.machine.tunnels, self.driver.machine.time_ms
@@ -67,7 +66,7 @@ class FakeStore:
         return PeerRegistry(peers, now, tunnels.next_expiry_ms(now), self.members, disabled)
 
     def usage(self):
-        return self.driver.machine.tunnels.usage(3 if self.has_sightings else 2)
+        return self.driver.machine.tunnels.usage(3)
 
     def sightings(self):
         return self._store().sightings()

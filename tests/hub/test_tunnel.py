@@ -21,7 +21,6 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link import endpoints
 from nefia.hub.link.device import PeerStatus, parse_dump
-from nefia.hub.link.endpoints import MAX_CHANGES, MAX_ENDPOINTS
 from nefia.hub.link.routes import routed_networks
 from nefia.hub.service import (
     COMMAND_TIMEOUT_SECONDS,
@@ -103,9 +102,11 @@ async def test_a_new_endpoint_is_remembered_once() -> None:
     store, other = FakeStore(), peer(B, "192.0.2.8:1")
     for _ in range(2):
         await remember(store, [peer(A), other])
-    assert sorted(store.changes) == [(A, "192.0.2.7:1"), (B, "192.0.2.8:1")]
     await remember(store, [peer(A, "192.0.2.7:2"), other])
-    assert store.changes[2:] == [(A, "192.0.2.7:2")]
+    assert [[each.endpoint for each in change] for change in store.changes] == [
+        ["192.0.2.7:1", "192.0.2.8:1"],
+        ["192.0.2.7:2"],
+    ]
 
 
 async def test_only_a_handshake_shows_where_a_peer_is() -> None:
@@ -118,34 +119,14 @@ async def test_only_a_handshake_shows_where_a_peer_is() -> None:
 async def test_a_removed_peer_is_forgotten_but_not_one_that_wg_has_lost() -> None:
     store = FakeStore(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
     await endpoints.EndpointRecorder(store).update([], {A}, 0)
-    await remember(store, [peer(A)])
     assert store.changes == [("gone=", "")]
 
 
 async def test_a_refused_change_is_retried_next_time() -> None:
-    store = FakeStore()
+    store = FakeStore(**{"gone=": "192.0.2.9:1"})
     for store.refuses in (True, False):
-        await remember(store, [peer(A)])
-    assert store.changes == [(A, "192.0.2.7:1")]
-
-
-async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> None:
-    store, peers = FakeStore(), [peer(f"{n}=", handshake=1 + n) for n in range(MAX_ENDPOINTS + 50)]
-    await remember(store, peers)
-    assert len(store.changes) == MAX_CHANGES
-    for _ in range(2 * MAX_ENDPOINTS // MAX_CHANGES):
-        await remember(store, peers)
-    assert len(store.known) == MAX_ENDPOINTS
-    assert "49=" not in store.known
-    assert "50=" in store.known
-    for newest in (0, 500):
-        store.changes.clear()
-        await remember(
-            store, [peer(p.public_key, handshake=9000 + (p is peers[newest])) for p in peers]
-        )
-        assert store.changes == [], "all are connected, and none displaces another"
-    await remember(store, [peer("new=", handshake=9000), *peers])
-    assert store.changes == [("50=", ""), ("new=", "192.0.2.7:1")]
+        await remember(store, [])
+    assert store.changes == [("gone=", "")]
 
 
 @pytest.mark.parametrize(
@@ -205,7 +186,7 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: FakeGuardService) -> Non
     tunnel = await started(inner, tools, store)
     await watch(tunnel, 2.5 * POLL_SECONDS)
     assert len(tools.asked) == 3
-    assert store.known == {A: "192.0.2.7:4711"}
+    assert store.sightings()[A].endpoint == "192.0.2.7:4711"
     assert tunnel.status().lease_in_kernel is True
     assert tunnel.status().peer_count == 3
     await tunnel.reload()

@@ -192,7 +192,6 @@ async def test_a_mistake_in_another_peer_does_not_undo_a_revocation(inner, link)
 
 def connected_before(*keys):
     store = FakeStore()
-    store.has_sightings = True
     now = int(time.time())
     sightings = [PeerSighting("wg0", each, "192.0.2.7:1", now) for each in keys]
     store.driver.do(RecordSightings(tuple(sightings)))

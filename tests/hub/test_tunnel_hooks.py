@@ -8,7 +8,7 @@ import pytest
 
 from nefia.base.errors import ServiceFailed
 from nefia.hub.link import forwarding
-from nefia.hub.link.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, EndpointRecorder
+from nefia.hub.link.endpoints import HANDSHAKE_SECONDS, EndpointRecorder
 from nefia.hub.service import POLL_SECONDS
 from nefia.state.commands import RecordSightings, SetKeyDisabled
 from nefia.state.records import PeerSighting
@@ -192,7 +192,6 @@ async def test_routed_peers_need_forwarding(inner, link, monkeypatch, network, s
 async def test_status_warns_before_the_limit(inner, link, monkeypatch):
     monkeypatch.setattr(tunnels, "MAX_LIVE_NETWORKS", 5)
     store = FakeStore()
-    store.has_sightings = True
     add(store.driver, "a")
     tunnel = await started(inner, link, store)
     assert not tunnel.status().warning
@@ -200,20 +199,19 @@ async def test_status_warns_before_the_limit(inner, link, monkeypatch):
     assert "the tunnels have 4 of at most 5 networks" in tunnel.status().warning
 
 
-@pytest.mark.parametrize("has_sightings", [True, False])
-async def test_all_endpoints_are_remembered_or_status_says_so(has_sightings):
+async def test_all_endpoints_are_remembered():
     store = FakeStore()
-    store.has_sightings, recorder = has_sightings, EndpointRecorder(store)
-    peers = [peer(key(str(number))) for number in range(MAX_ENDPOINTS + 1)]
+    recorder = EndpointRecorder(store)
+    peers = [peer(key(str(number))) for number in range(1001)]
     await recorder.update(peers, {each.public_key for each in peers}, 0)
-    assert len(store.sightings()) == len(peers) * has_sightings
-    assert ("until all members are upgraded" in recorder.problem) != has_sightings
+    assert len(store.sightings()) == len(peers)
+    assert not recorder.problem
 
 
 @simulated
 async def test_sightings_replace_old_endpoints_and_cost_few_writes(inner, link):
     store = FakeStore(**{A: "192.0.2.9:9", B: "192.0.2.8:8"})
-    store.has_sightings, recorder = True, EndpointRecorder(store)
+    recorder = EndpointRecorder(store)
 
     async def hears(now, endpoint, handshake):
         await recorder.update([peer(A, endpoint, handshake)], {A, B}, now)
@@ -232,7 +230,6 @@ async def test_sightings_replace_old_endpoints_and_cost_few_writes(inner, link):
 
 async def test_the_sightings_of_a_renamed_tunnel_are_purged():
     store = FakeStore()
-    store.has_sightings = True
     sightings = [PeerSighting(name, A, "192.0.2.1:1", 1) for name in ("former", "other")]
     store.driver.do(RecordSightings(tuple(sightings)))
     await EndpointRecorder(store).update([peer(A)], {A}, 0)

@@ -91,13 +91,6 @@ ACCESS_MUTANTS = (
         _RANDOM + "what_an_exception_leaves_of_a_wide_rule_names_nothing",
     ),
     _policy(
-        "an older member gets no exception",
-        "hub/actions/rule_admin.py",
-        "api.AccessAllow(excluded=(), ",
-        "api.AccessAllow(",
-        _ACTIONS,
-    ),
-    _policy(
         "off ignores expectations",
         _SAFEGUARDS,
         "if not after.is_restricted:",

@@ -21,7 +21,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.net.handshake import Welcome
 from nefia.node.leader_services import LeaderServices
 from nefia.node.placement.findings import Findings
-from nefia.node.placement.member_health import REPORTS, HealthReport, MemberHealth
+from nefia.node.placement.member_health import REPORT, HealthReport, MemberHealth
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.results import Results
@@ -229,9 +229,9 @@ class StagedMesh:
         ids = {"node_id": peer, "instance_id": peer, "cluster_id": "c", "incarnation": "1"}
         return Welcome(**ids, features=self.levels[peer])
 
-    def shared_level(self, peer):
-        """A link keeps its level when it goes down."""
-        return self.levels.get(peer, FEATURES) if peer in self._peers else 0
+    def has_met(self, peer):
+        """A link keeps its welcome when it goes down."""
+        return peer in self._peers
 
     def heard_at(self, peer):
         return self.last_heard[peer] if peer in self.levels else -math.inf
@@ -318,7 +318,7 @@ class StagedNode:
                 self.health.update(**changes)
             else:
                 report = evolve(self.health.report_of(name) or HealthReport(), **changes)
-                self.mesh.calls.handlers[REPORTS[HealthReport]](name, report)
+                self.mesh.calls.handlers[REPORT](name, report)
 
     def surveyed(self, names, **result):
         """Let these members finish a survey."""

@@ -14,9 +14,9 @@ from nefia.node.placement.member_health import (
     MAX_REASON_CHARACTERS,
     MAX_REPORT_BYTES,
     MAX_SERVICES,
-    REPORTS,
+    REPORT,
     Attachment,
-    BasicReport,
+    HealthReport,
 )
 from nefia.node.replication.decoding import PayloadDecoder
 from nefia.node.replication.forwarding import result_of
@@ -77,9 +77,9 @@ def test_absurd_strike_records_are_ignored(name: str, number: int) -> None:
 
 async def test_a_long_readiness_is_not_decoded(cluster: Cluster, monkeypatch) -> None:
     decoded = []
-    monkeypatch.setattr(BasicReport, "__attrs_post_init__", lambda it: decoded.append(it.services))
+    monkeypatch.setattr(HealthReport, "__attrs_post_init__", lambda it: decoded.append(it.services))
     said = msgspec.msgpack.encode(["", True, 1, True, [""] * MAX_REPORT_BYTES])
-    unbounded = Call(REPORTS[BasicReport].number, RAW, RAW, level=0, max_bytes=len(said))
+    unbounded = Call(REPORT.number, RAW, RAW, level=0, max_bytes=len(said))
     with pytest.raises(NefiaError):
         await cluster.up["n2"].node.calls.ask("n1", unbounded, said, 1)
     assert not any(decoded)

@@ -11,6 +11,7 @@ from nefia.node.placement.member_health import HealthReport
 from nefia.node.placement.picture import Voter
 from nefia.raft.leader_preference import Ability, Eligibility
 from nefia.state.cluster.placement import DRAINED, YES
+from nefia.state.codec import FEATURES
 from nefia.state.commands import Remember
 from tests.node.staged import MOMENT, StagedNode
 
@@ -74,9 +75,9 @@ async def test_no_search_is_spent_without_a_silent_voter_and_a_way_to_it():
     lagging = Voter("b", Eligibility(), is_caught_up=False)
     assert await node.detours.search([NEAR]) == {}
     assert await node.detours.search([lagging, SILENT]) == {}
-    node.mesh.levels["b"] = 3
+    del node.mesh.levels["b"]
     assert await node.search() == {}
-    node.mesh.levels["b"] = 4
+    node.mesh.levels["b"] = FEATURES
     assert await node.search() == FOUND
 
 
@@ -99,7 +100,7 @@ async def test_each_detour_doubles_the_pause_before_the_next():
 async def test_a_member_answers_for_itself_and_passes_nothing_to_a_node_that_cannot():
     node = Searcher()
     node.report("a", priority=60)
-    node.mesh.levels["c"] = 3
+    del node.mesh.levels["c"]
     assert await node.fetch("a") == HealthReport(priority=60)
     assert await node.fetch("c") is None
     assert node.mesh.calls.asked == []

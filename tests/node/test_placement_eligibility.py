@@ -84,18 +84,16 @@ async def test_an_unfit_member_that_does_not_count_its_failures_comes_last():
 
 
 @pytest.mark.parametrize(
-    ("name", "ahead", "level", "is_suspect"),
+    ("name", "ahead", "is_suspect"),
     [
-        ("a", -1, 4, True),
-        ("a", 1, 4, False),  # It is the switchover away from this leader that would strand clients.
-        ("b", -1, 4, True),
-        ("b", 1, 4, True),
-        ("b", -1, 3, False),  # An older member would hand the lead back.
+        ("a", -1, True),
+        ("a", 1, False),  # It is the switchover away from this leader that would strand clients.
+        ("b", -1, True),
+        ("b", 1, True),
     ],
 )
-async def test_whom_a_wrong_clock_makes_suspect(name, ahead, level, is_suspect):
+async def test_whom_a_wrong_clock_makes_suspect(name, ahead, is_suspect):
     node = StagedNode()
-    node.replica.feature_level = level
     node.report(name, clock_ahead_s=ahead)
     assert (node.raft.eligibility[name].ability is Ability.SUSPECT) == is_suspect
 
@@ -210,12 +208,3 @@ async def test_a_leader_believes_an_answer_to_a_heartbeat_rather_than_a_report()
     node.progress["c"].is_stalled = True
     node.progress["d"].heard_at = -math.inf
     assert node.health.stalled == {"c", "d"}
-
-
-async def test_connected_members_can_be_chosen_by_feature_level():
-    node = StagedNode("abcd", "e")
-    node.mesh.levels.update(b=0, c=4)
-    node.silence("d")
-    assert node.health.connected() == ["b", "c", "e"]
-    assert node.health.connected(4) == ["c", "e"]
-    assert node.health.connected(5) == ["e"]

@@ -10,12 +10,11 @@ from nefia.state.cluster.placement import Strikes
 from tests.node.staged import StagedNode
 
 
-async def test_only_a_member_that_knows_pings_gets_them_and_their_answers():
+async def test_only_a_member_that_was_met_gets_pings_and_their_answers():
     node = StagedNode()
-    node.mesh.levels.update(b=6, c=5)
     round_trips = RoundTrips(node.mesh, node.clock)
     await trio.sleep(2)
-    for name in "bc":
+    for name in "bz":
         round_trips.ping(name)
         round_trips.receive(name, Ping(17))
     assert node.mesh.notes == [("b", Ping(2000)), ("b", Pong(17))]
@@ -117,14 +116,10 @@ async def test_the_silence_before_the_trial_does_not_count(nursery):
     assert member.outlasted == [2]
 
 
-@pytest.mark.parametrize(
-    ("round_trip", "level", "outlasted"),
-    [(0.39, 6, [2]), (0.42, 6, []), (None, 6, []), (None, 5, [2])],
-)
-async def test_a_majority_must_answer_within_400_ms(nursery, round_trip, level, outlasted):
+@pytest.mark.parametrize(("round_trip", "outlasted"), [(0.39, [2]), (0.42, []), (None, [])])
+async def test_a_majority_must_answer_within_400_ms(nursery, round_trip, outlasted):
     await trio.sleep(10)
     member = Member(nursery, round_trip=round_trip)
-    member.mesh.levels.update(b=level, c=level)
     await member.hear_of(1, 2)
     assert member.outlasted == outlasted
 

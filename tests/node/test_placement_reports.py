@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from attrs import fields_dict
 from structlog.testing import capture_logs
 from trio.testing import wait_all_tasks_blocked
 
@@ -14,14 +15,11 @@ from nefia.node.placement.member_health import (
     MAX_PROBLEMS,
     MAX_REASON_CHARACTERS,
     MAX_SERVICES,
-    REPORTS,
     RETRY_SECONDS,
     Attachment,
-    BasicReport,
     HealthReport,
-    Level3Report,
-    Level4Report,
 )
+from nefia.node.placement.survey_messages import Reach
 from nefia.state.cluster.placement import DRAINED, YES
 from nefia.state.commands import Remember
 from tests.node.staged import MOMENT, StagedNode
@@ -48,25 +46,15 @@ async def sent(node):
     return requests
 
 
-async def test_each_version_gets_a_report_that_it_can_read_with_the_same_priority(nursery):
-    node = await exchanging(nursery, "abcde")
-    node.mesh.levels.update(b=2, c=3, d=6, e=7)
-    node.report("a", priority=100, weight=-40, settings="digest")
-    assert await sent(node) == [
-        ("b", BasicReport(priority=60)),
-        ("c", Level3Report(priority=60, settings="digest")),
-        ("d", Level4Report(priority=100, weight=-40, settings="digest")),
-        ("e", HealthReport(priority=100, weight=-40, settings="digest")),
-    ]
-    assert [node.health.report_of(name) for name in "bcde"] == [HealthReport(priority=70)] * 4
-
-
-async def test_an_older_member_is_answered_in_its_own_format():
-    node = StagedNode()
-    node.report("a", priority=100, weight=-40)
-    answer = node.mesh.calls.handlers[REPORTS[BasicReport]]("b", BasicReport(reason="down"))
-    assert answer == BasicReport(priority=60)
-    assert node.health.report_of("b") == HealthReport(reason="down")
+def test_the_fields_keep_the_order_in_which_0_9_0_reads_them():
+    assert " ".join(fields_dict(HealthReport)).startswith(
+        "reason is_examined priority may_lead services problems settings serving_term failed "
+        "weight lowered_by unreached attachments is_stalled latest turns rechecked failing drift "
+        "clock_ahead_s not_storing is_not_applying"
+    )
+    assert " ".join(fields_dict(Reach)).startswith(
+        "is_stuck has_lasted can_commit black_holes stalled offers presumed lapse outlasted sync_ms"
+    )
 
 
 async def test_a_report_is_sent_again_only_after_a_change_or_on_a_new_connection(nursery):

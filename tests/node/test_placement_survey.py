@@ -13,7 +13,6 @@ from nefia.node.placement.survey_messages import (
     MAX_NAMED,
     NOTES,
     PROBE,
-    Level4Reach,
     Ping,
     Pong,
     Probe,
@@ -143,14 +142,6 @@ def test_the_longest_result_is_smaller_than_an_ethernet_packet():
     names = ("n" * 63,) * MAX_NAMED
     lists = {"black_holes": names, "stalled": names, "presumed": names, "offers": FIT}
     assert len(NOTES.encode(Reach(**lists, lapse=2**52, outlasted=2**52, sync_ms=10**6))) < 1500
-
-
-async def test_each_version_is_told_the_part_of_the_result_that_it_can_read(nursery):
-    node = Surveyor(nursery, "abcd")
-    node.mesh.levels.update(b=3, c=4, d=5)
-    node.sync_seconds = 0.01
-    await node.result()
-    assert node.mesh.notes == [("c", Level4Reach(offers=FIT)), ("d", Reach(offers=FIT, sync_ms=10))]
 
 
 # Black holes.

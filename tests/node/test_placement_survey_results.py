@@ -9,7 +9,7 @@ from nefia.api.remarks.causes import EntriesNotStored, NoWorkingMajority
 from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
 from nefia.node.placement.findings import Heard
 from nefia.node.placement.results import Symptoms
-from nefia.node.placement.survey_messages import NOTES, Level4Reach, Ping, Pong, Reach
+from nefia.node.placement.survey_messages import NOTES, Ping, Pong, Reach
 from nefia.raft.leader_preference import Ability, Eligibility
 from tests.node.staged import MOMENT, StagedNode, configuration_of
 
@@ -19,7 +19,7 @@ FIT = Eligibility().fitness
 @pytest.mark.parametrize(("timeout", "seconds"), [(0.75, 8.75), (1, 8.75), (4, 20)])
 async def test_a_result_is_ignored_once_the_next_two_are_overdue(timeout, seconds):
     node = StagedNode(heartbeat_timeout=timeout)
-    node.survey.receive("b", NOTES.encode(Level4Reach(stalled=("c",))))
+    node.survey.receive("b", NOTES.encode(Reach(stalled=("c",))))
     await trio.sleep(seconds)
     assert node.findings.heard == {"b": Heard(Reach(stalled=("c",)), 0, math.inf)}
     await trio.sleep(MOMENT)

@@ -6,7 +6,6 @@ import trio
 from nefia.api.remarks.causes import FailedCheck
 from nefia.api.remarks.node import PendingWarning
 from nefia.api.remarks.roles import RoleContested, RoleNotFollowed, RoleVacant
-from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.config.schema.services import HookConfig
 from nefia.node.placement.member_health import ROLE
 from nefia.services.checks.role import RoleMonitor
@@ -90,9 +89,3 @@ async def test_the_grace_begins_anew_once_the_leader_has_had_the_role(nursery):
     assert await node.remarks_after(1) == []
     node.give_role("")
     assert await node.remarks_after(GRACE - 1) == [PendingWarning(VACANT.coded())]
-
-
-async def test_nothing_is_reported_beside_members_that_know_no_roles(nursery):
-    node = Watched(nursery, "")
-    node.replica.feature_level = ROLES_LEVEL - 1
-    assert await node.remarks_after() == []

@@ -136,12 +136,12 @@ async def test_only_a_voter_that_answers_counts_as_stalled(node):
     assert leader.stalled_voters == node.health.stalled == {"b"}
 
 
-async def test_a_member_that_is_lost_keeps_only_its_level(node):
+async def test_a_member_that_is_lost_is_still_known(node):
     await node.lose_c()
     mesh = node.mesh
     assert mesh.met("b").features == FEATURES
     assert mesh.met("c") is None
-    assert [mesh.shared_level(each) for each in "bcz"] == [FEATURES, FEATURES, 0]
+    assert [mesh.has_met(each) for each in "bcz"] == [True, True, False]
     assert [mesh.calls.knows(each, ECHO) for each in "bcz"] == [True, False, False]
     assert not mesh.calls.knows("b", NEWER)
     assert mesh.heard_at("c") == mesh.heard_at("z") == -math.inf

@@ -6,12 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.api.remarks.causes import DiskStalled, LacksCpu, NoWorkingMajority, WriteStalled
 from nefia.api.remarks.node import LargeMessagesLost
 from nefia.base.clock import TrioNodeClock
-from nefia.base.feature_levels import STARVATION_LEVEL
 from nefia.node.monitors.starvation import (
     HOLD_SECONDS,
     Scheduled,
@@ -20,7 +18,6 @@ from nefia.node.monitors.starvation import (
 )
 from nefia.node.placement.findings import STARVED_SECONDS
 from nefia.node.placement.survey_messages import NOTES, Starved
-from nefia.raft.configuration import Configuration
 from tests.node.staged import StagedNode
 
 
@@ -134,23 +131,11 @@ async def test_a_starved_node_does_not_blame_its_own_disk():
     assert node.findings.why_write_is_late() == LacksCpu(("a",))
 
 
-async def test_no_new_cause_is_given_while_a_member_could_not_read_it():
+async def test_members_are_told_only_while_there_is_news():
     node = StagedNode()
-    members = node.raft.log.configuration.members
-    node.raft.log.configuration = Configuration(
-        evolve(each, features=STARVATION_LEVEL - 1) for each in members
-    )
-    node.survey.receive("b", NOTES.encode(Starved(300)))
-    assert node.findings.late_ms == {"b": 300}
-    assert node.health.why_stalled("b") == DiskStalled()
-
-
-async def test_only_members_that_know_the_note_are_told_and_only_while_there_is_news():
-    node = StagedNode()
-    node.mesh.levels.update(b=STARVATION_LEVEL - 1)
     for late_ms in (0, 300, 300, 0, 0):
         node.survey.report_lateness(late_ms)
-    assert node.mesh.notes == [("c", Starved(300)), ("c", Starved(300)), ("c", Starved(0))]
+    assert [note for peer, note in node.mesh.notes if peer == "c"] == [*map(Starved, (300, 300, 0))]
 
 
 async def test_a_member_that_stops_saying_so_is_no_longer_starved():

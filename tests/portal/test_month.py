@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.node.replication.replica import Replica
 from tests.hub.actions.payroll_policy import POLICY
 from tests.portal.visits import _without_nftables, add, end_all_access, invite, person_page  # noqa: F401
 from tests.portal.web import *  # noqa: F403
@@ -237,20 +236,6 @@ async def test_a_handover_asks_again_if_its_person_has_left_since_the_question(w
 
     assert [each.removesuffix("_0") for each in ticked(again)] == ["end_key"]
     assert (await web.office.peer("pc"))["state"] == "disabled"
-
-
-async def test_beside_an_older_member_a_leavers_device_is_assigned_with_a_warning(
-    web, admin, monkeypatch
-):
-    await web.office.ask("person_suspend", who="Lea")
-    monkeypatch.setattr(Replica, "feature_level", 9)
-    single = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
-    preview = await admin.press(await admin.open("/people/assign"), "Preview", list="laptop,Ivy")
-
-    for page in (single, preview):
-        assert "keeps its key and its own group" in page.text
-        assert OPENS in page.text
-    assert "is assigned" in (await admin.press(preview, "Assign devices")).text
 
 
 async def test_a_handover_is_found_in_the_history_by_both_names(web, admin):

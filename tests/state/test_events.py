@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from nefia.api import history as h
-from nefia.api.legacy.history import happening_of, read_cause
 from nefia.api.remarks import causes as c
 from nefia.base.errors import TooLarge
 from nefia.base.feature_levels import CODED_LEVEL
+from nefia.migrations.sentences import read_cause
 from nefia.state.cluster.events import encode_detail, shown, what_happened
 from nefia.state.commands import RecordEvent
 from nefia.state.limits import MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
@@ -128,16 +128,7 @@ def test_an_event_shows_the_same_however_it_is_stored(what, kind, detail):
     assert what_happened(old) == what_happened(new) == what
     assert shown(old) == shown(new)
     sent = msgspec.json.decode(msgspec.json.encode(shown(new)), type=h.HistoryEvent)
-    assert happening_of(sent) == what
-    assert happening_of(msgspec.structs.replace(sent, code="", data={})) == what, "an older daemon"
-
-
-@pytest.mark.parametrize("what", [h.JobsTimedOut("a"), h.SwitchoverCalledOff()])
-def test_an_event_is_stored_as_a_sentence_while_a_member_lacks_its_code(what):
-    assert encode_detail(what, 8) == str(what)
-    old, new = (stored(what.kind(), encode_detail(what, level)) for level in (8, 9))
-    assert new.detail != old.detail
-    assert shown(old) == shown(new)
+    assert sent.happening() == what
 
 
 def test_the_stored_form_is_fixed():
@@ -181,7 +172,7 @@ def test_an_invalid_detail_is_shown_as_it_is(kind, detail):
 def test_an_unknown_code_of_a_newer_daemon_is_tolerated():
     event = shown(stored("elected", "it is new"))
     event.code = "of_a_later_version"
-    assert happening_of(event) == h.Undescribed("elected", "it is new")
+    assert event.happening() == h.Undescribed("elected", "it is new")
 
 
 def test_details_are_bounded():

@@ -36,7 +36,6 @@ def situation(files, age, *, is_provisional=False, **changes):
         is_in_use=True,
         is_from_own_ca=True,
         may_renew=True,
-        holder_renews_late=True,
         step=None,
     )
     return evolve(usual, **changes)
@@ -57,10 +56,7 @@ def situation(files, age, *, is_provisional=False, **changes):
         (DUE, {"is_in_use": False}, Need.PATIENCE),
         (EXPIRED, {}, Need.LATE_RENEWAL),
         (EXPIRED, {"is_date_steady": False}, Need.PATIENCE),
-        (EXPIRED, {"holder_renews_late": False}, Need.EITHER_RENEWAL),
-        (EARLY, {"holder_renews_late": False}, Need.LATE_RENEWAL),
         (FRESH, {"is_provisional": True}, Need.LATE_RENEWAL),
-        (DUE, {"is_provisional": True, "holder_renews_late": False}, Need.LATE_RENEWAL),
     ],
 )
 def test_the_need(files, age, changes, need):

@@ -5,9 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from nefia.base.errors import NewerFormat, NoLeader, NotMember, TLSFailed
-from nefia.node.replication.forwarding import Forwarder
-from nefia.node.replication.replica import Replica
+from nefia.base.errors import NoLeader, NotMember, TLSFailed
 from nefia.tls import own_ca
 from nefia.tls.certificates import describe, make_ca, make_node
 from nefia.tls.credentials import load_credentials
@@ -109,18 +107,6 @@ async def test_a_ca_key_that_belongs_elsewhere_is_missed_only_if_a_member_had_it
         await soon(lambda: is_fresh(first))
         (first.directory / CA_KEY).unlink()
         await soon(lambda: "has the CA key" in first.warning)
-
-
-async def test_no_member_is_asked_below_feature_level_3(monkeypatch):
-    asked = []
-    monkeypatch.setattr(Replica, "feature_level", 2)
-    monkeypatch.setattr(Forwarder, "ask", lambda *request: asked.append(request))
-    async with tls_cluster(age=DUE) as cluster:
-        holder, other, _ = cluster.members
-        await soon(lambda: is_fresh(holder))
-        await other.daemon._provisioner.certificates._tick()
-        assert isinstance(await error_of(holder.ask("certificate_survey")), NewerFormat)
-        assert (asked, is_fresh(other), other.warning) == ([], False, "")
 
 
 def test_a_certificate_is_due_at_half_of_its_life_unless_its_ca_ends_with_it(tmp_path):

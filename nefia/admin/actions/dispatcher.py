@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 from nefia.admin.actions import backups, cluster, kv, queue, service, session
 from nefia.admin.actions.action import Action, actions_of
 from nefia.admin.actions.context import Context, to_forward
-from nefia.admin.actions.relay import for_leader, forward_all, new_request_id, perform_all
+from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
 from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.protocol import (
     AdminRequest,
@@ -254,5 +254,5 @@ class Dispatcher:
             # The leader's services are those of every server, so this node's own will do.
             timeout_seconds = SLOW_ACTION_SECONDS + stop_seconds(self._node.services.status())
         forwarder = self._node.forwarder
-        forwarded = to_forward(for_leader(request, forwarder), **added)
+        forwarded = to_forward(request, **added)
         return await forwarder.forward(forwarded, timeout_seconds)

@@ -7,25 +7,21 @@ from nefia.admin.actions.context import Context
 from nefia.admin.protocol import AdminRequest
 from nefia.api import kv as api
 from nefia.api.action import Done
-from nefia.base.feature_levels import SLOTS_LEVEL
-from nefia.node.replication.replica import unknown_to_a_member
 from nefia.state import validation
 from nefia.state.commands import Command, DeleteValue, DeleteValueInSlot, PutValue, PutValueInSlot
 from nefia.state.kv import KvStore
 from nefia.state.records import KeyValue, KvOutcome, unless_refused
 
 
-def command_of(write: api.KvPut | api.KvDelete, level: int) -> Command:
-    """Return a write's command. Below `SLOTS_LEVEL` it has no slot, so its id keeps its hour."""
+def command_of(write: api.KvPut | api.KvDelete) -> Command:
     conditions = write.if_version, write.term
-    has_slot = write.slot and level >= SLOTS_LEVEL
     if isinstance(write, api.KvPut):
-        if has_slot:
+        if write.slot:
             return PutValueInSlot(
                 write.key, write.value, *conditions, write.slot, write.slot_counter
             )
         return PutValue(write.key, write.value, *conditions)
-    if has_slot:
+    if write.slot:
         return DeleteValueInSlot(write.key, *conditions, write.slot, write.slot_counter)
     return DeleteValue(write.key, *conditions)
 
@@ -54,11 +50,11 @@ class KvActions:
 
     @proposes(api.KvPut, written)
     def put(self, request: api.KvPut) -> Command:
-        return command_of(request, self._context.node.replica.feature_level)
+        return command_of(request)
 
     @proposes(api.KvDelete, written)
     def delete(self, request: api.KvDelete) -> Command:
-        return command_of(request, self._context.node.replica.feature_level)
+        return command_of(request)
 
     @performs(api.KvGet)
     async def get(self, request: api.KvGet) -> api.OneKeyValue:
@@ -75,13 +71,6 @@ class KvActions:
         return Done()
 
     async def _store(self, request: api.KvGet | api.KvList) -> KvStore:
-        """Return the store for a read. Raises NewerFormat while a member lacks it.
-
-        A service that found its key missing would start its work, and could not record any of it.
-        """
         machine = await self._context.machine(request)
-        replica = self._context.node.replica
-        replica.require_member()
-        if replica.raft.log.configuration.features < KeyValue.stored.level:
-            raise unknown_to_a_member(request.action)
+        self._context.node.replica.require_member()
         return machine.kv

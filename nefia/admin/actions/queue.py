@@ -26,8 +26,7 @@ from nefia.admin.protocol import AdminRequest, JsonObject, Requeue
 from nefia.admin.views import Views
 from nefia.api import queue as api
 from nefia.api.action import Done
-from nefia.base.caller import calling_daemon
-from nefia.base.errors import NewerFormat, NoLeader, NotLeader, OutcomeUnknown
+from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown
 from nefia.base.fairness import YieldBudget
 from nefia.state import footprint
 from nefia.state.commands import (
@@ -136,7 +135,7 @@ class QueueActions:
 
     def _claim_command(self, request: AdminRequest) -> ClaimTasks:
         params: api.QueueClaim = request.params
-        # Within one queue both orders are the same, and the plain claim needs no new feature level.
+        # Within one queue both orders are the same.
         oldest = params.order == "oldest" and not params.queue
         kind: Callable[..., ClaimTasks] = ClaimOldestTasks if oldest else ClaimTasks
         if delivery := self.delivery_of(request):
@@ -156,10 +155,9 @@ class QueueActions:
     claim = Action(api.QueueClaim, command=_claim_command, view=_claimed)
 
     def delivery_of(self, request: AdminRequest) -> dict[str, str]:
-        """Return the field that names a claim's delivery, if it has one and all voters know it."""
+        """Return the field that names a claim's delivery, if it has one."""
         name = request.delivery or getattr(request.params, "delivery", "")
-        is_known = name and self._node.replica.feature_level >= ClaimTasksV4.level
-        return {"delivery": name} if is_known else {}
+        return {"delivery": name} if name else {}
 
     async def claim_and_wait(self, request: AdminRequest) -> JsonObject:
         """Perform a claim that has `wait`, which may take several commands.
@@ -220,20 +218,7 @@ class QueueActions:
     def release(self, request: api.QueueRelease) -> Command:
         if request.delivery:
             return ReleaseDelivery(request.claim, request.delivery)
-        self._refuse_release_by_old_daemon()
         return ReleaseClaim(request.claim)
-
-    def _refuse_release_by_old_daemon(self) -> None:
-        """Below feature level 4, a daemon releases by request id, which may undo a retry."""
-        if not (sender := calling_daemon()):
-            return
-        member = self._node.configuration.get(sender)
-        if member is None or member.features < ReleaseDelivery.level:
-            raise NewerFormat(
-                f"{sender} runs a version of nefia that cannot release a claim safely, so the "
-                "lease stays until it expires",
-                hint=f"upgrade {sender}",
-            )
 
     @proposes(api.QueueExtend, _changed_task)
     def extend(self, request: api.QueueExtend) -> Command:
@@ -241,21 +226,15 @@ class QueueActions:
 
     @proposes(api.QueueAck, _changed_task)
     def ack(self, request: api.QueueAck) -> Command:
-        kind = AckWithLongResult if self._is_long(len(request.result.text)) else AckTask
+        kind = AckWithLongResult if len(request.result.text) > SHORT_TEXT_BYTES else AckTask
         return kind(request.id, request.token, request.result.text)
 
     @proposes(api.QueueFail, _changed_task)
     def fail(self, request: api.QueueFail) -> Command:
         pause_ms = request.retry_after.ms if request.retry_after else None
-        kind = FailWithLongError if self._is_long(footprint.of_text(request.error)) else FailTask
+        is_long = footprint.of_text(request.error) > SHORT_TEXT_BYTES
+        kind = FailWithLongError if is_long else FailTask
         return kind(request.id, request.token, request.error, pause_ms)
-
-    def _is_long(self, text_bytes: int) -> bool:
-        """Return whether to use the command for a long text, which leaves room for other tasks."""
-        return (
-            text_bytes > SHORT_TEXT_BYTES
-            and self._node.replica.feature_level >= AckWithLongResult.level
-        )
 
     @proposes(api.QueueCancel, _changed_task)
     def cancel(self, request: api.QueueCancel) -> Command:

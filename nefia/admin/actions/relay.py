@@ -34,7 +34,6 @@ from nefia.api.kv import KvDelete, KvPut
 from nefia.api.queue import QueueClaim, QueuePush
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, Permission
-from nefia.base.feature_levels import SLOTS_LEVEL
 from nefia.net.call import Reply
 from nefia.node.replication.forwarding import (
     MAX_BATCH_ANSWER_BYTES,
@@ -58,14 +57,6 @@ def new_request_id(request: AdminRequest) -> dict[str, str]:
     return {"request_id": secrets.token_hex(REQUEST_ID_BYTES)} if needs_id else {}
 
 
-def for_leader(request: AdminRequest, forwarder: Forwarder) -> AdminRequest:
-    """Return a request without its slot if the leader is older, since that would refuse it."""
-    if not getattr(request.params, "slot", "") or forwarder.level_of_leader >= SLOTS_LEVEL:
-        return request
-    known = {key: it for key, it in request.raw.items() if key not in ("slot", "slot_counter")}
-    return replace(request, line=json_bytes(known))
-
-
 def forward_all(
     forwarder: Forwarder,
     requests: Sequence[AdminRequest],
@@ -80,7 +71,7 @@ def forward_all(
     request_ids: list[str] = []
     weight = 0
     for number, request in enumerate(requests, 1):
-        line = for_leader(request, forwarder).line
+        line = request.line
         added = new_request_id(request)
         if request.action == QueueClaim.action:
             if not request.delivery:  # A delivery needs the request id that was just made.

@@ -24,7 +24,6 @@ from msgspec.structs import replace
 
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, AnswerLine
-from nefia.base.errors import InvalidArgument, NewerFormat
 
 DELIVERY_BYTES = 8
 """The random bytes in the name of a delivery."""
@@ -33,8 +32,6 @@ MAX_PENDING_CLAIMS = 4096
 """The most claims that wait to be released. The leases of further claims must expire."""
 TRIES = 10
 RETRY_SECONDS = 0.5
-_BELOW_LEVEL_4 = (NewerFormat.code, InvalidArgument.code)
-"""The errors for a release below level 4: from a leader of this version, and from an older one."""
 
 _log = structlog.get_logger()
 
@@ -72,6 +69,6 @@ class ClaimRequeuer:
         async for release in self._next:
             for _ in range(TRIES):
                 answer = json.loads(await self._answer(release))
-                if answer["ok"] or answer["error"]["code"] in _BELOW_LEVEL_4:
+                if answer["ok"]:
                     break
                 await trio.sleep(RETRY_SECONDS)

@@ -43,8 +43,6 @@ class Machines(Struct, kw_only=True):
     """Sorted by id."""
     allows_maintenance: bool
     """The portal has `maintenance: true`."""
-    are_conditions_complete: bool
-    """False below feature level 7, where most warnings are not recorded."""
     service_tolerance: int
     """How many machines may fail while the hub goes on."""
     is_up: bool = True

@@ -12,7 +12,7 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Annotated, Literal, Self, TypeAlias
 
-from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec import UNSET, Meta, Struct, UnsetType, field
 from msgspec.structs import asdict
 
 from nefia.api.action import Change, Params, Read, ReadResult
@@ -20,7 +20,7 @@ from nefia.api.hub.access import DryRun, Rule
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.services import Traffic
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
-from nefia.base.errors import InvalidArgument, NewerFormat
+from nefia.base.errors import InvalidArgument
 from nefia.base.text import quoted
 
 MAX_IMPORTED_PEERS = 1_000
@@ -76,16 +76,6 @@ def _network(text: str, name: str = "allowed_ips") -> str:
             f'"{name}" must be addresses or networks without host bits, not {quoted(text)}',
             hint='write "10.77.0.7" for one address, "192.168.7.0/24" for a network',
         ) from None
-
-
-def needs_upgrade() -> NewerFormat:
-    """Return the refusal of a request that needs feature level 4."""
-    return NewerFormat(
-        "a member runs a version of nefia before 0.3.0, which can neither rotate keys nor store "
-        "access rules, links, sign-ins, or the settings of peers and tunnels",
-        changed=False,
-        hint="upgrade all members first; nefia cluster members -o json has their levels",
-    )
 
 
 def server_or_domain(word: str) -> str:
@@ -453,8 +443,8 @@ class Hub(Struct, kw_only=True):
     """The `host:port` at which clients reach it, if that is configured."""
     networks: list[str]
     """The tunnel's own networks."""
-    defaults: Defaults | None = None
-    """The tunnel's defaults. Null below feature level 4, where no settings can be stored."""
+    defaults: Defaults = field(default_factory=Defaults)
+    """The tunnel's defaults."""
     mtu: int | None = None
     """The MTU for clients, if it is not the usual one."""
     up: bool = False

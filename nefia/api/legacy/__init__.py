@@ -1,1 +1,1 @@
-"""Derives codes and data from the sentences of earlier versions. Nothing else parses a message."""
+"""Recognizes the answers of a daemon of the previous release."""

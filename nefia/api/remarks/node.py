@@ -547,19 +547,15 @@ class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
     configured_bytes: int
     in_force_bytes: int | None
     """Null if the cluster has no limit."""
-    awaits_upgrade: bool
-    """True while a member's version knows no limit."""
+    awaits_upgrade: bool = False
+    """Always false."""
 
     def fact(self) -> str:
         own = f"state_limit is {format_size(self.configured_bytes)} in this node's nefia.yaml"
-        if self.awaits_upgrade:
-            return f"{own}, and takes effect once all members are upgraded"
         in_force = format_size(self.in_force_bytes) if self.in_force_bytes else "none"
         return f"{own}, but {in_force} is in force"
 
     def advised(self) -> str:
-        if self.awaits_upgrade:
-            return "finish the upgrade"
         return "write the same value on all nodes and reload them"
 
 

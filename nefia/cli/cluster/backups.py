@@ -8,7 +8,6 @@ import click
 
 from nefia.api.backups import BackupCopied, BackupMaxAge, GetBackups
 from nefia.api.values import Duration
-from nefia.base.errors import NewerFormat, UnknownAction
 from nefia.base.text import format_duration
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import api_duration, reading_state
@@ -36,18 +35,12 @@ def backups(setup: Setup, max_age: Duration | None, copied: str | None) -> None:
     """
     if max_age is not None and copied is not None:
         raise click.UsageError("--max-age and --copied cannot be used together.")
-    try:
-        if max_age is not None:
-            show(setup.answer(BackupMaxAge(max_age)), _promise(max_age.ms))
-        elif copied is not None:
-            _confirm(setup, copied.lower())
-        else:
-            _list(setup)
-    except UnknownAction:
-        raise NewerFormat(
-            "this node or the leader runs nefia 0.6 or older, which records no backups",
-            hint="upgrade nefia on all members, and restart it",
-        ) from None
+    if max_age is not None:
+        show(setup.answer(BackupMaxAge(max_age)), _promise(max_age.ms))
+    elif copied is not None:
+        _confirm(setup, copied.lower())
+    else:
+        _list(setup)
 
 
 def _confirm(setup: Setup, sha256: str) -> None:

@@ -21,7 +21,7 @@ from nefia.base.errors import ChangeInProgress, NefiaError
 from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
-from nefia.cli.options import argument_or_option, changing, if_needed_option
+from nefia.cli.options import argument_or_option, changing, forward_option, if_needed_option
 from nefia.cli.output import Spinner, joined, label_of, line, note, show, show_data, show_table
 
 R = TypeVar("R")
@@ -49,6 +49,7 @@ dry_run_option = click.option(
 @if_needed_option
 @dry_run_option
 @reason_option
+@forward_option
 @changing
 @pass_setup
 def add_peer(
@@ -134,6 +135,7 @@ def _show_preview(result: MembershipChanged) -> bool:
 @if_needed_option
 @dry_run_option
 @reason_option
+@forward_option
 @changing
 @pass_setup
 def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:

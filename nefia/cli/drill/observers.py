@@ -9,7 +9,6 @@ from functools import partial
 
 from nefia.api.cluster import GetHistory, GetStatus
 from nefia.api.history import Elected, Failover
-from nefia.api.legacy.history import happening_of
 from nefia.api.queue import QueueList, QueuePush
 from nefia.api.remarks import Cause
 from nefia.api.status import Status
@@ -133,7 +132,7 @@ class Observer:
         for event in history.events:
             if event.kind == Elected.kind():
                 self.claims.add((event.term, event.node_id))
-            if isinstance(what := happening_of(event), Elected):
+            if isinstance(what := event.happening(), Elected):
                 self.causes[event.term] = what.cause
             elif isinstance(what, Failover):
                 self.failovers[event.term] = what

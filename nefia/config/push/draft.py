@@ -14,9 +14,6 @@ from msgspec import UNSET
 
 from nefia.base.errors import Conflict
 from nefia.base.feature_levels import (
-    COMMAND_KEYS_LEVEL,
-    FILE_SETS_LEVEL,
-    FINISHES_JOBS_LEVEL,
     SAFE_DEFAULTS_LEVEL,
 )
 from nefia.base.text import format_size
@@ -30,17 +27,10 @@ from nefia.config.push.plan import PushPlan
 from nefia.config.push.rollback import for_rollback
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
-from nefia.config.schema.services import KINDS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
-KEY_LEVELS = {
-    "finishes_jobs": FINISHES_JOBS_LEVEL,
-    "directory": COMMAND_KEYS_LEVEL,
-    "env_file": COMMAND_KEYS_LEVEL,
-    "stop_signal": COMMAND_KEYS_LEVEL,
-    "accept_unfenced": SAFE_DEFAULTS_LEVEL,
-}
+KEY_LEVELS = {"accept_unfenced": SAFE_DEFAULTS_LEVEL}
 """The feature level from which a member can load a service with each of these keys."""
 
 
@@ -88,13 +78,8 @@ def draft(
 
 
 def _levels(plan: PushPlan) -> dict[str, int]:
-    levels = {"files:": FILE_SETS_LEVEL} if plan.file_sets else {}
-    for section in plan.services():
-        if isinstance(section, dict):
-            if kind := KINDS.get(str(section.get("kind"))):
-                levels[f"kind: {section['kind']}"] = kind.feature_level
-            levels |= {key: KEY_LEVELS[key] for key in section if key in KEY_LEVELS}
-    return levels
+    sections = (each for each in plan.services() if isinstance(each, dict))
+    return {key: KEY_LEVELS[key] for section in sections for key in section if key in KEY_LEVELS}
 
 
 def not_portable(config: Config) -> list[Path]:

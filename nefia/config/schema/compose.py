@@ -8,7 +8,6 @@ from typing import Any
 
 from attrs import field, frozen
 
-from nefia.base.feature_levels import COMPOSE_LEVEL
 from nefia.config.schema.keys import TEXT, Kind, Texts, described, duration, setting
 from nefia.config.schema.service_base import (
     COPIED_PATH,
@@ -62,8 +61,6 @@ def sections_of_projects(sections: Iterable[Any]) -> Iterator[dict[str, Any]]:
 class ComposeConfig(ServiceBase):
     """A Docker Compose project. Its containers can start only on the leader, and are killed when
     the lease ends."""
-
-    feature_level = COMPOSE_LEVEL
 
     kind: str = kind_of(KIND)
     file: str = field(

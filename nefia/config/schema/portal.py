@@ -9,7 +9,6 @@ from urllib.parse import SplitResult, urlsplit
 
 from attrs import field, frozen
 
-from nefia.base.feature_levels import PORTAL_LEVEL
 from nefia.base.text import (
     PEER_NAME,
     InvalidValue,
@@ -281,7 +280,6 @@ class PortalConfig(ServiceBase):
     """The [portal](../guides/portal.md) of a tunnel. Its failures affect no other service."""
 
     is_vital = False
-    feature_level = PORTAL_LEVEL
 
     kind: str = kind_of("portal")
     start_timeout: float = setting(

@@ -109,8 +109,6 @@ class ServiceBase:
     is_vital: ClassVar[bool] = True
     """If False, the service starts last and stops first, and its failures affect no other service.
     """
-    feature_level: ClassVar[int] = 1
-    """The level from which a member knows this kind."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 

@@ -49,7 +49,7 @@ class ClientFile:
     def of(cls, hub: Hub, *own: Settings | None, group: str | None = None) -> ClientFile:
         """Take each setting from the first of `own` that has it, or else from the defaults."""
         of_group = Client(dns=hub.group_dns.get(group or ""))
-        layers = [each for each in (*own, of_group, hub.defaults and hub.defaults.client) if each]
+        layers = [each for each in (*own, of_group, hub.defaults.client) if each]
 
         def first(name: str, otherwise: Any) -> Any:
             values = (getattr(each, name) for each in layers)

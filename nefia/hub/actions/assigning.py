@@ -20,13 +20,12 @@ from nefia.api.hub.people import PersonAssign, PortalAssign
 from nefia.api.hub.portal import Changed
 from nefia.api.hub.tunnels import Handover, PeerResult
 from nefia.base.errors import Conflict
-from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.regrouping import peer_in
 from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.peers.peer_settings import needs_newer_members, require_in_cluster
+from nefia.hub.peers.peer_settings import require_in_cluster
 from nefia.hub.people import handover
 from nefia.hub.people.assignment_plan import Planner, rights_after, suggest, without_stale_owner
 from nefia.hub.people.listing import Roster, find_person
@@ -73,7 +72,6 @@ class Assigning:
         """Give a device to a person, or to nobody if `asked.who` is empty."""
         hubs = self._hubs
         tunnel, directory = await hubs.find_as_leader(asked.service)
-        hubs.require_people()
         if asked.dry_run:
             plan, effects = await self._plan_one(asked, directory, by)
             after = _assigned_peer(plan.after, directory, effects)
@@ -112,14 +110,13 @@ class Assigning:
             directory.service,
             peer.public_key,
             person.identity if person else None,
-            copies_nothing=level >= SOURCES_LEVEL,
+            copies_nothing=True,
             drops_group=asked.drop_group,
         )
         now = hubs.now()
         command = await hubs.in_thread(
             lambda: handover.settling_key(plain, asked, peer, directory, now, level)
         )
-        handover.require_known_to_all(command, level)
         return without_stale_owner(command, peer, person, level)
 
     @performs(api.PersonUnassigned)
@@ -163,8 +160,6 @@ class Assigning:
         if not request.dry_run and (first := attempt.first_answer(api.Assigned)):
             return replace(first, in_effect=await self._hubs.sync_all())
         level = self._hubs.node.replica.feature_level
-        if level < SOURCES_LEVEL:
-            raise needs_newer_members("assign a list of devices", "assign them one by one")
         roster = Roster.of(self._hubs)
         rows = await self._hubs.in_thread(
             lambda: Planner(directory, roster, require_allowed, level).plan(request.assignments)

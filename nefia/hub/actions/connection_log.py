@@ -8,14 +8,14 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.api.history import ConnectionLogEnded, ConnectionLogKept, ConnectionsErased
 from nefia.api.hub import connection_log as api
-from nefia.base.errors import Conflict, NefiaError, NewerFormat, NotFound
+from nefia.base.errors import Conflict, NefiaError, NotFound
 from nefia.base.text import format_days, format_second, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.log_search import Asked, LogSearch
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.people.listing import find_person
-from nefia.state.commands import AdvanceTime, EraseConnections, SetLogRetention, SetLogRetentionV7
+from nefia.state.commands import AdvanceTime, EraseConnections, SetLogRetentionV7
 from nefia.state.records import Identity, SweepOutcome
 from nefia.state.tunnels.connection_log import ConnectionLog, room_bytes
 from nefia.state.tunnels.timelines import place_of
@@ -54,12 +54,6 @@ class ConnectionLogActions:
     @performs(api.LogErase)
     async def erase(self, request: api.LogErase) -> api.Erased:
         await self._node.replica.read()
-        if self._node.replica.feature_level < EraseConnections.level:
-            raise NewerFormat(
-                "a member runs nefia 0.5 or older, which cannot erase one person's entries",
-                changed=False,
-                hint="upgrade all members first",
-            )
         identity = await self._identity_of(request.person)
         # The history comes first, so that no entry can be gone without a record of that.
         entries = len(self._log.timelines.of(identity))
@@ -84,15 +78,7 @@ class ConnectionLogActions:
         await self._delete_overdue()
         if self._log.retention_ms == retention_ms:
             return replace(self._settings(), changed=False)
-        level = self._node.replica.feature_level
-        if level < SetLogRetention.level:
-            raise NewerFormat(
-                "a member runs nefia 0.4 or older, which cannot store a connection log",
-                changed=False,
-                hint="upgrade all members first",
-            )
-        kind = SetLogRetentionV7 if level >= SetLogRetentionV7.level else SetLogRetention
-        await self._hubs.context.commit(kind(retention_ms), request_id)
+        await self._hubs.context.commit(SetLogRetentionV7(retention_ms), request_id)
         if self._log.retention_ms:
             await self._hubs.record(ConnectionLogKept(format_days(self._log.retention_ms / 1000)))
         else:

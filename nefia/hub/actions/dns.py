@@ -22,13 +22,12 @@ from nefia.api.hub import dns as api
 from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults
 from nefia.api.remarks.dns import DnsDenied
 from nefia.base.clock import sleep
-from nefia.base.errors import Conflict, NefiaError, NewerFormat
+from nefia.base.errors import Conflict, NefiaError
 from nefia.base.text import ip_of, listed
 from nefia.config.tunnel.client_routes import LOCAL_NETWORKS, is_within
 from nefia.hub.access import published_names
 from nefia.hub.actions.name_servers import reach_of
 from nefia.hub.actions.peer_admin import PeerAdmin
-from nefia.hub.actions.rule_admin import require_known_to_all
 from nefia.hub.dns import settings
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import CHECK_DNS, Readiness, hidden_subdomains, readiness, resolver_of
@@ -66,21 +65,9 @@ class DnsActions:
     async def switch_on(self, request: api.DnsOn) -> api.DnsResult:
         async with self._changing:
             await self._node.replica.read()
-            if self._node.replica.feature_level < SetTunnelDns.level:
-                raise NewerFormat(
-                    "a member runs nefia 0.6 or older, which cannot answer DNS",
-                    changed=False,
-                    hint="upgrade all members first",
-                )
             reach = await reach_of(self._hubs, request.service)
             directory = reach.directory
             new = settings.switched_on(directory, reach.hub, request)
-            if new.level_of_values() > self._node.replica.feature_level:
-                raise NewerFormat(
-                    "a member runs nefia 0.7, which cannot leave a group out of the hub's DNS",
-                    changed=False,
-                    hint="upgrade all members first",
-                )
             found = await self._ask_nodes(new)
             warnings = await self._hubs.in_thread(
                 lambda: self._judge_nodes(directory, new, found, force=request.force)
@@ -113,7 +100,6 @@ class DnsActions:
         async with self._changing, self._hubs.adding, self._hubs.changing_policy:
             _, directory = await self._hubs.find_as_leader(request.service)
             new = await self._hubs.in_thread(lambda: settings.with_server(directory, request))
-            require_known_to_all(self._hubs, new)
             changed = await self._store(directory, new, request.request_id)
         await self._await_effect(new.service, new)
         view = await self._view(new.service)

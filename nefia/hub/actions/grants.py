@@ -20,7 +20,6 @@ from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
-from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
@@ -217,7 +216,6 @@ class GrantActions:
         `beside` has the names of the invitations that are made together with this one.
         """
         service = self.served(request.service)
-        self._hubs.require_level()
         tunnel, directory = await self._hubs.find(service)
         lifetime_ms = peer_settings.duration_ms("expires", request.expires)
         now = self._hubs.now()
@@ -226,7 +224,7 @@ class GrantActions:
         waiting = len({*beside, *(each.name for each in opened if not each.replaces)} - {name})
 
         def prepare() -> tuple[tuple[str, ...], Grant]:
-            hub = hub_of(tunnel, directory, PROFILES_LEVEL)
+            hub = hub_of(tunnel, directory)
             require_reachable(hub)
             file = ClientFile.of(hub, request.client)
             file.check()
@@ -297,7 +295,6 @@ class GrantActions:
 
     async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
         if who:
-            self._hubs.require_people()
             invitation = replace(invitation, invitee=(await find_person(self._hubs, who)).identity)
         else:
             await self._require_own_identity(
@@ -334,7 +331,7 @@ class GrantActions:
     def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:
         """Return the command that stores an invitation."""
         stored = self._node.machine.tunnels.grants.table.records
-        if self._hubs.has_people and by in stored:
+        if by in stored:
             invitation = replace(invitation, sponsor=stored[by].holder)
         if first := stored.get(invitation.hash):  # A retry may reach another node.
             invitation = replace(invitation, invited_by=first.invited_by)
@@ -348,8 +345,6 @@ class GrantActions:
         return self._node.machine.tunnels.grants.table.records.get(grant.hash) or grant
 
     def _with_origin(self, grant: Grant) -> Grant:
-        if not self._hubs.records_origins:
-            return grant
         # Root on this node could have made up a provider's claims. So a sign-in by OpenID Connect
         # has this node as its origin, and any other grant has its maker's origin.
         here = self._node.node_id
@@ -369,7 +364,6 @@ class GrantActions:
 
     async def commit(self, command: Command, request_id: str = "") -> Outcome:
         """Like `Context.commit`, but a `Denial` is raised too."""
-        self._hubs.require_level()
         outcome = await self._context.commit(command, request_id)
         if isinstance(outcome, Denial):
             raise refusal(outcome.reason)

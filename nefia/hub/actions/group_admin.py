@@ -55,7 +55,6 @@ class GroupAdmin:
     @performs(api.PortalMovePeople)
     async def portal_move_people(self, request: api.PortalMovePeople) -> api.GroupEffects:
         async with self._gate.visit(request, admin=True) as visit:
-            self._hubs.require_people()
             check_settings("", request.group)
             group = as_stored(request.group)
             if not group:

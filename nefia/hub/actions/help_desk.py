@@ -17,7 +17,6 @@ from nefia.api.hub.portal import refusal
 from nefia.api.portal_words import title_of
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import NoStandbyReady
-from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
@@ -45,9 +44,8 @@ class HelpDesk:
         async with self._gate.visit(request, admin=True) as visit:
             tunnel = visit.tunnel
             directory = visit.directory
-            level = PROFILES_LEVEL
             hub, counts, connected = await self._hubs.in_thread(
-                lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
+                lambda: (hub_of(tunnel, directory), directory.counts, connected_keys(tunnel))
             )
             warnings = await self._hubs.in_thread(lambda: tuple(ClientFile.of(hub).warnings()))
             status = self._node.status()
@@ -146,8 +144,7 @@ class HelpDesk:
                 dry_run=request.dry_run,
             ).check()
             is_of_guest = peer.identity is not None and peer.identity.is_local
-            can_forget = visit.hubs.node.replica.feature_level >= SOURCES_LEVEL
-            if "expires" in asked.unset and is_of_guest and can_forget:
+            if "expires" in asked.unset and is_of_guest:
                 # An emptied field is no decision that the device never expires. That would keep
                 # it from getting a lifetime, should it go to somebody at the provider.
                 asked.renews = True

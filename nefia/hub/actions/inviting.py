@@ -39,7 +39,6 @@ class Inviting:
     @performs(PortalInvitePerson)
     async def portal_invite_person(self, request: PortalInvitePerson) -> grants.Invited:
         async with self._gate.visit(request, admin=True) as visit:
-            self._hubs.require_people()
             if request.new_person:
                 person, alike = self._new_guest(request, await known_people(self._hubs))
                 if alike and not request.is_namesake:
@@ -65,7 +64,6 @@ class Inviting:
     @performs(guests.PortalInviteMany)
     async def portal_invite_many(self, request: guests.PortalInviteMany) -> guests.InvitedMany:
         async with self._gate.visit(request, admin=True) as visit:
-            self._hubs.require_people()
             secrets = [each.new_secret or new_secret() for each in request.guests]
             answer = visit.attempt.first_answer(guests.InvitedMany)
             answer = answer or await self._invite_many(visit, request, secrets)

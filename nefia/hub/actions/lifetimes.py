@@ -46,8 +46,6 @@ def with_lifetime(invited: TunnelAdd, visit: Visit) -> TunnelAdd:
 
 async def start_lifetimes(gate: Gate, openid: OpenIdConfig) -> None:
     """Start the lifetime of assigned devices, and of those that 0.4.0 has let in without one."""
-    if gate.hubs.node.replica.feature_level < StartLifetimes.level:
-        return
     service = gate.grants.portal()[1]
     if devices := await _devices(gate, service, lacks_lifetime):
         await _commit_for(gate, devices, StartLifetimes(service, (), round(openid.lifetime * 1000)))
@@ -66,8 +64,6 @@ async def _apply_lifetime(gate: Gate) -> None:
     """The first lifetime is only recorded, so that an upgrade alone ends nobody's access."""
     portal = gate.grants.configured()
     if portal is None or portal.openid is None:
-        return
-    if gate.hubs.node.replica.feature_level < RecordLifetime.level:
         return
     tunnel = gate.hubs.tunnel(portal.tunnel)
     if not tunnel.is_up:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from nefia.admin.actions.action import performs
 from nefia.api.hub import lost_machine as api
-from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.errors import Conflict
 from nefia.hub.actions import acme
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.hubs import Hubs
@@ -72,7 +72,6 @@ class LostMachine:
     @performs(api.TunnelPrepareKey)
     async def prepare_key(self, request: api.TunnelPrepareKey) -> api.KeyInUse:
         tunnel, directory = await self._hubs.find_as_leader(request.service)
-        self._require_level()
         if not request.dry_run:
             await self._hubs.record_files(tunnel, directory)
         secrets = self._secrets_of(directory)
@@ -81,7 +80,6 @@ class LostMachine:
     @performs(api.TunnelReseal)
     async def reseal(self, request: api.TunnelReseal) -> api.Resealed:
         _, directory = await self._hubs.find_as_leader(request.service)
-        self._require_level()
         if directory.public_key != request.public_key:
             raise Conflict(
                 f"the leader {self._hubs.node.node_id} does not have this key of "
@@ -128,14 +126,6 @@ class LostMachine:
             return {}
         records = self._hubs.node.machine.tunnels.of(SealedSecret).records
         return {each.name: each.sealed for each in records.values()}
-
-    def _require_level(self) -> None:
-        if self._hubs.node.replica.feature_level < Reseal.level:
-            raise NewerFormat(
-                "a member runs nefia 0.4 or older, which would lose the preshared keys",
-                changed=False,
-                hint="upgrade all members first",
-            )
 
 
 def _of_grants(grants: Iterable[Grant], now: int) -> Iterator[api.MadeAccess]:

@@ -25,7 +25,6 @@ from nefia.api.remarks import Cause
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable, AlertRefused
 from nefia.api.remarks.causes import Requested
 from nefia.api.remarks.faults import MemberUnreachable
-from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions.gate import Gate
 from nefia.node.node import Node
@@ -62,7 +61,6 @@ class MachineActions:
             return api.Machines(
                 machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
                 allows_maintenance=portal.maintenance,
-                are_conditions_complete=node.replica.feature_level >= CONDITIONS_LEVEL,
                 service_tolerance=node.takeover.tolerance(),
                 is_up=self._gate.hubs.tunnel(service).is_up,
                 are_clients_affected=verdict.affected == "clients",

@@ -28,8 +28,7 @@ from nefia.state.records import Grant
 
 async def reach_of(hubs: Hubs, service: str) -> Reach:
     tunnel, directory = await hubs.find(service)
-    level = hubs.node.replica.feature_level
-    hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, level))
+    hub = await hubs.in_thread(lambda: hub_of(tunnel, directory))
     return Reach(directory, hub, files=hubs.files(tunnel, directory))
 
 

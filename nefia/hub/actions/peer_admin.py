@@ -41,7 +41,6 @@ from nefia.api.hub.tunnels import (
 )
 from nefia.api.services import Traffic
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub.actions.regrouping import GroupChange, peer_in
 from nefia.hub.actions.rule_admin import RuleAdmin
@@ -57,7 +56,6 @@ from nefia.hub.peers.peer_directory import (
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
-    AddTunnelPeerV4,
     Command,
     RemoveTunnelPeer,
     RotateTunnelKey,
@@ -85,8 +83,6 @@ class PeerAdmin:
     async def add(self, request: TunnelAdd) -> PeerResult:
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
-            if peer_settings.needs_level(request):
-                self._hubs.require_level()
             asked = await self._hubs.in_thread(
                 lambda: peer_settings.with_stored_names(directory, request)
             )
@@ -100,7 +96,6 @@ class PeerAdmin:
     async def set(self, request: TunnelSet) -> PeerResult:
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
-            self._hubs.require_level()
             asked = await self._hubs.in_thread(
                 lambda: peer_settings.with_stored_names(
                     directory, peer_settings.as_addition(directory, request)
@@ -119,16 +114,14 @@ class PeerAdmin:
     async def _addition(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, *, renews: bool = False
     ) -> AddTunnelPeer:
-        level = self._node.replica.feature_level
         members = self._hubs.member_ips()
         now = self._hubs.now()
 
         def complete() -> AddTunnelPeer:
-            hub = hub_of(tunnel, directory, level)
+            hub = hub_of(tunnel, directory)
             interface = tunnel.config.interface
-            command = peer_settings.addition_command(directory, hub, asked, level, now)
+            command = peer_settings.addition_command(directory, hub, asked, now)
             if renews:
-                assert isinstance(command, AddTunnelPeerV4)
                 lifetime_ms = 0
                 if "expires" not in asked.unset:
                     services = tunnel.store.configured()
@@ -201,7 +194,6 @@ class PeerAdmin:
     async def rotate(self, request: TunnelRotate) -> PeerResult:
         async with self._hubs.removing:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
-            self._hubs.require_level()
             key = request.public_key
             members = self._hubs.member_ips()
 
@@ -220,8 +212,7 @@ class PeerAdmin:
     async def set_defaults(self, request: TunnelSetDefaults) -> DefaultsResult:
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
-            self._hubs.require_level()
-            hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory, PROFILES_LEVEL))
+            hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory))
             command = peer_settings.defaults_command(directory, hub, request)
             await self._hubs.record_files(tunnel, directory)
             await self._commit(command, request.request_id)
@@ -250,9 +241,8 @@ class PeerAdmin:
         request_id = request.request_id
         async with self._hubs.removing:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
-            level = self._node.replica.feature_level
             command = await self._hubs.in_thread(
-                lambda: directory.removal(request.name, force=request.force, level=level)
+                lambda: directory.removal(request.name, force=request.force)
             )
             known = directory.records.get(command.public_key)
             if known is not None and known.is_removed:

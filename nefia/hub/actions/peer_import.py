@@ -36,7 +36,6 @@ from nefia.hub.peers.peer_settings import client_settings
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
-    AddTunnelPeerV3,
     AddTunnelPeerV4,
     SetKeyDisabled,
 )
@@ -46,7 +45,6 @@ from nefia.state.tunnels.peers import Tunnels
 
 IMPORTED_AT_ONCE = 100
 """The most peers in one log entry, which every node applies without a pause."""
-NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
 
 class PeerImport:
@@ -91,12 +89,7 @@ class PeerImport:
     ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
         """Return the commands for the new peers, and the leader's reasons for refusing others."""
         members = self._hubs.member_ips()
-        level = self._node.replica.feature_level
-        if level < AddTunnelPeerV3.level:
-            for peer in peers:  # Below that level, a keepalive needs an endpoint.
-                if not peer.endpoint:
-                    peer.keepalive = 0
-        asked = [(self._command(directory, peer, level), peer.preshared_key) for peer in peers]
+        asked = [(self._command(directory, peer), peer.preshared_key) for peer in peers]
 
         def complete() -> tuple[list[AddTunnelPeer], dict[str, str]]:
             protected = protected_networks(tunnel.config.interface, members)
@@ -104,9 +97,6 @@ class PeerImport:
             refused = {}
             for command, preshared_key in asked:
                 if command.public_key in directory.records:
-                    continue
-                if command.level > level:
-                    refused[command.public_key] = NEEDS_UPGRADE
                     continue
                 try:
                     spelled = replace(command, name=directory.spelled(command.name))
@@ -117,11 +107,10 @@ class PeerImport:
 
         return await self._hubs.in_thread(complete)
 
-    def _command(self, directory: PeerDirectory, peer: ImportedPeer, level: int) -> AddTunnelPeer:
-        plain = command_for(directory.service, peer, level)
+    def _command(self, directory: PeerDirectory, peer: ImportedPeer) -> AddTunnelPeer:
+        plain = command_for(directory.service, peer)
         if not (peer.expires_at or peer.disabled or peer.group or peer.client):
             return plain
-        self._hubs.require_level()
         if peer.expires_at:
             plain = replace(plain, lifetime_ms=min(max(self._left_ms(peer), 1), MAX_LIFETIME_MS))
         client = client_settings(peer.client)

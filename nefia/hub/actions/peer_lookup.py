@@ -30,7 +30,6 @@ class PeerLookup:
     @performs(TunnelList)
     async def page(self, request: TunnelList) -> PeerPage:
         await self._hubs.context.machine(request)
-        level = self._node.replica.feature_level
         async with self._listing:
             tunnel, directory = await self._hubs.find(request.service)
             now = self._hubs.now()
@@ -49,7 +48,7 @@ class PeerLookup:
                 state = HubState(
                     now, connected_keys(tunnel), tunnel.is_left_out, last_handshake, files.outdated
                 )
-                return *directory.search.page(request, state), hub_of(tunnel, directory, level)
+                return *directory.search.page(request, state), hub_of(tunnel, directory)
 
             page, cursor, hub = await self._hubs.in_thread(look_up)
         return PeerPage([self._hubs.view(tunnel, each) for each in page], cursor, hub)
@@ -57,11 +56,10 @@ class PeerLookup:
     @performs(TunnelShow)
     async def show(self, request: TunnelShow) -> PeerFile:
         await self._hubs.context.machine(request)
-        level = self._node.replica.feature_level
         async with self._listing:
             tunnel, directory = await self._hubs.find(request.service)
             found, hub = await self._hubs.in_thread(
-                lambda: (directory.require(request.name), hub_of(tunnel, directory, level))
+                lambda: (directory.require(request.name), hub_of(tunnel, directory))
             )
         require_reachable(hub)
         peer = self._hubs.view(tunnel, found)

@@ -160,7 +160,6 @@ class PersonAdmin:
         attempt: Attempt,
         by: str,
     ) -> api.PersonDetail:
-        self._hubs.require_people()
         if first := attempt.first_answer(_Effects):
             return await self._answer(first)
         name = composed(request.name)
@@ -213,7 +212,6 @@ class PersonAdmin:
     async def _decide(
         self, asked: api.Who, command: ChangePerson, attempt: Attempt
     ) -> api.PersonDetail:
-        self._hubs.require_people()
         if self._node.replica.feature_level < command.needed_level:
             raise NewerFormat(
                 "a member runs nefia 0.9 or older, which cannot rename or delete a person",

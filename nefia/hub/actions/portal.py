@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.action import Done
-from nefia.api.history import PeerChanged, SignInLinkChanged
+from nefia.api.history import SignInLinkChanged
 from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
 from nefia.api.hub.portal import refusal
@@ -142,18 +142,7 @@ class PortalActions:
         grant = visit.grant
         keys = tuple([each.public_key for each in devices])
         lifetime_ms = round(openid.lifetime * 1000)
-        group = self._for_device(self._group_of(grant, openid))
-        await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, group))
-        if self._hubs.has_people:
-            return  # The history has a change of group as an event of the person.
-        for each in devices:
-            if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
-                moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
-                await self._hubs.record(moved)
-
-    def _for_device(self, claimed_group: str) -> str:
-        """Return what a device stores of the claims: nothing, once its person can store them."""
-        return "" if self._hubs.has_people else claimed_group
+        await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, ""))
 
     def _group_of(self, grant: Grant, openid: OpenIdConfig) -> str:
         return self._gate.provider.group_of(grant.holder, grant.claims, openid)
@@ -205,14 +194,13 @@ class PortalActions:
             openid = visit.portal.openid
             if grant.identity is None or openid is None:
                 raise refusal("not_allowed")
-            group = await self._gate.provider.apply(grant.identity, grant.claims, openid)
+            await self._gate.provider.apply(grant.identity, grant.claims, openid)
             # Nobody else has this suffix, so a name says nothing about other people's devices.
             asked = tunnels.TunnelAdd(
                 name=f"{'-'.join(request.name.split())}@{grant.person}",
                 public_key=request.public_key,
                 expires=Duration(f"{round(openid.lifetime * 1000)}ms"),
                 owner=grant.name,
-                group=self._for_device(group),
             )
             return await visit.add(asked, request.retry_secret, openid.devices)
 

@@ -14,7 +14,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NotFound, Permission, T
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.access import edits
 from nefia.hub.actions.name_servers import survey_of
-from nefia.hub.actions.rule_admin import RuleAdmin, needs_policies
+from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.actions.visit import Visit
 from nefia.state.commands import SetAccess
 from nefia.state.records import AccessPolicy, AccessRule
@@ -23,8 +23,6 @@ from nefia.state.records import AccessPolicy, AccessRule
 async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) -> AccessPreview:
     if not visit.portal.edit_access:
         raise refusal("editing_off")
-    if visit.hubs.node.replica.feature_level < SetAccess.level:
-        raise needs_policies()
     async with visit.hubs.changing_policy:
         survey = await survey_of(visit.hubs, visit.grant.service)
         # The second half of a preview's digest is that of the policy after the change.

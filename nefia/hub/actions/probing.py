@@ -62,7 +62,6 @@ class Probing:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             if not tunnel.is_up:
                 raise ServiceFailed(f"{directory.service} is not running", hint=SEE_SERVICES)
-            level = self._node.replica.feature_level
             now = self._hubs.now()
             tunnel.probes.remove(key)  # This may be a retry.
             held = tunnel.probes.networks()
@@ -70,7 +69,7 @@ class Probing:
             def look_up() -> tuple[Hub, KnownPeer | None, tuple[str, ...]]:
                 _require_new(key, directory)
                 device = directory.require(request.device) if request.device else None
-                return hub_of(tunnel, directory, level), device, _addresses(directory, held, now)
+                return hub_of(tunnel, directory), device, _addresses(directory, held, now)
 
             hub, device, addresses = await self._hubs.in_thread(look_up)
             endpoint = self._inner_endpoint(hub, directory)

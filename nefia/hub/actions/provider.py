@@ -9,7 +9,6 @@ import structlog
 
 from nefia.api.history import PersonChanged
 from nefia.api.hub.rechecks import ProviderAnswer
-from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
@@ -133,22 +132,17 @@ class Provider:
     ) -> str:
         """Give an admitted person the group for these claims, and return it."""
         group = self.group_of(who, claims, openid)
-        if self._hubs.has_people:
-            can_tell = self._node.replica.feature_level >= SOURCES_LEVEL
-            is_unmapped = can_tell and not group and not openid.groups
-            name = name or self.known_name(who)
-            await self._store(VouchForPerson(who, name, group, claims, is_unmapped))
+        is_unmapped = not group and not openid.groups
+        name = name or self.known_name(who)
+        await self._store(VouchForPerson(who, name, group, claims, is_unmapped))
         return group
 
     async def refuse(self, who: Identity) -> None:
         """End the person's sign-ins, and keep their devices out until the next `vouch`."""
         people = People((await self._node.replica.read()).tunnels)
         now = self._hubs.now()
-        if not self._hubs.has_people:
-            if people.tunnels.grants.signed_in_as(who, now):
-                await self._grants.revoke(RevokeGrants(who.id))
         # A stranger gets no record, since anybody may have an account at the provider.
-        elif people.tunnels.person(who).name or people.devices(who) or people.grants(who, now):
+        if people.tunnels.person(who).name or people.devices(who) or people.grants(who, now):
             await self._store(VouchForPerson(who, self.known_name(who), None))
 
     def group_of(self, who: Identity, claims: Collection[str], openid: OpenIdConfig) -> str:

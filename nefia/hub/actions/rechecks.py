@@ -234,7 +234,7 @@ class Rechecks:
         await self._deadlines.clear(_in_order(set(self._deadlines.people()).difference(people)))
         unchecked = [who for who in people if who not in checked]
         await self._deadlines.start(unchecked)
-        if self._deadlines.could_rollback_help() or (unchecked and not self._deadlines.are_stored):
+        if self._deadlines.could_rollback_help():
             # A token of another client, issuer or key cannot be told from one that nobody needs.
             known = {each.identity for each in self._node.machine.tunnels.people.records.values()}
             await tokens.delete(known.difference(people))

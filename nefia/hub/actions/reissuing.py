@@ -12,13 +12,12 @@ from nefia.api.hub.portal import PortalReissue, refusal
 from nefia.api.hub.tunnels import TunnelRotate
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, NefiaError
-from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import hash_of, new_secret
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.hubs import hub_of
-from nefia.hub.peers import locks, peer_settings
+from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import new_lost_key, unknown_preshared_key
 from nefia.state.records import Grant, GrantKind
@@ -69,7 +68,7 @@ class Reissuing:
         service = self._grants.served("")
         self._require_possible(peer, service)
         tunnel, directory = await hubs.find(service)
-        hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, PROFILES_LEVEL))
+        hub = await hubs.in_thread(lambda: hub_of(tunnel, directory))
         require_reachable(hub)
         warnings = tuple(ClientFile.of(hub, peer.client, group=peer.group).warnings())
         is_retry = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
@@ -105,9 +104,6 @@ class Reissuing:
 
     def _require_possible(self, peer: KnownPeer, service: str) -> None:
         """Refuse a link that the state would deny, before a lost device's key is revoked."""
-        if self._hubs.node.replica.feature_level < SOURCES_LEVEL:
-            meanwhile = "use nefia tunnel rotate"
-            raise peer_settings.needs_newer_members("store a link for a new file", meanwhile)
         tunnels = self._hubs.node.machine.tunnels
         now = self._hubs.now()
         if peer.identity and rule.standing(tunnels.person(peer.identity), now) != "active":

@@ -21,7 +21,6 @@ from nefia.admin.actions.action import performs
 from nefia.api import cluster as api
 from nefia.api.history import ValueBeforeRestore
 from nefia.base.errors import Conflict, Overloaded, ServiceFailed
-from nefia.base.feature_levels import SOURCES_LEVEL
 from nefia.hub.hubs import Hubs
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.codec import RECORDS
@@ -129,12 +128,11 @@ class RestoreActions:
         access = tunnels.access.table.records
         people = tunnels.people.records
         disabled = tunnels.disabled.records
-        copies_nothing = self._node.replica.feature_level >= SOURCES_LEVEL
 
         def of_peer(service: str, key: str) -> PeerRights:
             is_in_file = key in files[service].by_key if service in files else service in configured
             profile = profiles.get((service, key)) or PeerProfile(service, key)
-            return PeerRights(peers[service, key], profile, is_in_file, copies_nothing)
+            return PeerRights(peers[service, key], profile, is_in_file, copies_nothing=True)
 
         return await self._hubs.in_thread(
             lambda: [

@@ -21,9 +21,9 @@ from nefia.api.hub import access as api
 from nefia.api.hub.access_answers import Effect, Openings, Reachers
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.portal import refusal
-from nefia.api.hub.tunnels import ClientParams, needs_upgrade
+from nefia.api.hub.tunnels import ClientParams
 from nefia.base.clock import sleep
-from nefia.base.errors import Conflict, NewerFormat, ServiceFailed
+from nefia.base.errors import Conflict, ServiceFailed
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.access import edits, first_rules, published_names, safeguards, tables, unseen
@@ -39,9 +39,8 @@ from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.survey import Survey
 from nefia.hub.people import claim_mapping
 from nefia.services.interface import ServiceState
-from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess, SetAccess
-from nefia.state.levels import level_of_fields
-from nefia.state.records import AccessPolicy, Denial, TunnelAccess, TunnelDns
+from nefia.state.commands import Command, SetAccess
+from nefia.state.records import AccessPolicy, Denial, TunnelAccess
 
 PROBE_SECONDS = 3.0
 FOLLOW_SECONDS = 2.0
@@ -187,8 +186,6 @@ class RuleAdmin:
         is_decided = service in self._node.machine.tunnels.access.bases.records
         if has_had_peers or is_decided or self._stored(service) != AccessPolicy():
             return
-        if self._node.replica.feature_level < SetAccess.level:
-            return
         usual = directory.defaults.client
         own = own or ClientParams()
         rules = first_rules.rules_for(
@@ -226,8 +223,6 @@ class RuleAdmin:
     async def _change(self, request: api.PolicyChange, edit: Edit) -> api.AccessResult:
         async with self._hubs.changing_policy:
             machine = await self._node.replica.read()
-            if self._node.replica.feature_level < AllowAccess.level:
-                raise needs_upgrade()
             survey = await survey_of(self._hubs, request.service)
             if machine.remembers(request.request_id) and not request.dry_run:
                 return await self._repeat(request, survey)
@@ -272,7 +267,6 @@ class RuleAdmin:
             return Plan(survey.hub.service, before, after, survey.effect(before, after))
 
         plan = await self._hubs.in_thread(work)
-        require_known_to_all(self._hubs, plan.after)
         if plan.after.is_restricted and not before.is_restricted:
             await self._require_ready(survey, lacks_default)
         return plan
@@ -326,8 +320,6 @@ class RuleAdmin:
     def _command(
         self, request: api.PolicyChange, service: str, before: AccessPolicy, after: AccessPolicy
     ) -> Command:
-        if self._node.replica.feature_level < SetAccess.level:
-            return _for_older_members(request, service)
         command = SetAccess(service, after, replaces=before.digest, asked=_digest_of(request))
         return self.with_source(command, request if isinstance(request, api.AccessApply) else None)
 
@@ -338,43 +330,6 @@ class RuleAdmin:
         if file is None:
             return replace(command, source="edit")
         return replace(command, source="file", file_id=file.file_id)
-
-
-def _for_older_members(request: api.PolicyChange, service: str) -> Command:
-    """Raises NewerFormat for a request that members below feature level 8 cannot apply whole."""
-    match request:
-        case api.AccessAllow(excluded=(), comment=""):
-            targets = tuple(map(edits.spelled, request.to))
-            default = edits.spelled(request.default)
-            return AllowAccess(service, as_stored(request.group), targets, request.ports, default)
-        case api.AccessRevoke():
-            targets = tuple(map(edits.spelled, request.to))
-            return RevokeAccess(service, as_stored(request.group), targets, request.ports)
-        case api.AccessSetDefault():
-            return AllowAccess(service, default=edits.spelled(request.default))
-        case api.AccessOff():
-            return EndAccess(service)
-    raise needs_policies()
-
-
-def require_known_to_all(hubs: Hubs, new: AccessPolicy | TunnelDns) -> None:
-    """Raise NewerFormat, also for a dry run. `_for_older_members` refuses below level 8."""
-    if SetAccess.level <= hubs.node.replica.feature_level < level_of_fields(new):
-        raise NewerFormat(
-            "a member runs nefia 0.7, which knows no expectation with only, no comment on a rule "
-            "and no published name",
-            changed=False,
-            hint="upgrade all members first",
-        )
-
-
-def needs_policies() -> NewerFormat:
-    return NewerFormat(
-        "a member runs nefia 0.6 or older, which knows no names, exceptions, included groups or "
-        "whole policies",
-        changed=False,
-        hint="upgrade all members first",
-    )
 
 
 def _digest_of(request: api.PolicyChange) -> str:

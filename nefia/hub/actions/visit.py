@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from nefia.api.hub.portal import Changed, Device, Handout, Reason, refusal
 from nefia.api.hub.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
 from nefia.base.errors import InvalidArgument
-from nefia.base.feature_levels import PROFILES_LEVEL
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
@@ -156,8 +155,7 @@ class Visit:
 
         Raises InvalidConfiguration, so call it before a key is used up.
         """
-        level = PROFILES_LEVEL
-        hub = await self.hubs.in_thread(lambda: hub_of(self.tunnel, self.directory, level))
+        hub = await self.hubs.in_thread(lambda: hub_of(self.tunnel, self.directory))
         require_reachable(hub)
 
         def text(peer: Peer, preshared: str) -> str:
@@ -192,9 +190,7 @@ class Visit:
             assert isinstance(command, commands.AddTunnelPeerV4)
             if receipts:
                 await self.grants.commit(receipts.first(key))
-            by_grant = commands.AddPeerByGrant(
-                self.grant.hash, command, device_limit, self.hubs.has_people
-            )
+            by_grant = commands.AddPeerByGrant(self.grant.hash, command, device_limit, True)
             return await self.grants.commit(by_grant)
 
         added = await PeerAdmin(self.hubs, commit).add(
@@ -316,7 +312,7 @@ class Visit:
                 change=command,
                 allowed_ips=record.allowed_ips if record else (),
                 is_staff=self.is_staff,
-                names_people=self.hubs.has_people and not is_own_device,
+                names_people=not is_own_device,
             )
             return await self.grants.commit(by_grant, self.attempt.request_id)
 

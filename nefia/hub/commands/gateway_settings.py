@@ -3,44 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address
 
-from nefia.api.cluster import GetStatus
-from nefia.base.errors import NewerFormat, NoDaemon
-from nefia.base.feature_levels import NAT_LEVEL
-from nefia.cli.framework import Setup
 
-
-def feature_level(setup: Setup) -> int | None:
-    """Return the cluster's feature level, or None if this node's daemon does not run."""
-    with suppress(NoDaemon):
-        return setup.call(GetStatus()).feature_level
-    return None
-
-
-def allows(level: int | None, needed: int) -> bool:
-    return level is None or level >= needed
-
-
-def require_level(level: int | None, needed: int, key: str) -> None:
-    if not allows(level, needed):
-        raise NewerFormat(
-            f"a member runs a version of nefia that does not know the setting {key}",
-            hint="upgrade all members first; nefia cluster members -o wide has their versions",
-        )
-
-
-def new_gateway(
-    setup: Setup, virtual_ip: str | None, *, has_nat: bool, has_config: bool
-) -> dict[str, object]:
-    """Return the keys of a new hub's gateway, as far as all members know them."""
-    is_clustered = has_config and setup.load().cluster.enabled
-    level = feature_level(setup) if is_clustered else None
+def new_gateway(virtual_ip: str | None, *, has_nat: bool) -> dict[str, object]:
+    """Return the keys of a new hub's gateway."""
     if not has_nat:
-        require_level(level, NAT_LEVEL, "nat")
         return {"gateway": True, "nat": False}
-    if virtual_ip and allows(level, NAT_LEVEL):
+    if virtual_ip:
         return {"gateway": True, "nat_source": virtual_ip}
     return {"gateway": True}
 

@@ -177,7 +177,7 @@ def init(
     )
     new = _services(name, file, services, **reach)
     if nat or no_nat:
-        new[-1] |= new_gateway(setup, new[-1].get("source"), has_nat=nat, has_config=bool(found))
+        new[-1] |= new_gateway(new[-1].get("source"), has_nat=nat)
     text = tunnel_text(key, addresses, port, mtu or mtu_for_new_hub())
     add_services(setup, path, new, {file: text.encode()})
     _report(path, file, new, addresses, port, then)
@@ -258,7 +258,7 @@ def _replace(
     assert config.path is not None
     keys: dict[str, object] = {"endpoint": endpoint or None}
     if no_nat:
-        keys |= {"nat_source": None, **new_gateway(setup, None, has_nat=False, has_config=True)}
+        keys |= {"nat_source": None, **new_gateway(None, has_nat=False)}
     texts = {
         tunnel.config: tunnel_text(
             server.private_key, addresses, _free_port(port, others), server.mtu or mtu_for_new_hub()

@@ -65,7 +65,6 @@ COPY_CONNECTIONS = Call(
     80,
     _form(Batch),
     _form(Receipt),
-    level=6,
     max_bytes=MAX_BATCH_BYTES,
     max_answer_bytes=64,
     witness_may_ask=False,

@@ -20,7 +20,7 @@ import trio
 from nefia.api.remarks.gateways import ConnectionsAtRisk
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.container import how_to_turn_on
-from nefia.base.errors import Conflict, NewerFormat, NotFound, PeerUnreachable
+from nefia.base.errors import Conflict, NotFound, PeerUnreachable
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import Connection, destination_of
@@ -138,9 +138,6 @@ class Replication:
         report = self._node.member_health.report_of(node_id)
         if report and report.may_lead and self.can_receive(node_id):
             return await self._node.calls.ask(node_id, COPY_CONNECTIONS, batch, ASK_SECONDS)
-        member = self._node.configuration.get(node_id)
-        if member and 0 < member.features < COPY_CONNECTIONS.level:  # 0 means unknown.
-            raise NewerFormat(f"{node_id} runs nefia 0.4 or older, which takes no copy")
         raise PeerUnreachable(f"{node_id} is not connected")
 
     def update_table(self) -> trio.Event:

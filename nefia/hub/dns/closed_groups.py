@@ -88,12 +88,9 @@ class ClosedGroups:
 
     async def look(self, directory: PeerDirectory) -> None:
         """Raises NefiaError if the excused groups cannot be stored."""
-        level = self._node.replica.feature_level
         files = files_of(self._node, self._tunnel, directory)
         closed = await trio.to_thread.run_sync(
-            lambda: find_closed(
-                Reach(directory, hub_of(self._tunnel, directory, level), files=files)
-            ),
+            lambda: find_closed(Reach(directory, hub_of(self._tunnel, directory), files=files)),
             abandon_on_cancel=True,
         )
         before = self._memory.excused

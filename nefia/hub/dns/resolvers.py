@@ -61,9 +61,7 @@ class Readiness(msgspec.Struct, frozen=True):
     notices: tuple[str, ...] = ()
 
 
-CHECK_DNS = Call(
-    240, TunnelDns, Readiness, level=TunnelDns.stored.level, max_bytes=16_384, witness_may_ask=False
-)
+CHECK_DNS = Call(240, TunnelDns, Readiness, max_bytes=16_384, witness_may_ask=False)
 
 
 class Resolvers:

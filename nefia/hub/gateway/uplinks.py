@@ -16,7 +16,6 @@ from typing import TypeAlias
 import trio
 
 from nefia.base.clock import NodeClock
-from nefia.base.feature_levels import UPLINKS_LEVEL
 from nefia.config.schema.services import MAIN_TABLE, ServiceConfig
 from nefia.config.tunnel.client_routes import PRIVATE_NETWORKS, is_within
 from nefia.hub.gateway.nat import Exit
@@ -142,8 +141,6 @@ class Uplinks:
         )
 
     async def _ask(self, of_leader: Collection[str]) -> str:
-        if self._replica.feature_level < UPLINKS_LEVEL:
-            return ""
         tunnels = self._replica.applier.machine.tunnels
         profiles = tunnels.profiles
         dns = tunnels.of(TunnelDns).records.get(self._service)

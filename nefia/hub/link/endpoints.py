@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
-from heapq import nlargest
 from typing import Protocol
 
 from nefia.api.remarks.tunnels import SourceMissing
@@ -27,10 +26,8 @@ SIGHTINGS_PER_COMMAND = 250
 HANDSHAKE_SECONDS = 60.0
 """A handshake from a known endpoint is recorded within this time. A connected peer makes one every
 two minutes, and each alone is not worth a write to every disk."""
-MAX_ENDPOINTS = 1000
-"""Below feature level 3, only this many endpoints are kept: those heard last."""
 MAX_CHANGES = 100
-"""Below feature level 3, each endpoint needs a command. One update proposes at most this many."""
+"""Deleting an endpoint in the older form needs a command. One update proposes this many."""
 
 
 class EndpointStore(Protocol):
@@ -41,10 +38,6 @@ class EndpointStore(Protocol):
 
     @property
     def service(self) -> str: ...
-
-    @property
-    def has_sightings(self) -> bool:
-        """False below feature level 3, where only endpoints are remembered."""
 
     def sightings(self) -> Mapping[str, PeerSighting]:
         """Return the endpoints and handshakes that were recorded at feature level 3."""
@@ -128,10 +121,7 @@ class EndpointRecorder:
         heard = [peer for peer in peers if peer.latest_handshake and peer.public_key in kept]
         self.problem = ""
         with suppress(NefiaError):
-            if self._memory.has_sightings:
-                await self._record(heard, kept, now)
-            else:
-                await self._remember(heard, kept)
+            await self._record(heard, kept, now)
 
     async def _record(self, heard: list[PeerStatus], kept: Container[str], now: float) -> None:
         memory = self._memory
@@ -163,27 +153,3 @@ class EndpointRecorder:
         superseded = [key for key in memory.remembered() if key in known or key not in kept]
         for key in superseded[:MAX_CHANGES]:
             await memory.remember(key, "")
-
-    async def _remember(self, heard: list[PeerStatus], kept: Container[str]) -> None:
-        if len(heard) > MAX_ENDPOINTS:
-            self.problem = f"only {MAX_ENDPOINTS} endpoints are kept until all members are upgraded"
-        for key, value in _changes(self._memory.remembered(), heard, kept)[:MAX_CHANGES]:
-            await self._memory.remember(key, value)
-
-
-def _changes(
-    known: Mapping[str, str], peers: Collection[PeerStatus], admitted: Container[str]
-) -> list[tuple[str, str]]:
-    """Return the changes as (public key, endpoint). "" deletes an unknown or displaced peer."""
-    heard = {peer.public_key: peer for peer in peers if peer.endpoint}
-    lately = max([peer.latest_handshake for peer in heard.values()], default=0) - CONNECTED_SECONDS
-
-    def rank(key: str) -> tuple[int, bool]:
-        """Connected peers rank equally, so that they do not displace each other all the time."""
-        handshake = min(heard[key].latest_handshake, lately) if key in heard else 0
-        return handshake, key in known
-
-    kept = nlargest(MAX_ENDPOINTS, [key for key in {**known, **heard} if key in admitted], rank)
-    found = {key: heard[key].endpoint for key in kept if key in heard}
-    forgotten = [(key, "") for key in sorted(known.keys() - kept)]
-    return forgotten + [(key, at) for key, at in found.items() if known.get(key) != at]

@@ -17,7 +17,6 @@ from zlib import crc32
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.base.feature_levels import NAME_SERVERS_LEVEL
 from nefia.base.text import ip_of
 from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS
 from nefia.hub.peers.known_peer import FILE, KnownPeer
@@ -33,7 +32,6 @@ class IssuedFiles:
     directory: PeerDirectory
     endpoint: str | None
     records: Mapping[tuple[str, str], IssuedFile]
-    feature_level: int
 
     def outdated(self, peer: KnownPeer) -> tuple[str, ...]:
         """Return the names of the lines that would differ in a new file."""
@@ -80,9 +78,7 @@ class IssuedFiles:
 
     def _is_incomplete(self, key: str) -> bool:
         issued = self.records.get((self.directory.service, key))
-        if issued is None:
-            return True
-        return issued.name_servers is None and self.feature_level >= NAME_SERVERS_LEVEL
+        return issued is None or issued.name_servers is None
 
     def _record(self, peer: KnownPeer, origin: str, *, again: bool) -> IssuedFile:
         place = self.directory.service, peer.public_key
@@ -91,8 +87,6 @@ class IssuedFiles:
             return replace(old, name_servers=self.name_servers(peer))
         checksums = b"".join(self._checksums(peer).values())
         new = IssuedFile(*place, checksums, old.origin if old else origin)
-        if self.feature_level < NAME_SERVERS_LEVEL:
-            return new
         return replace(new, name_servers=self._next_name_servers(peer))
 
     def _checksums(self, peer: KnownPeer) -> dict[str, bytes]:

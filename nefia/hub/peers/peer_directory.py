@@ -34,7 +34,6 @@ from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
     RemoveTunnelPeer,
-    RemoveTunnelPeerV3,
     RemoveTunnelPeerV4,
     RotateTunnelKey,
 )
@@ -56,14 +55,8 @@ _BY_PRECEDENCE = (
 )
 
 
-def command_for(service: str, peer: NewPeer, level: int) -> AddTunnelPeer:
-    """Build the command that adds a peer, at the cluster's feature `level`.
-
-    A peer that needs level 3 always gets that level's command, so that a refusal names the cause.
-    """
-    needs_v3 = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
-    kind = AddTunnelPeerV3 if level >= AddTunnelPeerV3.level or needs_v3 else AddTunnelPeer
-    return kind(
+def command_for(service: str, peer: NewPeer) -> AddTunnelPeer:
+    return AddTunnelPeerV3(
         service=service,
         name=peer.name,
         public_key=peer.public_key,
@@ -352,20 +345,16 @@ class PeerDirectory:
         found = (self.find(each) for each in (asked.public_key, asked.name))
         return next((each for each in found if each and each.state is not PeerState.REMOVED), None)
 
-    def removal(self, wanted: str, *, force: bool, level: int) -> RemoveTunnelPeer:
+    def removal(self, wanted: str, *, force: bool) -> RemoveTunnelPeer:
         """Build the command that removes the peer with this name or key.
 
         Raises NotFound and Conflict.
         """
-        newer = (each for each in (RemoveTunnelPeerV4, RemoveTunnelPeerV3) if level >= each.level)
-        kind: type[RemoveTunnelPeer] = next(newer, RemoveTunnelPeer)
         if peer := self.find(wanted):
             ips = tuple(filter(is_routable, peer.allowed_ips))[:MAX_ALLOWED_IPS]
-            can_be_named = kind is not RemoveTunnelPeer or peer.name.isascii()
-            name = peer.name if can_be_named else name_for(peer.public_key)
-            return kind(self.service, name, peer.public_key, ips)
+            return RemoveTunnelPeerV4(self.service, peer.name, peer.public_key, ips)
         if force and is_key(wanted):
-            return kind(self.service, name_for(wanted), wanted)
+            return RemoveTunnelPeerV4(self.service, name_for(wanted), wanted)
         raise NotFound(
             f"{self.service} has no such peer",
             hint="see nefia tunnel list; --force revokes a public key that is not listed",

@@ -1,7 +1,7 @@
 """Turns requests about a peer's settings, or a tunnel's defaults, into commands for the log.
 
 The settings are a peer's owner, group and expiry, and the *client* settings that go into its
-WireGuard file, such as routes and name servers. Most of them need feature level 4.
+WireGuard file, such as routes and name servers.
 """
 
 from __future__ import annotations
@@ -23,8 +23,7 @@ from nefia.api.hub.tunnels import (
     TunnelSetDefaults,
 )
 from nefia.api.values import Duration
-from nefia.base.errors import Conflict, NewerFormat
-from nefia.base.feature_levels import PROFILES_LEVEL, SOURCES_LEVEL
+from nefia.base.errors import Conflict
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import DEFAULT_LIFETIME_HOURS, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile
@@ -32,16 +31,11 @@ from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.address_reuse import reusable_addresses
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory, command_for
-from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4, SetTunnelDefaults
+from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults
 from nefia.state.limits import MAX_LIFETIME_MS
 from nefia.state.records import ClientSettings, PeerProfile, PeerState, Person, TunnelDefaults
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.profiles import changed_defaults, changed_profile
-
-
-def needs_level(request: TunnelAdd) -> bool:
-    """Tell whether the request has anything that a lower level would lose."""
-    return any((*plain_settings(request).values(), request.unset, request.client))
 
 
 def require_in_cluster(directory: PeerDirectory, name: str) -> KnownPeer:
@@ -60,14 +54,6 @@ def require_unbound(person: Person, group: str) -> None:
     """Refuse to give a device a group that its person's would override."""
     if person.group and group not in ("", person.group):
         raise refusal("bound")
-
-
-def needs_newer_members(what: str, meanwhile: str) -> NewerFormat:
-    return NewerFormat(
-        f"a member runs nefia 0.4 or older, which cannot {what}",
-        changed=False,
-        hint=f"upgrade all members; until then, {meanwhile}",
-    )
 
 
 def renewal_ms(directory: PeerDirectory, key: str, services: Iterable[ServiceConfig]) -> int:
@@ -134,16 +120,14 @@ def with_stored_names(directory: PeerDirectory, request: TunnelAdd) -> TunnelAdd
 
 
 def addition_command(
-    directory: PeerDirectory, hub: Hub, request: TunnelAdd, level: int, now: int
-) -> AddTunnelPeer:
+    directory: PeerDirectory, hub: Hub, request: TunnelAdd, now: int
+) -> AddTunnelPeerV4:
     """Build the command for `PeerDirectory.addition`, at the cluster time `now`.
 
     Raises InvalidArgument.
     """
     lifetime_ms = duration_ms("expires", request.expires)
-    plain = replace(command_for(directory.service, request, level), lifetime_ms=lifetime_ms)
-    if level < PROFILES_LEVEL:
-        return plain
+    plain = replace(command_for(directory.service, request), lifetime_ms=lifetime_ms)
     key = request.public_key
     is_new = key not in directory.records and key not in directory.file.by_key
     command = AddTunnelPeerV4(
@@ -157,16 +141,12 @@ def addition_command(
     command.check()
     place = directory.service, key
     before = directory.registry.profiles.get(place) or PeerProfile(*place)
-    if level >= SOURCES_LEVEL and key in directory.records:
+    if key in directory.records:
         # Also for a peer of nobody, since an assignment may be committed before this command.
         command = replace(command, copies_nothing=True)
     if before.identity:
         person = rule.person_of(before.identity, directory.registry.people)
         require_unbound(person, request.group)
-        if level < SOURCES_LEVEL and "group" in request.unset and person.claimed_group:
-            # The older rule would pin it to the tunnel's default.
-            what = "let a device follow its person's claims again"
-            raise needs_newer_members(what, f"give it the group {person.claimed_group}")
     if (client := changed_profile(before, command).client) != before.client:
         ClientFile.of(hub, client).check()
     return command
@@ -184,7 +164,7 @@ def defaults_command(
         unset=tuple(sorted(set(request.unset))),
     )
     after = changed_defaults(directory.defaults, command, directory.registry.time_ms)
-    ClientFile.of(replace(hub, defaults=None), after.client).check()
+    ClientFile.of(replace(hub, defaults=Defaults()), after.client).check()
     return command
 
 

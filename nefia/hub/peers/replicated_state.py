@@ -19,7 +19,7 @@ from nefia.config import ServiceConfig
 from nefia.hub.link.endpoints import EndpointStore
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.node.replication.replica import Replica
-from nefia.state.commands import RecordSightings, RecordSightingsV7, Remember
+from nefia.state.commands import RecordSightingsV7, Remember
 from nefia.state.records import PeerSighting, TunnelDns, unless_refused
 
 
@@ -59,10 +59,6 @@ class ReplicaTunnelStore:
     async def remember(self, key: str, value: str) -> None:
         unless_refused(await self.replica.change(Remember(self.service, key, value)))
 
-    @property
-    def has_sightings(self) -> bool:
-        return self.replica.feature_level >= RecordSightings.level
-
     def sightings(self) -> Mapping[str, PeerSighting]:
         records = self.replica.applier.machine.tunnels.sightings.records
         return {each.public_key: each for each in records.values() if each.service == self.service}
@@ -73,9 +69,7 @@ class ReplicaTunnelStore:
         return [each for each in records.values() if each.service not in names]
 
     async def record(self, sightings: Sequence[PeerSighting]) -> None:
-        level = self.replica.feature_level
-        kind = RecordSightingsV7 if level >= RecordSightingsV7.level else RecordSightings
-        unless_refused(await self.replica.change(kind(tuple(sightings))))
+        unless_refused(await self.replica.change(RecordSightingsV7(tuple(sightings))))
 
     def usage(self) -> list[tuple[int, int, str]]:
         return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)

@@ -25,7 +25,7 @@ from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
 from nefia.hub.people import namesakes
-from nefia.hub.people.handover import handover_of, require_known_to_all, settling_key
+from nefia.hub.people.handover import handover_of, settling_key
 from nefia.hub.people.listing import Roster
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import AssignDevice, ChangePerson, Step
@@ -125,7 +125,6 @@ class Planner:
             drops_group=asked.drop_group,
         )
         command = settling_key(command, asked, peer, self.directory, self.roster.now, self.level)
-        require_known_to_all(command, self.level)
         return without_stale_owner(command, peer, person, self.level)
 
     def _person(self, who: str) -> tuple[Person, bool]:

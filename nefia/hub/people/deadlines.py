@@ -19,10 +19,6 @@ from nefia.state.records import Identity, UncheckedPerson
 class Deadlines:
     _hubs: Hubs
 
-    @property
-    def are_stored(self) -> bool:
-        return self._hubs.node.replica.feature_level >= MarkUnchecked.level
-
     def people(self) -> list[Identity]:
         return [each.identity for each in self._records()]
 
@@ -49,14 +45,13 @@ class Deadlines:
 
     async def start(self, people: Iterable[Identity]) -> None:
         """Give each of these people a deadline, unless they have one."""
-        new = [who for who in people if self.are_stored and not self._of(who)]
+        new = [who for who in people if not self._of(who)]
         for some in _batches(new):
             await self._hubs.context.commit(MarkUnchecked(some), "")
 
     async def renew(self, who: Identity) -> None:
         """A sign-in is the provider's approval, even if it brings no token."""
-        if self.are_stored:
-            await self._hubs.context.commit(MarkUnchecked((who,), has_signed_in=True), "")
+        await self._hubs.context.commit(MarkUnchecked((who,), has_signed_in=True), "")
 
     async def clear(self, people: Iterable[Identity]) -> None:
         for some in _batches([who for who in people if self._of(who)]):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from nefia.api.hub.assignments import Assignment
 from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
-from nefia.base.errors import InvalidArgument, NewerFormat
+from nefia.base.errors import InvalidArgument
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
@@ -48,16 +48,6 @@ def _ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory
     key = new_ended_key()
     sealed = directory.sealed(unknown_preshared_key(), key) if peer.has_preshared_key else b""
     return replace(command, placeholder_key=key, sealed_key=sealed)
-
-
-def require_known_to_all(command: AssignDevice, level: int) -> None:
-    if (command.drops_group or command.placeholder_key) and level < command.needed_level:
-        raise NewerFormat(
-            "a member runs nefia 0.8 or older, which cannot drop a device's group or end its key "
-            "when it changes hands",
-            changed=False,
-            hint="upgrade all members; until then, remove the device, and add or invite a new one",
-        )
 
 
 def handover_of(

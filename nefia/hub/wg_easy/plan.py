@@ -48,8 +48,6 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
     """
     hub = page.hub
     _require_same_key(server, hub)
-    if hub.defaults is None:
-        raise api.needs_upgrade()
     hub_defaults = asdict(hub.defaults.client)
     added_defaults = {
         key: value for key, value in asdict(server.defaults).items() if hub_defaults[key] is None

@@ -23,7 +23,11 @@ from nefia.net.mesh import Mesh
 from nefia.node.replication.replica import Replica
 from nefia.node.settings import Settings
 
-REACHED_AT = Call(6, RAW, RAW, level=3)
+REACHED_AT = Call(
+    6,
+    RAW,
+    RAW,
+)
 """Tells the leader the address at which it was reached."""
 CHECK_SECONDS = 2.0
 

@@ -5,8 +5,6 @@ The leader also says whether an invitation still holds, since the inviting membe
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from attrs import field, frozen
 from attrs.validators import ge, le, max_len
 
@@ -18,7 +16,6 @@ from nefia.base.errors import NefiaError, NoLeader, OutcomeUnknown, Permission
 from nefia.base.text import parse_node_id, printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
-from nefia.net.handshake import Welcome
 from nefia.node.cluster.revocation import has_changed_since
 from nefia.node.history import EventRecorder
 from nefia.state.cluster.events import what_happened
@@ -55,20 +52,17 @@ class Recorded:
     """The index of the leader's configuration."""
 
 
-RECORD_INVITATION = Call(51, InvitationStep, Recorded, level=4, changes=True, max_bytes=4096)
+RECORD_INVITATION = Call(51, InvitationStep, Recorded, changes=True, max_bytes=4096)
 
 
 class InvitationRecorder:
     """Both sides of `RECORD_INVITATION`. `met` is that of `Mesh`."""
 
-    def __init__(
-        self, history: EventRecorder, calls: Calls, met: Callable[[str], Welcome | None]
-    ) -> None:
+    def __init__(self, history: EventRecorder, calls: Calls) -> None:
         self._history = history
         self._replica = history.replica
         self._clock = history.clock
         self._calls = calls
-        self._met = met
         calls.serve(RECORD_INVITATION, self._record_here)
 
     async def record(self, step: InvitationStep) -> int:
@@ -96,9 +90,6 @@ class InvitationRecorder:
         if raft.leader_id in (None, raft.node_id):
             return await self._record_here("", step)
         assert raft.leader_id is not None
-        if (welcome := self._met(raft.leader_id)) and welcome.features < RECORD_INVITATION.level:
-            self._require_open(step)  # Only this member's own log shows the invitation then.
-            return Recorded(raft.log.configuration_index)
         return await self._calls.ask(raft.leader_id, RECORD_INVITATION, step, PATIENCE_SECONDS)
 
     async def _record_here(self, peer: str, step: InvitationStep) -> Recorded:

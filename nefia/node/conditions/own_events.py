@@ -1,14 +1,13 @@
 """The conditions that have an event of their own, such as `disk_low` for the warning `low_disk`.
 
-Earlier releases record these events, and users' rules wait for them. So the one line that records
-such a condition is shown as its event (`state.cluster.events.what_happened`). Members of those
-releases exchange the same events as the `problems` of their health reports.
+Users' rules wait for these events. So the one line that records such a condition is shown as its
+event (`state.cluster.events.what_happened`). Members exchange the same events as the `problems` of
+their health reports.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import cast
+from collections.abc import Iterable
 
 from msgspec.structs import astuple
 
@@ -16,7 +15,7 @@ from nefia.api import history as events
 from nefia.api.history import OwnEvent
 from nefia.api.remarks import Coded, daemon, faults, fencing, kind_of, node
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS
-from nefia.state.cluster.events import decode_detail, encode_detail
+from nefia.state.cluster.events import encode_detail
 
 _REPORTED = (
     events.DiskLow,
@@ -74,13 +73,6 @@ def problems_of(own: Iterable[OwnEvent | None], level: int) -> dict[str, str]:
         for what in own
         if isinstance(what, _REPORTED)
     }
-
-
-def events_in(problems: Mapping[str, str], node_id: str) -> Iterator[OwnEvent]:
-    """Undo `problems_of`."""
-    for kind in (each.kind() for each in _REPORTED):
-        if kind in problems:
-            yield cast(OwnEvent, decode_detail(kind, node_id, problems[kind]))
 
 
 def _printable(text: str) -> str:

@@ -18,7 +18,6 @@ from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.base.clock import next_tick
-from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.node.conditions import own_events
 from nefia.node.conditions.member_faults import MemberFaults
 from nefia.node.conditions.present import fitted
@@ -150,9 +149,7 @@ class ConditionRecorder:
 
     async def _begin(self, present: LocatedCondition) -> None:
         is_judged = present.condition.code in JUDGED_BY_LEADER
-        if not (self._keeps_conditions or is_judged):
-            await self._announce(present)
-        elif is_judged or len(self._open.by_key) < MAX_OPEN:
+        if is_judged or len(self._open.by_key) < MAX_OPEN:
             event = present.event
             if not is_judged and self._is_recent(present):
                 event = None  # `_announce` repeats it later, if the condition lasts.
@@ -260,16 +257,9 @@ class ConditionRecorder:
     def _now_ms(self) -> int:
         return self._replica.cluster_ms(self._clock.now())
 
-    @property
-    def _keeps_conditions(self) -> bool:
-        return self._replica.raft.log.configuration.features >= CONDITIONS_LEVEL
-
     async def _record(self, change: ConditionChange, node_id: str) -> None:
         """A failed write needs no retry here: the next comparison finds the same difference."""
-        if self._keeps_conditions:
-            await self._history.record(fitted(change), node_id)
-        elif change.event is not None:
-            await self._history.record(change.event, node_id)
+        await self._history.record(fitted(change), node_id)
         self._read_history()
 
 

@@ -6,19 +6,17 @@ leader. A change of the wording alone is not sent, so an idle cluster exchanges 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Annotated
 
 import msgspec
 import structlog
 from msgspec import Meta, Struct
 
-from nefia.api.history import ConditionKey, MemoryLow
+from nefia.api.history import ConditionKey
 from nefia.api.remarks import Coded, Impact, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import CONDITIONS_LEVEL
 from nefia.base.text import nesting
 from nefia.net.call import Call, Form
 from nefia.net.calls import Calls
@@ -66,9 +64,7 @@ def _decode(data: bytes) -> Report:
         raise Malformed(f"a report of conditions that does not decode: {error}") from None
 
 
-REPORT_CONDITIONS = Call(
-    90, Form(msgspec.json.encode, _decode), bool, level=CONDITIONS_LEVEL, max_bytes=MAX_REPORT_BYTES
-)
+REPORT_CONDITIONS = Call(90, Form(msgspec.json.encode, _decode), bool, max_bytes=MAX_REPORT_BYTES)
 
 
 class ConditionReports:
@@ -132,27 +128,8 @@ class ConditionReports:
 
     def holding_on(self, node_id: str) -> list[LocatedCondition] | None:
         """Return a member's conditions, or None if it has not reported them in this term."""
-        member = self._raft.log.configuration.get(node_id)
         term, holding = self._holding.get(node_id, (None, []))
-        if term == self._raft.term:
-            return holding
-        if member and member.features < CONDITIONS_LEVEL and node_id != self._raft.node_id:
-            return [*self._holding_on_earlier_release(node_id)]
-        return None
-
-    def _holding_on_earlier_release(self, node_id: str) -> Iterator[LocatedCondition]:
-        report = self._health.report_of(node_id)
-        for event in own_events.events_in(report.problems if report else {}, node_id):
-            if event.stored_kind != MemoryLow.kind():  # The leader itself warns of that.
-                condition = Coded(event.stored_kind, "warning", str(event))
-                yield LocatedCondition(
-                    node_id=node_id,
-                    condition=condition,
-                    subject=(node_id,),
-                    event=event,
-                    is_lasting=True,
-                    alerts=False,
-                )
+        return holding if term == self._raft.term else None
 
     def _examine(self) -> list[LocatedCondition]:
         now = self._clock.now()

@@ -22,8 +22,7 @@ from nefia.api.backup_record import BackupRecord
 from nefia.api.backups import MAX_AGE_MS
 from nefia.api.remarks.backups import BackupOverdue
 from nefia.base.clock import NodeClock
-from nefia.base.errors import NewerFormat, NotFound
-from nefia.base.feature_levels import BACKUPS_LEVEL
+from nefia.base.errors import NotFound
 from nefia.base.text import format_instant, format_second
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.service_lease import OWN_PREFIX, ServiceLease
@@ -169,11 +168,6 @@ class Backups:
         await self._replica.read()
         if max_age_ms == self.max_age_ms():
             return False
-        if max_age_ms and self._replica.feature_level < BACKUPS_LEVEL:
-            raise NewerFormat(
-                "a member runs nefia 0.6 or older, which as the leader would not watch the backups",
-                hint="upgrade all members first",
-            )
         await self._store(LIMIT, LIMIT_KEY, _Limit(self._now(), max_age_ms) if max_age_ms else None)
         return True
 

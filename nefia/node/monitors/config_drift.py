@@ -74,7 +74,6 @@ ALL_DIGESTS = Call(
     50,
     DigestsWanted,
     SaltedDigests,
-    level=4,
     max_answer_bytes=MAX_DIGESTS_BYTES,
     witness_may_ask=False,
 )
@@ -144,15 +143,10 @@ class DriftMonitor:
 
     @property
     def digests(self) -> dict[str, str]:
-        """The digests that anybody may see, which is also what members below level 4 compare."""
-        shown = {}
-        for key, digest in self._raw.items():
-            if isinstance(digest, FileDigest) and digest.is_in_level_3:
-                # A member of level 3 overlooks a missing key only if a key has a similar name.
-                shown[f"{key} (hidden)"] = ""
-            elif not isinstance(digest, SecretDigest) and key != PIN:
-                shown[key] = digest
-        return shown
+        """The digests that anybody may see."""
+        public = {key: it for key, it in self._raw.items() if not isinstance(it, SecretDigest)}
+        public.pop(PIN, None)
+        return public
 
     def update_files(self, files: Mapping[str, str]) -> None:
         """Replace the digests that `file_digests` makes."""

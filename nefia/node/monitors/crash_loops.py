@@ -17,7 +17,6 @@ from typing import NamedTuple
 from nefia.api import history
 from nefia.api.remarks.crashes import ServiceKeepsFailing
 from nefia.base.clock import NodeClock
-from nefia.base.feature_levels import NOTICE_LEVEL
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
@@ -53,8 +52,6 @@ class CrashLoops:
         self._crashes: defaultdict[str, deque[_Crash]] = defaultdict(lambda: deque(maxlen=CRASHES))
 
     def notices(self) -> Iterator[ServiceKeepsFailing]:
-        if self._replica.feature_level < NOTICE_LEVEL:
-            return
         applier = self._replica.applier
         if applier.failure is None:
             for line in applier.machine.history_after(self._newest):

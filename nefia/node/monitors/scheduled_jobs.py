@@ -16,7 +16,6 @@ from typing import NamedTuple
 from nefia.api.history import ConditionEnded
 from nefia.api.remarks.tasks import JobFailed, JobNotRun
 from nefia.base.clock import NodeClock
-from nefia.base.feature_levels import NOTICE_LEVEL
 from nefia.node.monitors.dead_tasks import MAX_QUEUES
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.conditions import change_of
@@ -55,8 +54,6 @@ class ScheduledJobs:
         notice ended. The successful task may expire first, and the notice must not return then."""
 
     def notices(self) -> Iterator[JobNotRun | JobFailed]:
-        if self._replica.feature_level < NOTICE_LEVEL:
-            return
         applier = self._replica.applier
         if applier.failure is None and applier.machine.applied_index != self._read_at:
             self._read(applier.machine)

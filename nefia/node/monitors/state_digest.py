@@ -56,7 +56,7 @@ class Digests:
 MAX_DIGESTS_BYTES = 4 * 1024
 """All digests of a node (`applier.MAX_DIGESTS` and the current one) take less than 3 KiB."""
 
-COMPARE_DIGESTS = Call(2, Digests, Digests, level=1, max_bytes=MAX_DIGESTS_BYTES)
+COMPARE_DIGESTS = Call(2, Digests, Digests, max_bytes=MAX_DIGESTS_BYTES)
 VERSION = f"{nefia.__version__}/{FEATURES}"
 
 

@@ -122,9 +122,7 @@ class StateLimiter:
                 await changed.wait()
 
     async def _set_limit(self) -> None:
-        # The newest configuration counts: a new cluster's first is committed only with the read.
-        level = self._replica.raft.log.configuration.features
-        if level < SetStateLimit.level or self._wanted() is None:
+        if self._wanted() is None:
             return
         await self._replica.read()  # a new leader may not have applied the newest limit yet
         former = self._in_force
@@ -227,10 +225,9 @@ class StateLimiter:
         in_force = self._in_force
         if configured is None or configured == in_force or self._replica.raft.leader_id is None:
             return None
-        awaits_upgrade = 0 < self._replica.feature_level < SetStateLimit.level
-        if not awaits_upgrade and in_force is None and self._is_new_cluster:
+        if in_force is None and self._is_new_cluster:
             return None  # The first leader is about to set one.
-        return StateLimitDiffers(configured, in_force, awaits_upgrade)
+        return StateLimitDiffers(configured, in_force)
 
     def _lack_of_limit(self) -> NoStateLimit | None:
         """Warn if an upgraded cluster has only the fixed bounds and is outgrowing this machine."""

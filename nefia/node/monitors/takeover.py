@@ -132,9 +132,6 @@ class Takeover:
         return {each for each in working if self._are_connected(each, node_id)}
 
     def _are_connected(self, one: str, other: str) -> bool:
-        """Return True unless either member reports that it cannot reach the other.
-
-        A member of an earlier version never reports that.
-        """
+        """Return True unless either member reports that it cannot reach the other."""
         reports = ((self._health.report_of(one), other), (self._health.report_of(other), one))
         return not any(report and peer in report.unreached for report, peer in reports)

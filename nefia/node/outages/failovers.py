@@ -29,7 +29,6 @@ from nefia.api.history import (
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import CONGESTION_LEVEL
 from nefia.base.text import format_instant, is_printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
@@ -83,7 +82,7 @@ class LastSeen:
             raise ValueError("the times or the node of a sighting are invalid")
 
 
-LAST_SEEN = Call(17, LastSeenRequest, LastSeen, level=3, max_bytes=256)
+LAST_SEEN = Call(17, LastSeenRequest, LastSeen, max_bytes=256)
 
 
 @define
@@ -254,8 +253,6 @@ class FailoverRecorder:
     async def _record_takeover(self, term: int, queues: Mapping[str, float]) -> None:
         """In a new term, wait until the services run here, and record from where they came."""
         await self._await_services(term)
-        if self._replica.feature_level < LAST_SEEN.level:
-            return
         states = self._services().status()
         down = [each.name for each in states if each.wanted and each.state != "running"]
         is_up = term in self._sightings
@@ -298,8 +295,7 @@ class FailoverRecorder:
         self, failover: Failover, term: int, until: float, queues: Mapping[str, float]
     ) -> Failover:
         """Add a congested link, and the devices' answers. The downtime has lasted `until` then."""
-        if self._replica.feature_level >= CONGESTION_LEVEL:
-            failover = with_congestion(failover, queues, self._replica.raft.options.leader_lease)
+        failover = with_congestion(failover, queues, self._replica.raft.options.leader_lease)
         down_since = None if failover.downtime_ms is None else until - failover.downtime_ms / 1000
         since = -math.inf if down_since is None else down_since
         self._waiting = {term: failover}
@@ -347,7 +343,7 @@ class FailoverRecorder:
         add(self._last_seen(term))
         with self._clock.deadline_scope(self._clock.now() + ASK_SECONDS):
             async with trio.open_nursery() as nursery:
-                for peer in self._member_health.connected(LAST_SEEN.level):
+                for peer in self._member_health.connected():
                     nursery.start_soon(ask, peer)
         return [each for each in found if 0 < each.term < term]
 

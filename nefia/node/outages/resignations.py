@@ -17,7 +17,6 @@ from attrs import frozen
 from nefia.api.history import Elected, Resigned, Switchover
 from nefia.api.remarks import Cause, causes
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import CODED_LEVEL
 from nefia.base.text import is_printable, printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
@@ -37,7 +36,7 @@ class Resignation:
     """As the history stores it for `Resigned`, or "" if the member does not know."""
 
 
-WHY_RESIGNED = Call(19, Resignation, Resignation, level=3, max_answer_bytes=10_000)
+WHY_RESIGNED = Call(19, Resignation, Resignation, max_answer_bytes=10_000)
 
 
 class Resignations:
@@ -71,8 +70,7 @@ class Resignations:
         if self._cause is None:
             return Resignation()
         level = self._replica.feature_level
-        limit = None if level >= CODED_LEVEL else MAX_REASON_CHARACTERS
-        return Resignation(encode_detail(Resigned(self._cause), level, limit))
+        return Resignation(encode_detail(Resigned(self._cause), level, None))
 
     async def record(self, term: int) -> tuple[str, Cause] | None:
         """Record why this node was told to campaign, unless the history says it already.
@@ -81,8 +79,7 @@ class Resignations:
         that has resigned and its reason, if there is one.
         """
         told = self._replica.raft.campaign_cause
-        level = self._replica.feature_level
-        if not isinstance(told, causes.ToldToCampaign) or level < WHY_RESIGNED.level:
+        if not isinstance(told, causes.ToldToCampaign):
             return None
         if self._is_switchover_recorded(term):
             return None

@@ -45,7 +45,7 @@ class FetchedReport:
     report: HealthReport | None = None
 
 
-FETCH_REPORT = Call(29, ReportWanted, FetchedReport, level=4, max_answer_bytes=MAX_REPORT_BYTES)
+FETCH_REPORT = Call(29, ReportWanted, FetchedReport, max_answer_bytes=MAX_REPORT_BYTES)
 
 
 class Detours:
@@ -66,8 +66,8 @@ class Detours:
         """Return each silent voter that another one reaches, as seen there, if a search is due."""
         health = self._member_health
         found: dict[str, Voter] = {}
-        able = health.connected(FETCH_REPORT.level)
-        vias = [it.node_id for it in voters if it.is_caught_up and it.node_id in able]
+        connected = health.connected()
+        vias = [it.node_id for it in voters if it.is_caught_up and it.node_id in connected]
         silent = [it for it in voters if not it.is_heard]
         if not (vias and silent) or self._clock.now() < self._next_search_at:
             return found
@@ -107,7 +107,7 @@ class Detours:
         health = self._member_health
         if node_id == health.node_id:
             return FetchedReport(health.own)
-        if node_id not in health.connected(FETCH_REPORT.level):
+        if node_id not in health.connected():
             return FetchedReport()
         if await self._fetch(node_id, node_id, HOP_SECONDS) is None:
             return FetchedReport()

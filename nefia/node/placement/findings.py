@@ -14,7 +14,6 @@ from nefia.api.remarks import Cause, StatusWarning
 from nefia.api.remarks.causes import EntriesNotStored, LacksCpu, NoWorkingMajority, WriteStalled
 from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
 from nefia.base.clock import NodeClock
-from nefia.base.feature_levels import STARVATION_LEVEL
 from nefia.node.placement.survey_messages import Reach
 from nefia.raft.core import Raft
 from nefia.raft.quorum import majority
@@ -185,14 +184,8 @@ class Findings:
 
     @property
     def starved(self) -> frozenset[str]:
-        """The members whose lack of CPU time explains late writes and lost messages.
-
-        It is empty until all members know that cause, since the history may store it.
-        """
-        late_ms = self.late_ms
-        if not late_ms or self._raft.log.configuration.features < STARVATION_LEVEL:
-            return frozenset()
-        return frozenset(late_ms)
+        """The members whose lack of CPU time explains late writes and lost messages."""
+        return frozenset(self.late_ms)
 
     # Disks.
 

@@ -20,7 +20,6 @@ from nefia.api.remarks.node import TakeoverDelayed
 from nefia.api.status import Status
 from nefia.base.clock import next_tick, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.node.cluster import followers
 from nefia.node.job_wait import JobWait
 from nefia.node.leader_services import require_commit
@@ -237,7 +236,7 @@ class LeaderPlacement:
         records.onward = ""
         are_both_unfit = records.own.ability is move.to.eligibility.ability is Ability.UNFIT
         lost_role = self._role_lost_to(move.to)
-        if are_both_unfit and lost_role and self._replica.feature_level >= ROLES_LEVEL:
+        if are_both_unfit and lost_role:
             # A check that fails on both is not the reason, and would make this switchover alert.
             move = evolve(move, cause=causes.LacksRole(lost_role))
         _log.info("leader_makes_way", to=to, reason=str(move.cause))

@@ -12,11 +12,11 @@ import math
 import operator
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 import trio
-from attrs import evolve, field, fields_dict, frozen
+from attrs import evolve, field, frozen
 from attrs.validators import max_len
 
 from nefia.api.hub import dns
@@ -24,7 +24,6 @@ from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.base.text import is_printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
@@ -59,7 +58,6 @@ ROLE = "role"
 """The name of a `can_run` with `can_run_is_role`, among the failed checks."""
 NOT_APPLYING = causes.ChecksFail("it does not apply its log", (FailedCheck("apply"),))
 
-R = TypeVar("R", bound="BasicReport")
 
 _log = structlog.get_logger("nefia.node")
 
@@ -87,8 +85,8 @@ class Attachment:
 
 
 @frozen(kw_only=True)
-class BasicReport:
-    """What a node reports about itself, to members of every version."""
+class HealthReport:
+    """What a node reports about itself. The order of the fields is that on the wire."""
 
     reason: str = ""
     """Why it could not run its services now. It is "" if it could, or has not checked yet."""
@@ -101,32 +99,10 @@ class BasicReport:
     """The names of its configured services, in order."""
     problems: dict[str, str] = field(factory=dict)
     """The detail of each problem, by kind (`node.conditions.own_events`)."""
-
-    def __attrs_post_init__(self) -> None:
-        texts = (self.reason, *self.problems, *self.problems.values())
-        too_many = len(self.services) > MAX_SERVICES or len(self.problems) > MAX_PROBLEMS
-        if too_many or max(map(len, texts)) > MAX_REASON_CHARACTERS:
-            raise ValueError("the health report is too large")
-        if not all(len(name) <= MAX_NAME_CHARACTERS for name in self.services):
-            raise ValueError("a service name is too long")
-        if not is_printable("".join((*texts, *self.services))):
-            raise ValueError("the health report is not printable")
-
-
-@frozen(kw_only=True)
-class Level3Report(BasicReport):
-    """The report that members of feature level 3 read and send."""
-
     settings: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
     """The digest of its configuration (`node.monitors.config_drift`)."""
     serving_term: int = 0
     """The term in which it runs all services now, or 0 (`node.outages.failovers`)."""
-
-
-@frozen(kw_only=True)
-class Level4Report(Level3Report):
-    """The report that members of feature levels 4 to 6 read and send."""
-
     failed: FailedChecks = NONE_FAILED
     weight: int = 0
     """What its weighted checks add to `priority` now. It may be negative."""
@@ -149,15 +125,24 @@ class Level4Report(Level3Report):
     """The keys in which it finds itself to differ from the leader. A witness relies on that."""
     clock_ahead_s: int = 0
     """How far its clock is from most voters', if that harms clients (`monitors.clock_skew`)."""
+    not_storing: tuple[str, ...] = ()
+    """If it leads, the members that store none of what they lack (`monitors.standstills`)."""
+    is_not_applying: bool = False
+    """True while it applies none of the committed entries in its log."""
 
     def __attrs_post_init__(self) -> None:
-        super().__attrs_post_init__()
+        texts = (self.reason, *self.problems, *self.problems.values())
+        too_many = len(self.services) > MAX_SERVICES or len(self.problems) > MAX_PROBLEMS
+        if too_many or max(map(len, texts)) > MAX_REASON_CHARACTERS:
+            raise ValueError("the health report is too large")
+        if not all(len(name) <= MAX_NAME_CHARACTERS for name in self.services):
+            raise ValueError("a service name is too long")
         names = [name for each in self.failing for name in (each.check, each.service)]
         if any(len(name) > MAX_NAME_CHARACTERS for name in names):
             raise ValueError("the name of a check is too long")
         if abs(self.clock_ahead_s) * 1000 > 2 * MAX_TIME_MS:
             raise ValueError("the clock in the health report is out of bounds")
-        if not is_printable("".join((self.lowered_by, self.drift, *names))):
+        if not is_printable("".join((*texts, *self.services, self.lowered_by, self.drift, *names))):
             raise ValueError("the health report is not printable")
 
     @property
@@ -185,39 +170,7 @@ class Level4Report(Level3Report):
         return max(MIN_PRIORITY, min(self.priority + self.weight, MAX_PRIORITY))
 
 
-@frozen(kw_only=True)
-class HealthReport(Level4Report):
-    """The whole report, which members below feature level 7 cannot read and do not send."""
-
-    not_storing: tuple[str, ...] = ()
-    """If it leads, the members that store none of what they lack (`monitors.standstills`)."""
-    is_not_applying: bool = False
-    """True while it applies none of the committed entries in its log."""
-
-
-REPORTS: dict[type[BasicReport], Call[Any, Any]] = {
-    kind: Call(number, kind, kind, level=level, max_bytes=MAX_REPORT_BYTES)
-    for number, kind, level in (
-        (230, HealthReport, 7),
-        (28, Level4Report, 4),
-        (16, Level3Report, 3),
-        (3, BasicReport, 0),
-    )
-}
-"""The call that exchanges each kind of report, the newest first."""
-
-
-def _as(kind: type[R], report: BasicReport) -> R:
-    """Convert a report, by dropping fields or by adding their defaults.
-
-    All versions must see the same priority, or they would pass the leadership back and forth.
-    """
-    if type(report) is kind:
-        return report
-    if isinstance(report, Level4Report) and not issubclass(kind, Level4Report):
-        report = evolve(report, priority=report.weighted_priority)
-    shared = fields_dict(kind).keys() & fields_dict(type(report)).keys()
-    return kind(**{name: getattr(report, name) for name in shared})
+REPORT = Call(230, HealthReport, HealthReport, max_bytes=MAX_REPORT_BYTES)
 
 
 class MemberHealth:
@@ -261,8 +214,7 @@ class MemberHealth:
         self._sending: set[str] = set()
         self._wake = trio.Event()
         self._seen: tuple[ServiceLease, int, Configuration] | None = None
-        for call in REPORTS.values():
-            calls.serve(call, self._answer)
+        calls.serve(REPORT, self._answer)
 
     # Inputs and queries.
 
@@ -335,8 +287,7 @@ class MemberHealth:
     def are_comparable(self, one: str, other: str) -> bool:
         """Return whether each has run its `can_run` checks since the other's results changed.
 
-        Until then, a difference may only mean that one has not yet noticed what affects both. A
-        member of an earlier version does not check again, and is taken at its word.
+        Until then, a difference may only mean that one has not yet noticed what affects both.
         """
         here = self.report_of(one)
         there = self.report_of(other)
@@ -397,10 +348,9 @@ class MemberHealth:
         report = self.report_of(raft.leader_id or "")
         return self.members.intersection(report.not_storing if report else ())
 
-    def connected(self, feature_level: int = 0) -> list[str]:
-        """Return the other members that are connected and support that feature level."""
-        welcomes = {peer: self._met(peer) for peer in sorted(self.members - {self.node_id})}
-        return [peer for peer, it in welcomes.items() if it and it.features >= feature_level]
+    def connected(self) -> list[str]:
+        """Return the other members that are connected."""
+        return [peer for peer in sorted(self.members - {self.node_id}) if self._met(peer)]
 
     def report_of(self, node_id: str) -> HealthReport | None:
         return self.own if node_id == self.node_id else self._reports.get(node_id)
@@ -426,12 +376,10 @@ class MemberHealth:
         return [peer for peer in idle if self._sent.get(peer) != self.own]
 
     async def _send(self, peer: str, report: HealthReport) -> None:
-        known = (kind for kind, call in REPORTS.items() if self._calls.knows(peer, call))
-        kind = next(known, BasicReport)
         self._sent[peer] = report
         requests = self._requests[peer]
         try:
-            answer = await self._calls.ask(peer, REPORTS[kind], _as(kind, report), SEND_SECONDS)
+            answer = await self._calls.ask(peer, REPORT, report, SEND_SECONDS)
             if requests == self._requests[peer]:  # Otherwise a newer report may have overtaken it.
                 self._store(peer, answer)
         except NefiaError as error:
@@ -442,16 +390,15 @@ class MemberHealth:
             self._sending.discard(peer)
             self._wake.set()
 
-    def _answer(self, peer: str, received: BasicReport) -> BasicReport:
+    def _answer(self, peer: str, received: HealthReport) -> HealthReport:
         """Store the report of `peer` and return this node's."""
         self._requests[peer] += 1
         if self._sent.get(peer, self.own) != self.own:  # It now gets another than the one sent.
             del self._sent[peer]
         self._store(peer, received)
-        return _as(type(received), self.own)
+        return self.own
 
-    def _store(self, peer: str, received: BasicReport) -> None:
-        report = _as(HealthReport, received)
+    def _store(self, peer: str, report: HealthReport) -> None:
         if self._reports.get(peer) != report:
             self._reports[peer] = report
             self.refresh()
@@ -521,18 +468,13 @@ class MemberHealth:
 
     def failure_in(self, report: HealthReport) -> causes.ChecksFail | None:
         """Return the failed checks that need a repair, which a role does not."""
-        if report.lacked_role and self.replica.feature_level >= ROLES_LEVEL:
+        if report.lacked_role:
             others = tuple(each for each in report.failing if each.check != ROLE)
             return causes.ChecksFail(report.reason, others) if others else None
         return causes.ChecksFail(report.reason, report.failing) if report.reason else None
 
     def _has_harmful_clock(self, node_id: str, report: HealthReport) -> bool:
-        """A leader whose clock is ahead stays, since it is the switchover that strands clients.
-
-        Older members do not get this report, and would hand the leadership back for its priority.
-        """
-        if self.replica.feature_level < REPORTS[Level4Report].level:
-            return False
+        """A leader whose clock is ahead stays, since it is the switchover that strands clients."""
         return report.clock_ahead_s < 0 or (report.clock_ahead_s > 0 and node_id != self.leader_id)
 
     def suspect_seconds(self, node_id: str) -> float:

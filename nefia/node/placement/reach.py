@@ -18,11 +18,10 @@ from itertools import count
 
 import structlog
 import trio
-from attrs import asdict, evolve, fields_dict
+from attrs import evolve
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import NOTE_LEVEL, STARVATION_LEVEL, SURVEY_LEVEL
 from nefia.net.call import UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.findings import PAUSE_SECONDS, Findings
@@ -35,7 +34,6 @@ from nefia.node.placement.survey_messages import (
     NOTES,
     PADDING_BYTES,
     PROBE,
-    Level4Reach,
     Probe,
     Reach,
     Starved,
@@ -116,8 +114,8 @@ class ReachSurvey:
     def receive(self, peer: str, note: bytes) -> None:
         """Take a note of `peer`. Raises Malformed."""
         decoded = NOTES.decode(note)
-        if isinstance(decoded, Level4Reach):
-            self._store_result(peer, Reach(**asdict(decoded, recurse=False)))
+        if isinstance(decoded, Reach):
+            self._store_result(peer, decoded)
         elif isinstance(decoded, Starved):
             self._store_lateness(peer, decoded.late_ms)
         elif peer in self._health.members:
@@ -130,7 +128,7 @@ class ReachSurvey:
             return
         self._store_lateness(node_id, late_ms)
         for peer in sorted(self._health.members):
-            if self._mesh.shared_level(peer) >= STARVATION_LEVEL:
+            if self._mesh.has_met(peer):
                 self._mesh.send_note(peer, NOTES.encode(Starved(late_ms)))
 
     def _store_lateness(self, node_id: str, late_ms: int) -> None:
@@ -304,10 +302,8 @@ class ReachSurvey:
         self._findings.own = reach
         self._health.refresh()
         for peer in sorted(self._health.members):
-            if (level := self._mesh.shared_level(peer)) >= SURVEY_LEVEL:
-                kind = Reach if level >= NOTE_LEVEL else Level4Reach
-                note = kind(**{name: getattr(reach, name) for name in fields_dict(kind)})
-                self._mesh.send_note(peer, NOTES.encode(note))
+            if self._mesh.has_met(peer):
+                self._mesh.send_note(peer, NOTES.encode(reach))
 
     # This node's disk.
 

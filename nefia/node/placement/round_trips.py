@@ -12,7 +12,6 @@ import math
 from attrs import frozen
 
 from nefia.base.clock import NodeClock
-from nefia.base.feature_levels import PING_LEVEL
 from nefia.net.mesh import Mesh
 from nefia.node.placement.survey_messages import NOTES, Ping, Pong
 
@@ -30,7 +29,7 @@ class RoundTrips:
         self._newest: dict[str, _Measurement] = {}
 
     def can_measure(self, peer: str) -> bool:
-        return self._mesh.shared_level(peer) >= PING_LEVEL
+        return self._mesh.has_met(peer)
 
     def ping(self, peer: str) -> None:
         if self.can_measure(peer):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from nefia.base.feature_levels import SURVEY_LEVEL
 from nefia.net.call import Call
 from nefia.state.codec import Codec
 
@@ -17,7 +16,7 @@ MAX_MESSAGE_BYTES = 2048
 
 @frozen
 class Probe:
-    """A large request. A member below `SURVEY_LEVEL` refuses it, which shows that it arrived."""
+    """A large request."""
 
     padding: bytes
 
@@ -34,8 +33,8 @@ class VoterState:
 
 
 @frozen(kw_only=True)
-class Level4Reach:
-    """The result of one node's survey, as members of feature level 4 read and send it."""
+class Reach:
+    """The result of one node's survey."""
 
     is_stuck: bool = False
     """True if the node leads, and changes or its services have been waiting for a while."""
@@ -52,12 +51,6 @@ class Level4Reach:
     leader's. Otherwise it is empty."""
     presumed: tuple[str, ...] = ()
     """The voters that it has counted although they are too old to describe their disk and log."""
-
-
-@frozen(kw_only=True)
-class Reach(Level4Reach):
-    """The whole result."""
-
     lapse: int = 0
     """If the node leads and has had two setbacks or more, the newest one (`results`)."""
     outlasted: int = 0
@@ -103,11 +96,10 @@ PROBE = Call(
     14,
     Probe,
     VoterState,
-    level=SURVEY_LEVEL,
     max_bytes=PADDING_BYTES + MAX_MESSAGE_BYTES,
     max_answer_bytes=MAX_MESSAGE_BYTES,
     alone=True,
 )
-NOTES: Codec[Level4Reach | Ping | Pong | Starved] = Codec(
-    {1: Level4Reach, 2: Reach, 3: Ping, 4: Pong, 5: Starved}, MAX_MESSAGE_BYTES
+NOTES: Codec[Reach | Ping | Pong | Starved] = Codec(
+    {2: Reach, 3: Ping, 4: Pong, 5: Starved}, MAX_MESSAGE_BYTES
 )

@@ -55,8 +55,6 @@ class Forwarded:
 
     @classmethod
     def decode(cls, data: bytes) -> Forwarded:
-        if b"\n" not in data:  # Before 0.2.0, a member named no user.
-            return cls("", [data])
         user, *lines = data.split(b"\n", MAX_BATCH_LINES + 1)
         if not 1 <= len(lines) <= MAX_BATCH_LINES:
             raise Malformed(f"a forwarded request must have 1 to {MAX_BATCH_LINES} lines")
@@ -70,7 +68,6 @@ ACTION = Call(
     FIRST_UNTAGGED,  # Number 32, which `old_calls` sends without its number.
     _LINES,
     RAW,
-    level=1,
     changes=True,
     max_bytes=_MAX_BYTES,
     max_running=48,
@@ -80,7 +77,6 @@ WAITING_CLAIM = Call(
     33,  # The call's number.
     _LINES,
     RAW,
-    level=1,
     changes=True,
     max_bytes=_MAX_BYTES,
     max_running=1024,
@@ -91,7 +87,6 @@ CHANGES = Call(
     34,  # The call's number.
     _LINES,
     RAW,
-    level=4,
     changes=True,
     max_bytes=_MAX_BYTES,
     max_running=1024,
@@ -171,15 +166,9 @@ class Forwarder:
 
     @property
     def takes_batches(self) -> bool:
-        """True if another node leads, and its version knows `forward_changes`."""
+        """True if another node leads, at a known address."""
         leader_id = self._other_leader
-        # Batches need the standing connection that all calls share from feature level 4 on.
-        return leader_id is not None and self._calls.is_standing(leader_id)
-
-    @property
-    def level_of_leader(self) -> int:
-        """The feature level that both this node and the other leader know, or 0."""
-        return self._calls.shared_level(self._other_leader or "")
+        return leader_id is not None and self._calls.has_address(leader_id)
 
     def forward_changes(
         self,

@@ -47,9 +47,7 @@ class MissingEntries:
 
 ENTRIES: Form[tuple[Entry, ...]] = Form(encode_entries, decode_entries)
 MAX_ENTRIES_BYTES = MAX_FRAME_BYTES - 1
-MISSING_ENTRIES = Call(
-    1, MissingEntries, ENTRIES, level=1, max_bytes=64, max_answer_bytes=MAX_ENTRIES_BYTES
-)
+MISSING_ENTRIES = Call(1, MissingEntries, ENTRIES, max_bytes=64, max_answer_bytes=MAX_ENTRIES_BYTES)
 
 
 class LogRepair:

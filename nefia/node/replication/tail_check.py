@@ -49,9 +49,7 @@ class EntriesAfter:
     term: int
 
 
-ENTRIES_AFTER = Call(
-    5, EntriesAfter, ENTRIES, level=3, max_bytes=64, max_answer_bytes=MAX_ENTRIES_BYTES
-)
+ENTRIES_AFTER = Call(5, EntriesAfter, ENTRIES, max_bytes=64, max_answer_bytes=MAX_ENTRIES_BYTES)
 
 
 class TailCheck:
@@ -127,11 +125,8 @@ class TailCheck:
 
     async def _ask(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
         """Return the voter's entries after `end`, or None if it is unreachable."""
-        welcome = self._mesh.met(voter)
-        if welcome is None:
+        if self._mesh.met(voter) is None:
             return None
-        if welcome.features < ENTRIES_AFTER.level:
-            return ()
         request = EntriesAfter(*end)
         try:
             entries = await self._mesh.calls.ask(voter, ENTRIES_AFTER, request, MAX_CHECK_SECONDS)

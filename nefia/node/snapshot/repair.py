@@ -75,7 +75,11 @@ class SnapshotAvailability:
     problem: str
 
 
-SNAPSHOT_WANTED = Call(4, SnapshotWanted, SnapshotAvailability, level=3)
+SNAPSHOT_WANTED = Call(
+    4,
+    SnapshotWanted,
+    SnapshotAvailability,
+)
 
 
 def _fields(answer: SnapshotAvailability | str) -> dict[str, Any]:
@@ -168,11 +172,8 @@ class SnapshotRepair:
         installer.source = None
 
     async def _ask(self, peer: str, wanted: SnapshotWanted) -> SnapshotAvailability | str:
-        welcome = self._mesh.met(peer)
-        if welcome is None:
+        if self._mesh.met(peer) is None:
             return "it is unreachable"
-        if welcome.features < SNAPSHOT_WANTED.level:
-            return "it runs an older nefia, which cannot send one; upgrade it"
         try:
             return await self._mesh.calls.ask(peer, SNAPSHOT_WANTED, wanted, ASK_SECONDS)
         except NotMember:

@@ -22,7 +22,7 @@ from nefia.config.push.store import Kept, Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push.bundles import FETCH_SECONDS, Bundles
-from nefia.provisioning.push.messages import CALLS, LIST_KEPT, Fetch, KeptVersions, ListKept
+from nefia.provisioning.push.messages import LIST_KEPT, KeptVersions, ListKept
 from nefia.state.records import Statement
 
 RETRY_SECONDS = 5.0
@@ -131,14 +131,10 @@ class Collector:
         missing &= await self._missing()
 
     async def _kept_by(self, peer: str) -> tuple[Kept, ...]:
-        """Return the versions that `peer` keeps. nefia 0.2.0 lists none, but has the newest."""
         calls = self._node().calls
-        newest = self._accepted()
-        if calls.knows(peer, LIST_KEPT):
-            return (await calls.ask(peer, LIST_KEPT, ListKept(), FETCH_SECONDS)).versions
-        if not calls.knows(peer, CALLS[Fetch]):
+        if not calls.knows(peer, LIST_KEPT):
             raise PeerUnreachable("it is not reachable")
-        return (self._bundles.history().kept_of(newest),) if newest else ()
+        return (await calls.ask(peer, LIST_KEPT, ListKept(), FETCH_SECONDS)).versions
 
     async def answer(self, peer: str, _: ListKept) -> KeptVersions:
         """List this node's versions, without its local edits. Raises Permission for a witness."""

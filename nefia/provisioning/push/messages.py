@@ -94,7 +94,7 @@ class KeptVersions:
     versions: tuple[Kept, ...]
 
 
-LIST_KEPT = Call(61, ListKept, KeptVersions, level=4, max_answer_bytes=16 * 1024)
+LIST_KEPT = Call(61, ListKept, KeptVersions, max_answer_bytes=16 * 1024)
 
 Request: TypeAlias = Check | Compare | Locate | Store | Fetch | Await | Confirm
 CALLS: dict[type[Request], Call[Any, Answer]] = {

@@ -55,7 +55,6 @@ from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, 
 from nefia.provisioning.push.requirements import require_one_link
 from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, encode_statement
-from nefia.state.commands import PutStatement
 from nefia.state.records import Statement
 
 STEP_SECONDS = AWAIT_SECONDS + 5.0
@@ -125,8 +124,6 @@ class Sender:
                     f". If the mistake is in version {name} itself, take what you need from nefia "
                     f"config diff --show-secrets files {name}, and push that"
                 )
-            if older := ", ".join(sorted(self._older(refusals))):
-                hint += f". If a key is unknown, upgrade nefia on {older} first"
             raise InvalidConfiguration(
                 f"the push is refused by {', '.join(refusals)}:\n{_listed(refusals)}", hint=hint
             )
@@ -144,10 +141,7 @@ class Sender:
         return PushChecked(version, changes, absent, is_needless, unequal)
 
     async def _unequal_files(self, statement: Statement) -> list[str]:
-        """Return the files that the services run, that differ, and that the push does not copy.
-
-        A member of nefia 0.8.0 or older is not compared.
-        """
+        """Return the files that the services run, that differ, and that the push does not copy."""
         servers = []
         for answer in _with_files(await self._ask_all(Compare(statement))).values():
             parts = [line.partition(" ") for line in answer.lines]
@@ -156,20 +150,11 @@ class Sender:
 
     async def _is_confirmed(self, number: int, absent: Sequence[str]) -> bool:
         """Return whether all members but the absent ones run this version."""
-        node = self._node()
-        older = self._older(node.configuration.ids - {*absent})
-        answers = await self._ask_all(Confirm(number), but={*absent, *older})
-        answers |= await self._ask_all(Await(number), but=node.configuration.ids - older)
+        answers = await self._ask_all(Confirm(number), but={*absent})
         doubts = {name: it.message for name, it in answers.items() if isinstance(it, NefiaError)}
         if doubts:
             _log.warning("push_repeats_version", version=number, reasons=doubts)
         return not doubts
-
-    def _older(self, members: Iterable[str]) -> set[str]:
-        """Return those of these connected members that run nefia 0.2.0."""
-        node = self._node()
-        confirm = messages.CALLS[Confirm]
-        return {it for it in members if it != node.node_id and not node.calls.knows(it, confirm)}
 
     async def _draft(self, statement: Statement, source: Source) -> Draft:
         """Pack the bundle that the command has signed. Raises NefiaError."""
@@ -263,7 +248,6 @@ class Sender:
             await self._bundles.on_disk(self._bundles.store.set_pending, None)
 
     async def _store_and_commit(self, statement: Statement) -> None:
-        self._require_level()
         answers = await self._ask_all(Store(statement))
         if conflict := next((it for it in answers.values() if isinstance(it, Conflict)), None):
             raise conflict
@@ -293,14 +277,6 @@ class Sender:
             )
         if not await node.replica.until(lambda: bool(node.leader_id), LEADER_SECONDS):
             raise node.replica.not_leader()
-        self._require_level()
-
-    def _require_level(self) -> None:
-        if self._node().replica.feature_level < PutStatement.level:
-            raise NewerFormat(
-                "a member runs a version of nefia that does not know config push",
-                hint=UPGRADE_HINT,
-            )
 
     def _require_majority(self, answers: Answers) -> None:
         """Raise NoQuorum unless every majority of the voters has a server that has answered.

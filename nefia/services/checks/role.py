@@ -18,7 +18,6 @@ from nefia.api.remarks.causes import FailedCheck
 from nefia.api.remarks.node import PendingWarning
 from nefia.api.remarks.roles import RoleContested, RoleNotFollowed, RoleVacant
 from nefia.base.clock import NodeClock, next_tick
-from nefia.base.feature_levels import ROLES_LEVEL
 from nefia.config import ServiceConfig
 from nefia.node.placement.member_health import MemberHealth
 
@@ -47,7 +46,7 @@ class RoleMonitor:
                 await self._members.changed.wait()
 
     def remarks(self) -> Iterator[Remark]:
-        if not self._service or self._members.replica.feature_level < ROLES_LEVEL:
+        if not self._service:
             return
         if fault := self._fault(self._service.name):
             has_lasted = self._clock.now() >= self._wrong_since + self._service.role_grace

@@ -206,8 +206,7 @@ class Outbox:
             result = await self._perform(request, task)
         except NefiaError as error:
             return await self._failure(task, error)
-        kind = AckAction if self._node.replica.feature_level >= AckAction.level else AckTask
-        return kind(task.id, task.token, msgspec.json.encode(result))
+        return AckAction(task.id, task.token, msgspec.json.encode(result))
 
     async def _failure(self, task: Task, error: NefiaError) -> Command:
         """Return the command for a failure. An error in the event itself cancels the task."""

@@ -321,8 +321,6 @@ class ReactorRun:
         replica = self._node.replica
         # As nefia's own client, a cluster event does not queue behind those of the beacons.
         client = self if isinstance(push, PushBeaconEvent) else None
-        if replica.feature_level < push.level:
-            push = PushTasks(push.tasks)
         try:
             outcome = unless_refused(await replica.change(push, client=client))
         except Overloaded:

@@ -12,7 +12,7 @@ from nefia.net.call import RAW, Call, UnknownCall
 from nefia.node.node import Node
 from nefia.services.links import Links
 
-HAS_MAC = Call(7, RAW, bool, level=4, max_bytes=64)
+HAS_MAC = Call(7, RAW, bool, max_bytes=64)
 ASK_SECONDS = 1.0
 
 

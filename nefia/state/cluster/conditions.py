@@ -93,7 +93,7 @@ class OpenConditions:
                     self.by_key.pop(what.key, None)
                 case history.Removed():
                     self._forget_member(line.node_id)
-                # A leader below `CONDITIONS_LEVEL` records only these beginnings with their ends.
+                # A leader below level 7 recorded only these beginnings with their ends.
                 case history.Unreachable():
                     self._begin_unless_open(line, MemberUnreachable(line.node_id))
                 case history.Unfit(cause=cause):

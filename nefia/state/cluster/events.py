@@ -3,7 +3,7 @@
 A `Happening` is an event's code with its data, such as that a node has moved, and to which address.
 
 From its level `coded_from` on, the detail is the JSON of a `Happening`, and is worded where it is
-shown. Below that level it is the sentence, which members of earlier versions show as it is. Every
+shown. Below that level it is the sentence, as in old data. Every
 member stores the text that the leader proposed, so all have the same digest either way.
 """
 
@@ -22,8 +22,8 @@ from nefia.api.history import (
     HistoryEvent,
     Undescribed,
 )
-from nefia.api.legacy.history import read_detail, released_detail
 from nefia.base.text import format_instant
+from nefia.migrations.sentences import read_detail, released_detail
 from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
 from nefia.state.records import Event
 

@@ -38,7 +38,8 @@ from sys import intern
 from msgspec.structs import replace
 
 from nefia.api.queue import lease_expiry
-from nefia.state import commands, footprint, format3
+from nefia.migrations import entries_format3
+from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
     MAX_ANSWER_BYTES,
@@ -175,7 +176,7 @@ class Queue:
         self._pushed: list[Task] = []
         """Pushed tasks that are not yet in the table and the index (see `flush`)."""
         self.format3 = False
-        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
+        """True while an entry of the first release is applied (`entries_format3`)."""
         self.removed: Callable[[Task], None] = lambda task: None
         """Called with each task that is removed."""
         self.is_payload_remembered: Callable[[int], bool] = lambda number: False
@@ -466,7 +467,7 @@ class Queue:
             return self._finish(task, DEAD, now, result=b"", error=command.error)
         delay_ms = command.retry_after_ms
         if delay_ms is None:
-            delays_ms = format3.BACKOFF_MS if self.format3 else BACKOFF_MS
+            delays_ms = entries_format3.BACKOFF_MS if self.format3 else BACKOFF_MS
             delay_ms = backoff_ms(task.number, task.attempt, delays_ms)
         waiting = replace(
             task,

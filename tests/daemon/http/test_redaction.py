@@ -12,7 +12,6 @@ from nefia.api import history
 from nefia.api.cluster import History
 from nefia.api.conditions import Condition, Conditions
 from nefia.api.history import Happening, HistoryEvent, LastFailover
-from nefia.api.legacy.history import released_detail
 from nefia.api.members import Members
 from nefia.api.public import HIDDEN
 from nefia.api.remarks import Coded, causes, node
@@ -22,6 +21,7 @@ from nefia.api.remarks.virtual_ips import FlowsAtRisk
 from nefia.api.services import Flows, ServiceDetail
 from nefia.config.schema.top_level import ClusterConfig, Config, HttpConfig
 from nefia.daemon.http.server import names_of_page
+from nefia.migrations.sentences import released_detail
 from tests.admin.statuses import (
     BOTH,
     LEADING,
@@ -108,7 +108,7 @@ async def test_no_route_shows_output_from_any_place_or_version() -> None:
     assert reasons == ["service vpn is down (waiting on node-1)"]
     overview = json.loads(bodies["/api/overview"])
     assert "node-1 is not eligible to lead: its checks fail: can_run of vpn" in overview["degraded"]
-    assert [each["description"] for each in overview["events"][:2]] == ["vpn failed"] * 2
+    assert [each["description"] for each in overview["events"][:1]] == ["vpn failed"]
     sentences = [*overview["why"], *(each["description"] for each in overview["events"])]
     assert [each for each in sentences if HIDDEN in each] == []
 

@@ -6,22 +6,23 @@ from base64 import b64decode
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions import dns, lifetimes
 from nefia.hub.dns.closed_groups import ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import Readiness
-from nefia.hub.peers import issued_files
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.state.codec import RECORDS
-from nefia.state.commands import SetTunnelDns
+from nefia.state.commands import RecordFiles, SetTunnelDns
 from nefia.state.differences import is_restored, restored
 from nefia.state.records import TunnelDns
 from tests.hub.actions.dns_stubs import OLD
 from tests.hub.actions.dns_stubs import without_dnsmasq as without_dnsmasq
 from tests.hub.actions.office import Office, new_key, refused
 from tests.hub.actions.restoring import restore, restore_alone, save, without_kernel  # noqa: F401
+from tests.node.old_data import rewriting_commands
 
 pytestmark = pytest.mark.slow
 
@@ -280,14 +281,19 @@ async def test_the_history_keeps_what_a_change_or_a_restore_replaces(office):
         ("after the change", f"files of laptop may name a name server that this closes: {OLD}"),
     ],
 )
-async def test_closing_the_name_server_of_a_file_in_use_warns(
-    office, monkeypatch, upgraded, warning
-):
+async def test_closing_the_name_server_of_a_file_in_use_warns(office, request, upgraded, warning):
     def reach(moment: str) -> None:
         if moment == upgraded:
-            monkeypatch.setattr(issued_files, "NAME_SERVERS_LEVEL", 8)
+            released.stop()
 
-    monkeypatch.setattr(issued_files, "NAME_SERVERS_LEVEL", 99)
+    def as_in_0_6_0(command):
+        if not isinstance(command, RecordFiles):
+            return command
+        return RecordFiles(tuple(replace(each, name_servers=None) for each in command.files))
+
+    released = rewriting_commands(as_in_0_6_0)
+    released.start()
+    request.addfinalizer(released.stop)
     await office.tunnel("access_allow", group="staff", to=[OLD, NEW], default="none")
     await office.tunnel("defaults", client={"dns": [OLD]})
     reach("before the file")

@@ -7,7 +7,7 @@ import pytest
 from nefia.admin.actions.context import Context
 from nefia.api.hub import access_answers
 from nefia.api.hub.access import Rule, described
-from nefia.base.errors import Conflict, NewerFormat, Overloaded
+from nefia.base.errors import Conflict, Overloaded
 from nefia.hub.actions import regrouping
 from nefia.hub.actions.regrouping import Move, effects_of
 from nefia.hub.hubs import Hubs
@@ -15,7 +15,6 @@ from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.hub.peers.reach import Reach
-from nefia.node.replication.replica import Replica
 from tests.hub.actions.office import ISSUER, Visitor, leader_of, new_key, refused, secret_in
 from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import access, without_kernel  # noqa: F401
@@ -136,15 +135,6 @@ async def test_a_refused_handover_ends_nothing(office):
         with refused("no_room"):
             await give(office, "Ivy", drop_group=True, end_key=True, dry_run=dry_run)
     assert (await office.peer(key))["group"] == "finance"
-
-
-async def test_an_older_member_refuses_the_options_and_not_the_assignment(office, monkeypatch):
-    await with_laptop(office)
-    monkeypatch.setattr(Replica, "feature_level", 9)
-    for option in ("drop_group", "end_key"):
-        with pytest.raises(NewerFormat, match=r"runs nefia 0\.8 or older"):
-            await give(office, "Ivy", **{option: True})
-    assert opened(await give(office, "Ivy"))
 
 
 MANY = {"service": "wg0", "assignments": [{"device": "laptop", "person": "Newcomer"}]}

@@ -69,13 +69,6 @@ def test_an_edited_hook_is_left_to_the_operator(files: Files) -> None:
     assert files.read() == before
 
 
-def test_it_waits_for_the_upgrade_of_all_members(files: Files, tmp_path: Path) -> None:
-    before = files.read()
-    with FakeDaemon(tmp_path, status={"feature_level": 3}):
-        assert "upgrade all members first" in files.run("gateway").stderr.lower()
-    assert files.read() == before
-
-
 @pytest.mark.parametrize(("error", "stays"), [(Conflict("no"), False), (OutcomeUnknown("?"), True)])
 def test_a_refused_push_undoes_the_edits(files, tmp_path, monkeypatch, error, stays) -> None:
     def fail(**_: object) -> None:
@@ -177,15 +170,6 @@ def test_wrong_options_about_nat_change_nothing(plain: Files, options, why) -> N
     before = plain.read()
     assert why in plain.run("gateway", *options).stderr
     assert plain.read() == before
-
-
-def test_no_key_is_written_that_a_member_of_0_4_cannot_load(plain: Files, tmp_path: Path) -> None:
-    with FakeDaemon(tmp_path, status={"feature_level": 5}):
-        for options in (["--no-nat"], ["--nat-source", "192.0.2.10"]):
-            assert "upgrade all members first" in plain.run("gateway", *options).stderr.lower()
-        assert plain.run("gateway").exit_code == 0
-        assert plain.run(*plain.init, "wg1", "--nat").exit_code == 0
-    assert b"nat" not in plain.config.read_bytes()
 
 
 @pytest.mark.parametrize(

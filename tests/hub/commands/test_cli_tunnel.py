@@ -14,7 +14,6 @@ from nefia.base.errors import (
     EXIT_UNKNOWN_OUTCOME,
     EXIT_USAGE,
     NoLeader,
-    UnknownAction,
 )
 from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
@@ -48,7 +47,7 @@ def test_an_outcome_that_stays_unknown_says_what_to_do(tmp_path: Path, monkeypat
     ):
         result = run("tunnel", "add", "a", "--output", str(file))
     assert result.exit_code == EXIT_UNKNOWN_OUTCOME
-    assert "remove it first" in result.stderr
+    assert "rotate it instead" in result.stderr
     assert not file.exists()
 
 
@@ -166,8 +165,6 @@ def test_a_dry_run_asks_the_leader(tmp_path: Path) -> None:
     with FakeDaemon(tmp_path, tunnel_list=NO_PEERS, tunnel_import=answer) as fake:
         result = run("tunnel", "import", file, "--dry-run")
         assert fake.requests[-1].params.dry_run
-        fake.answers["tunnel_import"] = UnknownAction('there is no action "tunnel_import"')
-        assert "cannot check" in run("tunnel", "import", file, "--dry-run").stderr
     assert result.stderr == "b is not imported: It is in the way.\n"
     assert result.stdout.endswith("1 to import, 0 known already, 1 refused.\n")
     assert "tunnel_add" not in {each.action for each in fake.requests}
@@ -179,16 +176,6 @@ def test_a_dry_run_in_parts_says_what_it_cannot_find(tmp_path: Path, monkeypatch
     with FakeDaemon(tmp_path, tunnel_list=NO_PEERS, tunnel_import=answer):
         result = run("tunnel", "import", peers_file(tmp_path, "abc"), "--dry-run")
     assert "checks these peers in 2 separate parts" in result.stderr
-
-
-def test_a_daemon_of_the_last_release_gets_the_peers_one_by_one(tmp_path: Path) -> None:
-    unknown = UnknownAction('there is no action "tunnel_import"')
-    with FakeDaemon(
-        tmp_path, tunnel_list=NO_PEERS, tunnel_import=unknown, tunnel_add=ADDED
-    ) as fake:
-        assert run("tunnel", "import", peers_file(tmp_path, "ab")).exit_code == 0
-    added = [each.params.name for each in fake.requests if each.action == "tunnel_add"]
-    assert added == ["a", "b"]
 
 
 @pytest.fixture

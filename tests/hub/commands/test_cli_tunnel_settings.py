@@ -29,17 +29,6 @@ def test_a_peers_own_settings_take_the_place_of_the_defaults(tmp_path: Path) -> 
     assert "DNS" not in text
 
 
-def test_below_level_4_settings_go_only_into_the_file(tmp_path: Path) -> None:
-    with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}, tunnel_add=ADDED) as fake:
-        result = run("tunnel", "add", "a", "--dns", "10.0.0.1", "--expires", "never")
-        assert sent(fake) == {}
-        assert "DNS = 10.0.0.1\n" in result.stdout
-        assert "only in this configuration" in result.stderr
-        assert UPGRADE in run("tunnel", "add", "b", "--group", "staff").stderr
-        assert UPGRADE in run("tunnel", "defaults").stderr
-    assert [each.action for each in fake.requests].count("tunnel_add") == 1
-
-
 @pytest.mark.parametrize(
     ("options", "params"),
     [

@@ -54,15 +54,15 @@ class Leader:
             raise outcome.to_error()
         return outcome
 
-    def add(self, name: str, of: str = "", level: int = 4, **more: Any) -> TunnelPeer:
+    def add(self, name: str, of: str = "", **more: Any) -> TunnelPeer:
         directory = self.directory
         asked = api.TunnelAdd(name=name, public_key=key(of or name), **more)
         asked = peer_settings.with_stored_names(directory, asked)
-        command = peer_settings.addition_command(directory, HUB, asked, level, self.driver.now_ms)
+        command = peer_settings.addition_command(directory, HUB, asked, self.driver.now_ms)
         return self.do(directory.addition(command, asked.preshared_key, {})).peer
 
     def remove(self, name: str) -> None:
-        self.do(self.directory.removal(name, force=False, level=4))
+        self.do(self.directory.removal(name, force=False))
 
     def defaults(self, **asked: Any) -> None:
         request = api.TunnelSetDefaults(**asked)

@@ -22,13 +22,12 @@ def leader() -> Leader:
     return Leader()
 
 
-@pytest.mark.parametrize("level", [3, 4])
-def test_two_forms_of_a_name_are_one_name(leader: Leader, level: int) -> None:
-    assert leader.add(DECOMPOSED, "a", level).name == COMPOSED
+def test_two_forms_of_a_name_are_one_name(leader: Leader) -> None:
+    assert leader.add(DECOMPOSED, "a").name == COMPOSED
     for name in (COMPOSED, DECOMPOSED):
         assert leader.directory.require(name).public_key == key("a")
         with pytest.raises(Conflict, match="already"):
-            leader.add(name, "b", level)
+            leader.add(name, "b")
 
 
 def test_a_name_that_a_release_stored_decomposed_is_found_and_taken(leader: Leader) -> None:
@@ -136,7 +135,9 @@ class TestReuse:
         assert reusable_addresses(leader.directory, leader.driver.now_ms) == ()
 
     def test_a_removal_by_a_release_counts_from_the_setting(self, leader: Leader) -> None:
-        address = leader.add("a", level=3).allowed_ips
+        address = leader.do(
+            AddTunnelPeerV3("wg0", "a", key("a"), ("10.0.0.3/32",))
+        ).peer.allowed_ips
         leader.do(RemoveTunnelPeerV3("wg0", "a", key("a")))
         leader.driver.wait(DAY_MS)
         leader.defaults(reuse_addresses_after=Duration("1s"))

@@ -57,7 +57,7 @@ def test_names_of_the_first_releases_still_find_their_peers() -> None:
     names = [each.name for each in directory.hub.peers]
     assert names == ["Office-laptop", "Office-laptop", "peer-10.0.0.2", "Tom", "Mira-B"]
     for n, former in enumerate(["peer-10.0.0.0", "peer-10.0.0.1", "peer-10.0.0.2", "Tom", "mb"]):
-        assert directory.removal(former, force=False, level=3).public_key == key(str(n))
+        assert directory.removal(former, force=False).public_key == key(str(n))
     with pytest.raises(Conflict) as caught:
         directory.find("Office-laptop")
     assert key("0") in caught.value.hint
@@ -87,11 +87,11 @@ def test_nothing_is_taken_from_another_peer(fields: dict[str, Any], part: str) -
 
 def test_the_peer_to_remove_is_not_guessed() -> None:
     with pytest.raises(Conflict):
-        DIRECTORY.removal("twin", force=True, level=3)
+        DIRECTORY.removal("twin", force=True)
     with pytest.raises(NotFound):
-        DIRECTORY.removal(key("mistyped"), force=False, level=3)
+        DIRECTORY.removal(key("mistyped"), force=False)
     for name in ("two", "exit", "elsewhere"):
-        command = DIRECTORY.removal(key(name), force=name == "elsewhere", level=3)
+        command = DIRECTORY.removal(key(name), force=name == "elsewhere")
         command.check()
         assert command.public_key == key(name)
 
@@ -113,8 +113,7 @@ def test_an_address_without_a_network_is_named_as_the_cause() -> None:
 
 def test_a_peer_is_found_by_the_name_in_its_comment() -> None:
     directory = directory_of(f"# Client: Jürgen K (2)\n[Peer]\nPublicKey = {key('j')}\n")
-    assert directory.removal("Jürgen K", force=False, level=3).name == "Jürgen-K"
-    directory.removal("Jürgen K", force=False, level=2).check()
+    assert directory.removal("Jürgen K", force=False).name == "Jürgen-K"
 
 
 @pytest.mark.parametrize(

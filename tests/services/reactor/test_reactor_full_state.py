@@ -34,15 +34,13 @@ from tests.waiting import eventually
 LARGE = EVENT | {"data": {"padding": "x" * 50_000}}
 
 
-@pytest.mark.parametrize(("level", "keeps_payload"), [(5, True), (6, False)])
-async def test_a_finished_action_drops_its_payload_once_all_members_can(level, keeps_payload):
-    node = FakeNode(feature_level=level)
+async def test_a_finished_action_drops_its_payload():
+    node = FakeNode()
     async with started(reactor_config(rule(AlertConfig())), node) as stage:
         async with connected(stage.url) as beacon:
             assert await asked(beacon, EVENT) == {"ack": "1"}
         await eventually(lambda: only(node).state is TaskState.DONE)
-    assert (only(node).payload != b"null") is keeps_payload
-    assert max(command.level for command in node.commands) <= level
+    assert only(node).payload == b"null"
 
 
 async def test_a_noisy_host_is_refused_and_named_until_there_is_room():

@@ -14,7 +14,7 @@ from nefia.api.hub.dns import DnsShow
 from nefia.api.hub.tunnels import Peer
 from nefia.api.remarks import Coded
 from nefia.api.remarks.dns import UpstreamOffline
-from nefia.base.errors import NefiaError, NotFound, ServiceFailed, UnknownAction
+from nefia.base.errors import NefiaError, NotFound, ServiceFailed
 from nefia.base.text import format_address, ip_of
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.processes import server_of
@@ -68,8 +68,6 @@ def run_test(setup: Setup, service: str, device: str, target: Target | None) -> 
     request = api.ProbeAdmit(tunnel_keys.public_key_of(private_key), device, service)
     try:
         probe = with_retries(lambda: setup.call(request), setup.timeout)
-    except UnknownAction:
-        return Report.not_tested(service, device, "This node and the leader need nefia 0.5.0.")
     except ServiceFailed as error:
         down = Step("hub", FAILED, sentence(error.message), "Run nefia why.")
         return Report.of(service, device, [down], AFTER_FAILURE, _leader_warnings(setup))
@@ -413,7 +411,7 @@ class _Path:
         device = self._probe.device
         defaults = self._probe.hub.defaults
         present = device.client.routes if device else None
-        if present is None and defaults:
+        if present is None:
             present = defaults.client.routes
         # The option replaces the list, so the command repeats the present routes.
         routes = ",".join([*(present or ()), str(ip_network(address))])

@@ -18,7 +18,7 @@ from nefia.admin.why import services_down
 from nefia.api.cluster import GetMembers
 from nefia.api.hub.access import AccessApply, AccessShow, described
 from nefia.api.hub.dns import DnsShow
-from nefia.api.hub.tunnels import TunnelList, needs_upgrade
+from nefia.api.hub.tunnels import TunnelList
 from nefia.api.status import Status
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
 from nefia.base.text import parse_address
@@ -186,8 +186,6 @@ def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> 
     """Set the defaults that the tunnel lacks, and import wg-easy's clients."""
     defaults = describe_hub(setup, tunnel.name).defaults
     service = f"--service={tunnel.name}"
-    if defaults is None:
-        raise needs_upgrade()
     has = defaults.client
     is_settled = answers.source or has.routes is not None
     routes = answers.route if is_settled else answers.routes(*tunnel.sources)

@@ -22,7 +22,6 @@ from nefia.cli.output import line, note, show_data, write_data
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.commands.regrouping import dry_run_option
 from nefia.hub.commands.tunnel import access_output
-from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import require_in_effect
 
@@ -53,8 +52,6 @@ def show(setup: Setup, service: str) -> None:
         access_output.show_rules(answer.result)
     for warning in answer.result.warnings:
         note(f"warning: {warning}")
-    if answer.result.policy is None:  # An older leader has to be asked for its warnings.
-        check_name_servers(setup, service)
 
 
 @access.command()
@@ -310,5 +307,3 @@ def _change(setup: Setup, request: api.PolicyChange) -> None:
     if isinstance(request, api.AccessAllow) and not request.excluded:
         access_output.note_kept_exceptions(request.check(), result.access)
     require_in_effect(setup, in_effect=result.in_effect)
-    if result.effect is None:  # An older leader has to be asked for its warnings.
-        check_name_servers(setup, result.access.service)

@@ -74,19 +74,13 @@ def add(
     hub = describe_hub(setup, request.service)
     client = request.client
     require_reachable(hub)
-    if hub.defaults is None:  # Below feature level 4, the settings go only into the file.
-        if request.owner or request.group:
-            raise api.needs_upgrade()
-        ClientFile.of(hub, client).check()
-        request.client = None
-        request.unset = ()
     with turn_in(output.parent) if request.if_needed and output else nullcontext():
         if request.if_needed and output and os.path.lexists(output):
             answer = _peer_of_file(
                 setup, request, output, hub, client, has_own_key=not handout.private_key
             )
         else:
-            answer = _add(setup, request, handout, hub, client)
+            answer = _add(setup, request, handout, hub)
     peer = answer.result.peer
     until = f" until {peer.expires_at}" if peer.expires_at else ""
     what = f"{peer.name} is a peer of {hub.service}{until}: {', '.join(peer.allowed_ips)}."
@@ -98,8 +92,6 @@ def add(
         if peer.dns_name:
             note(f"Its DNS name is {peer.dns_name}.")
         handout.explain(peer)
-        if client and not request.client:
-            note("Its settings are only in this configuration, since a member runs an old version.")
     note_obstacles(answer.result)
     if not answer.result.in_effect:
         note(NOT_IN_EFFECT)
@@ -107,24 +99,19 @@ def add(
 
 
 def _add(
-    setup: Setup,
-    request: api.TunnelAdd,
-    handout: Handout,
-    hub: api.Hub,
-    client: api.ClientParams | None,
+    setup: Setup, request: api.TunnelAdd, handout: Handout, hub: api.Hub
 ) -> Answer[api.PeerResult]:
     """Add the peer and write its configuration, unless `--if-needed` finds it."""
     again = "run it again"
     if handout.private_key:
-        cure = "rotate it instead" if hub.defaults else "remove it first"
-        again += f"; if {request.name} exists already, its key is lost, so {cure}"
+        again += f"; if {request.name} exists already, its key is lost, so rotate it instead"
     with handout.opened(again) as deliver:
         answer = send(setup, request)
         if request.if_needed and not answer.result.changed:
             _require_same(answer.result, but="public_key" if handout.private_key else "")
         else:
             peer = answer.result.peer
-            deliver(answer, ClientFile.of(hub, client, peer.client, group=peer.group))
+            deliver(answer, ClientFile.of(hub, request.client, peer.client, group=peer.group))
     return answer
 
 

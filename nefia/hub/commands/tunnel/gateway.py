@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nefia.api.cluster import GetStatus
 from nefia.base.container import reload_command
 from nefia.base.errors import (
     InvalidArgument,
     InvalidConfiguration,
     NefiaError,
+    NoDaemon,
     NotFound,
 )
-from nefia.base.feature_levels import GATEWAY_LEVEL, NAT_LEVEL
 from nefia.cli.completion import service_names
 from nefia.cli.config import push
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
 from nefia.hub.commands import gateway_settings
-from nefia.hub.commands.gateway_settings import require_level
 from nefia.hub.commands.tunnel.options import list_option
 
 if TYPE_CHECKING:
@@ -75,13 +75,8 @@ def gateway(
         raise click.UsageError("--no-nat takes no --nat-source.")
     config = setup.load()
     tunnel = find_tunnel(config, name)
-    level = gateway_settings.feature_level(setup)
-    is_running = level is not None
-    if not config.cluster.enabled:
-        level = None
-    if not off:
-        require_level(level, GATEWAY_LEVEL, "gateway")
-    keys = _keys(tunnel, level, off=off, nat=nat, nat_source=nat_source)
+    is_running = _is_running(setup)
+    keys = _keys(tunnel, off=off, nat=nat, nat_source=nat_source)
     with ExitStack() as undo:
         edits = _edits(config, tunnel, keys)
         for path, (before, after) in edits.items():
@@ -127,29 +122,29 @@ def find_tunnel(config: Config, name: str) -> WireguardConfig:
     return tunnels[name or next(iter(tunnels))]
 
 
+def _is_running(setup: Setup) -> bool:
+    try:
+        setup.call(GetStatus())
+    except NoDaemon:
+        return False
+    return True
+
+
 def _keys(
-    tunnel: WireguardConfig,
-    level: int | None,
-    *,
-    off: bool,
-    nat: bool | None,
-    nat_source: tuple[str, ...] | None,
+    tunnel: WireguardConfig, *, off: bool, nat: bool | None, nat_source: tuple[str, ...] | None
 ) -> dict[str, object]:
-    """Return the keys of the service that change. None removes one. Raises NewerFormat."""
+    """Return the keys of the service that change. None removes one."""
     if off:
         return dict.fromkeys(("gateway", "nat", "nat_source")) if tunnel.gateway else {}
     keys: dict[str, object] = {} if tunnel.gateway else {"gateway": True}
     if nat is False:
-        require_level(level, NAT_LEVEL, "nat")
         return keys | ({"nat": False, "nat_source": None} if tunnel.nat else {})
     if not tunnel.nat:
         if nat is None and nat_source is None:
             return keys
         keys["nat"] = None
-    if nat_source:
-        require_level(level, NAT_LEVEL, "nat_source")
-    elif nat_source is None and not _has_nat_already(tunnel):
-        nat_source = tunnel.sources if gateway_settings.allows(level, NAT_LEVEL) else ()
+    if nat_source is None and not _has_nat_already(tunnel):
+        nat_source = tunnel.sources
     if nat_source is not None and nat_source != tunnel.nat_sources:
         if len(nat_source) == 1:
             keys["nat_source"] = nat_source[0]
@@ -172,7 +167,7 @@ def _edits(
     """Return the old and the new content of each file that changes."""
     from nefia.config.parsing.reader import yaml_text
     from nefia.config.parsing.writer import with_service_keys
-    from nefia.config.tunnel.former_hooks import without_former_hooks
+    from nefia.migrations.former_hooks import without_former_hooks
 
     assert config.path is not None
     edits = {}

@@ -16,10 +16,8 @@ from nefia.api.hub import access
 from nefia.api.hub import tunnels as api
 from nefia.base.errors import (
     EXIT_FAILED,
-    Conflict,
     InvalidArgument,
     NefiaError,
-    UnknownAction,
 )
 from nefia.base.text import format_second
 from nefia.cli.confirmation import confirm
@@ -236,14 +234,7 @@ def _import(
             peers=tuple(part), service=service, wait=is_last, dry_run=dry_run
         )
         try:
-            try:
-                result = send(setup, request).result
-            except UnknownAction:  # The daemon or the leader runs version 0.1.
-                if dry_run:
-                    note("The leader runs version 0.1 and cannot check names and networks yet.")
-                    break
-                refused |= _import_singly(setup, part, service)
-                continue
+            result = send(setup, request).result
         except NefiaError as error:
             if part is not parts[0] and not dry_run:
                 error.changed = "unknown"
@@ -268,20 +259,3 @@ def _parts(peers: list[api.ImportedPeer]) -> Iterator[list[api.ImportedPeer]]:
             size_bytes = 0
     if part:
         yield part
-
-
-def _import_singly(setup: Setup, peers: list[api.ImportedPeer], service: str) -> dict[str, str]:
-    refused = {}
-    for number, peer in enumerate(peers):
-        if not peer.endpoint:
-            peer.keepalive = 0  # In version 0.1, a keepalive needs an endpoint.
-        try:
-            send(setup, api.TunnelAdd(**to_builtins(peer), service=service))
-        except (Conflict, InvalidArgument) as error:
-            refused[peer.public_key] = error.message
-        except NefiaError as error:
-            has_added_some = number > len(refused)
-            if has_added_some:
-                error.changed = "unknown"
-            raise
-    return refused

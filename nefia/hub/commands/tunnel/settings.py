@@ -133,8 +133,6 @@ def defaults(setup: Setup, /, **asked: Any) -> None:
     """
     request = api.TunnelSetDefaults(**asked)
     hub = describe_hub(setup, request.service)
-    if hub.defaults is None:
-        raise api.needs_upgrade()
     if request == api.TunnelSetDefaults(service=request.service):
         data = to_builtins(api.DefaultsResult(hub.service, hub.defaults, changed=False))
     else:

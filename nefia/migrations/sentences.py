@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nefia.api import history
-from nefia.api.history import HAPPENINGS, Failover, Happening, HistoryEvent, Undescribed
+from nefia.api.history import HAPPENINGS, Failover, Happening, Undescribed
 from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.worded import Worded
 from nefia.base.text import parse_duration, parse_size
@@ -91,16 +91,6 @@ def _length(named: tuple[str, str]) -> int:
     return len(named[0])
 
 
-def happening_of(event: HistoryEvent) -> Happening:
-    """Return what an event says, whichever version has answered with it."""
-    if not event.code:
-        return read_detail(event.kind, event.node_id, event.detail, event.reason, event.asked_by)
-    try:
-        return msgspec.convert(event.data, HAPPENINGS[event.code])
-    except (KeyError, msgspec.ValidationError):
-        return Undescribed(event.kind, event.detail)
-
-
 def read_detail(
     kind: str, node_id: str, detail: str, reason: str = "", asked_by: str = ""
 ) -> Happening:
@@ -111,7 +101,7 @@ def read_detail(
         cause = causes.Requested(reason) if asked_by else read_cause(reason)
         return history.Switchover(detail.removeprefix("from "), cause)
     if kind == history.Unfit.kind():
-        return history.Unfit(read_unfitness(detail))
+        return history.Unfit(_read_unfitness(detail))
     candidates = (each for each in HAPPENINGS.values() if each.kind() == kind)
     return _read(candidates, detail) or Undescribed(kind, detail)
 
@@ -122,7 +112,7 @@ def read_cause(text: str) -> Cause:
     return _read(causes.CAUSES.values(), text) or causes.Unrecognized(text)
 
 
-def read_unfitness(text: str) -> Cause:
+def _read_unfitness(text: str) -> Cause:
     """Return why a node is not fit. Only its own checks give a text without a template."""
     return _read(causes.CAUSES.values(), text) or causes.ChecksFail(text)
 
@@ -131,24 +121,9 @@ def _read_failover(to: str, detail: str) -> Failover:
     try:
         stored = msgspec.json.decode(detail, type=_StoredFailover)
     except (msgspec.MsgspecError, RecursionError):
-        stored = _failover_in(to, detail)
+        stored = _StoredFailover(old="", cause=detail)
     found = tuple(map(read_cause, stored.cause.split(", then ", 1)))
     return Failover(stored.old, to, found, stored.downtime_ms, _items(stored.down))
-
-
-def _failover_in(to: str, sentence: str) -> _StoredFailover:
-    """Read a failover as a daemon of 0.2.0 shows it. Any other text counts as the cause."""
-    outcome = r"(?:services|still) down(?: after)?(?: ([\d.]{3,15}) s| for an unknown time)?"
-    found = re.fullmatch(
-        rf"(\S*) to {re.escape(to)}: (.*); {outcome}(?:: (.*))?", sentence, re.DOTALL
-    )
-    with suppress(ValueError):
-        if found:
-            ms = round(float(found[3]) * 1000) if found[3] else None
-            return _StoredFailover(
-                old=found[1], cause=found[2], downtime_ms=ms, down=found[4] or ""
-            )
-    return _StoredFailover(old="", cause=sentence)
 
 
 def _read(kinds: Iterable[type[W]], text: str) -> W | None:
@@ -187,7 +162,7 @@ def _value(kind: type[Worded], name: str, text: str) -> object:
     """Undo the formatting of a field, as far as msgspec does not."""
     if name == "cause":
         is_own = kind in (causes.FailsFewerChecks, history.Unfit)
-        return msgspec.to_builtins(read_unfitness(text) if is_own else read_cause(text))
+        return msgspec.to_builtins(_read_unfitness(text) if is_own else read_cause(text))
     if name.endswith("_bytes"):
         if not text:
             return None

@@ -98,7 +98,7 @@ def _make_directory(path: Path) -> None:
 def _convert(database: Path, journal: Path, data_dir: Path, node_id: str | None) -> int:
     """Write the new log to the staging directory, and return the index of its last entry."""
     try:
-        from nefia.storage.format3.database import opened
+        from nefia.migrations.log_format3.database import opened
     except ModuleNotFoundError as error:
         raise errors.OldFormat(
             f"{database} has log format 3, and migrating it needs the Python package lmdb",

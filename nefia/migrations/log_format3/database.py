@@ -20,10 +20,10 @@ from attrs import evolve, frozen
 from lmdb.verify import VerifyError, verify
 
 from nefia.base.errors import DataDamaged, DiskFailed, OldFormat
+from nefia.migrations.log_format3 import journal
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.state import codec
 from nefia.storage import files
-from nefia.storage.format3 import journal
 from nefia.storage.interface import Identity
 
 FORMAT = 3
