@@ -163,6 +163,8 @@ async def test_an_invitation_by_the_command_is_refused_if_it_may_be_for_a_leaver
     await web.office.ask("person_suspend", who="Ann Roe")
     with refused("alike"):
         await web.office.ask("tunnel_invite", name=name)
+    with refused("alike"):
+        await web.office.ask("sign_in_link", name=name)
 
 
 async def test_the_commands_make_no_second_identity_either(web):

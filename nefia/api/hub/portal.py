@@ -199,7 +199,7 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
 def refusal(reason: Reason) -> errors.NefiaError:
     kind, message = REFUSALS[reason]
     is_of_person = reason in ("suspended", "bound", "no_room", "has_devices")
-    return kind(message, reason=reason, hint="see nefia person show" if is_of_person else "")
+    return kind(message, reason=reason, hint="see nefia person list" if is_of_person else "")
 
 
 def check_secret(text: str, name: str = "new_secret") -> None:

@@ -321,8 +321,8 @@ class GrantActions:
         """
         same, alike = (await known_people(self._hubs)).match(grant.name)
         now = self._hubs.now()
-        leavers = [each for each in alike if rule.standing(each, now) != "active"]
-        if leavers and not among_guests:
+        alike = [each for each in alike if each.identity.is_local or not among_guests]
+        if leavers := [each for each in alike if rule.standing(each, now) != "active"]:
             add = "for somebody else, first run nefia person add NAME --namesake"
             raise namesakes.is_in_doubt(grant.name, leavers, now, add)
         if same and same.identity != grant.holder and (same.identity.is_local or not among_guests):
