@@ -27,7 +27,7 @@ from benchmarks.measure import machine
 from benchmarks.portal import add_peers, form, sign_in
 from benchmarks.portal_pages import add_people
 from nefia.api.hub.access_policy import Policy
-from nefia.hub.commands.tunnel.policy_file import document
+from nefia.cli.hub.tunnel.policy_file import document
 from tests.lab.machines.namespace import NamespaceMachine, namespaces
 from tests.lab.site import Site
 

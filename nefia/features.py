@@ -62,7 +62,7 @@ FEATURES = {
     "alerts": Feature("nefia.cli", ("alerts",)),
     "tools": Feature("nefia.cli", ("bench", "drill", "mcp")),
     "hub": Feature(
-        "nefia.hub.commands", ("setup", "tunnel", "portal", "person"), Loader(_needs_hub, _load_hub)
+        "nefia.cli.hub", ("setup", "tunnel", "portal", "person"), Loader(_needs_hub, _load_hub)
     ),
 }
 IN_DAEMON = tuple(each.in_daemon for each in FEATURES.values() if each.in_daemon)

@@ -13,9 +13,9 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from nefia.cli.hub.probe import client
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.processes import recorded_cgroup
-from nefia.hub.commands.probe import client
 from nefia.linux import cgroups
 from tests import fork_server, tiers
 from tests.lab import trusted

@@ -164,7 +164,7 @@ OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
 HOMES = {
-    "nefia.hub.commands": "nefia.cli",
+    "nefia.cli.hub": "nefia.cli",
     "nefia.migrations.entries_format3": "nefia.state",
     "nefia.migrations.former_hooks": "nefia.config",
     "nefia.migrations.log_format3": "nefia.storage",

@@ -23,9 +23,9 @@ LOSSES = {
 }
 OFFERS = {
     "cli/alerts.py",
-    "hub/commands/setup/questions.py",
-    "hub/commands/setup/steps.py",
-    "hub/commands/tunnel/dns.py",
+    "cli/hub/setup/questions.py",
+    "cli/hub/setup/steps.py",
+    "cli/hub/tunnel/dns.py",
 }
 
 

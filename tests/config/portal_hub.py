@@ -14,7 +14,7 @@ def hub(tmp_path, monkeypatch):
     for tool in ("wg", "ip", "bash"):
         (tmp_path / tool).touch(mode=0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr("nefia.hub.commands.tunnel_init._own_addresses", dict)
+    monkeypatch.setattr("nefia.cli.hub.tunnel_init._own_addresses", dict)
     (etc := tmp_path / "etc").mkdir()
     (etc / "nefia.yaml").write_text("# A hub.\n")
     options = ("--config", str(etc / "nefia.yaml"), "--directory", str(etc))

@@ -131,7 +131,7 @@ def test_an_idle_daemon_keeps_nothing_large_that_it_does_not_use(tmp_path: Path)
 
     assert {"structlog", "nefia.node.node"} <= set(modules)
     libraries = {"rich", "pygments", "cryptography", "httpx2", "jinja2", "fido2", "apprise"}
-    parts = {"nefia.cli.cluster", "nefia.hub.commands", "nefia.portal", "nefia.provisioning"}
+    parts = {"nefia.cli.cluster", "nefia.cli.hub", "nefia.portal", "nefia.provisioning"}
     parts |= {"nefia.hub.service", "nefia.hub.actions"}
     assert set(modules) & (libraries | parts) == set()
     assert [name for name in sources if "nefia.raft." in name] == []

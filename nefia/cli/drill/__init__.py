@@ -23,7 +23,7 @@ from nefia.cli.trial_tasks import note_leftovers
 if TYPE_CHECKING:
     from nefia.cli.drill.runner import Drill
     from nefia.cli.drill.verdict import DrillReport
-    from nefia.hub.commands.probe.report import Report
+    from nefia.cli.hub.probe.report import Report
 
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
@@ -91,7 +91,7 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
 
 def _test_tunnels(setup: Setup) -> list[Report]:
     """Be a client of each tunnel on the new leader."""
-    from nefia.hub.commands.probe import try_test
+    from nefia.cli.hub.probe import try_test
 
     try:
         services = setup.call(GetMembers()).services

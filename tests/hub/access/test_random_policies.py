@@ -17,10 +17,10 @@ from nefia.api.hub.access_policy import Policy
 from nefia.api.hub.tunnels import Hub
 from nefia.base.errors import Conflict, Permission
 from nefia.cli.formats import to_yaml
+from nefia.cli.hub.tunnel.policy_file import PolicyFile, document
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.access import comparison, edits, ip_versions, published_names, safeguards
 from nefia.hub.access.restriction import Restriction
-from nefia.hub.commands.tunnel.policy_file import PolicyFile, document
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.hub.peers.reach import Reach

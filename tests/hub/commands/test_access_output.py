@@ -17,7 +17,7 @@ from nefia.api.hub.access_answers import (
     Way,
 )
 from nefia.api.hub.access_policy import Expected, ExpectedOnly, Policy, WrittenRule
-from nefia.hub.commands.tunnel import access_output
+from nefia.cli.hub.tunnel import access_output
 
 STAFF = GroupMembers("staff", 1, 0, ("pc",), (), 0)
 UNGROUPED = GroupMembers(None, 0, 0, (), (), 0)

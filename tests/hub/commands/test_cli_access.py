@@ -6,9 +6,9 @@ import pytest
 
 from nefia.api.hub.access import case_advice
 from nefia.base.errors import Conflict
+from nefia.cli.hub.tunnel import access_output
+from nefia.cli.hub.tunnel.policy_file import PolicyFile
 from nefia.cli.output import note
-from nefia.hub.commands.tunnel import access_output
-from nefia.hub.commands.tunnel.policy_file import PolicyFile
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.hub.commands.answers import ADDED, DETAIL, sent
 

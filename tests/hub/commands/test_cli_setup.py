@@ -6,10 +6,10 @@ import shlex
 
 import pytest
 
+from nefia.cli.hub.setup import questions
+from nefia.cli.hub.setup.steps import further_nodes
+from nefia.cli.hub.tunnel.options import parse_routes
 from nefia.config import load
-from nefia.hub.commands.setup import questions
-from nefia.hub.commands.setup.steps import further_nodes
-from nefia.hub.commands.tunnel.options import parse_routes
 from tests.hub.commands.new_machine import OPTIONS, STOPPED, Machine
 from tests.hub.commands.new_machine import machine as machine
 from tests.manual.pages import blocks, commands

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.cli import units
-from nefia.hub.commands.setup import questions
+from nefia.cli.hub.setup import questions
 from tests.cli.fake_daemon import FakeDaemon
 from tests.hub.commands.answers import HUB
 from tests.hub.commands.new_machine import (

@@ -15,9 +15,9 @@ from nefia.base.errors import (
     EXIT_USAGE,
     NoLeader,
 )
+from nefia.cli.hub import tunnel_init
 from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
-from nefia.hub.commands import tunnel_init
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.hub.commands.answers import ADDED, HUB, LOST, PEER

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nefia.hub.commands.tunnel import dns
-from nefia.hub.commands.tunnel.policy_file import PolicyFile
+from nefia.cli.hub.tunnel import dns
+from nefia.cli.hub.tunnel.policy_file import PolicyFile
 from nefia.hub.dns import dnsmasq
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.hub.commands.new_machine import OPTIONS, Machine

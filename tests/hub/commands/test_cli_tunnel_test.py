@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from nefia.api.hub.dns import DnsSettings, DnsShow, HubDns
 from nefia.api.remarks.dns import UpstreamOffline
 from nefia.base.errors import InvalidArgument
-from nefia.hub.commands.probe import _target, steps
-from nefia.hub.commands.probe.report import FAILED, NOT_TESTED, OK, STEPS, Report, Step
+from nefia.cli.hub.probe import _target, steps
+from nefia.cli.hub.probe.report import FAILED, NOT_TESTED, OK, STEPS, Report, Step
 from nefia.hub.dns.messages import Resolved, parse_answer
 from nefia.hub.peers.lost_keys import new_lost_key
 

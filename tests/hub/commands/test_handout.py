@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from nefia.base.errors import DiskFailed
-from nefia.hub.commands.tunnel import handout
+from nefia.cli.hub.tunnel import handout
 
 
 def test_a_broken_stdout_is_not_blamed_on_the_file(tmp_path, monkeypatch):

@@ -4,11 +4,11 @@ import socket
 
 import pytest
 
+from nefia.cli.hub import tunnel_init
+from nefia.cli.hub.setup import questions
 from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard.kinds import link_owner
-from nefia.hub.commands import tunnel_init
-from nefia.hub.commands.setup import questions
 from tests.cli.fake_daemon import run
 from tests.hub.commands.new_machine import OPTIONS, STOPPED
 from tests.hub.commands.new_machine import machine as machine

@@ -5,10 +5,10 @@ from ipaddress import ip_interface
 
 import pytest
 
+from nefia.cli.hub import tunnel_init
+from nefia.cli.hub.setup import network
 from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
-from nefia.hub.commands import tunnel_init
-from nefia.hub.commands.setup import network
 from tests.hub.commands.new_machine import OPTIONS, STOPPED
 from tests.hub.commands.new_machine import machine as machine
 

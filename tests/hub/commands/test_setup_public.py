@@ -2,9 +2,9 @@
 
 from ipaddress import ip_interface
 
+from nefia.cli.hub import tunnel_init
+from nefia.cli.hub.setup import network
 from nefia.config import load
-from nefia.hub.commands import tunnel_init
-from nefia.hub.commands.setup import network
 from tests.hub.commands.new_machine import OPTIONS, STOPPED
 from tests.hub.commands.new_machine import machine as machine
 

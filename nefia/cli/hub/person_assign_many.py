@@ -1,0 +1,170 @@
+"""`nefia person assign-many`: gives a list of devices to people.
+
+The daemon makes one change of up to `MAX_ASSIGNMENTS` rows. A longer list is sent in such parts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, BinaryIO, TypeAlias
+
+import click
+from msgspec.structs import replace
+
+from nefia.api.hub import assignments as api
+from nefia.base.errors import Conflict, NefiaError
+from nefia.base.spreadsheets import read_list
+from nefia.base.text import listed
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.hub.regrouping import AS_IF_DONE, note_handover, note_regroupings
+from nefia.cli.hub.tunnel.options import service_option
+from nefia.cli.hub.tunnel.requests import require_in_effect, send
+from nefia.cli.options import timeout_option
+from nefia.cli.output import note, show_data, show_records
+
+MAX_ROWS = 10_000
+
+Part: TypeAlias = tuple[api.Assignment, ...]
+
+drop_group_option = click.option(
+    "--drop-group",
+    is_flag=True,
+    help="Delete the device's own group, so that only its person's counts.",
+)
+end_key_option = click.option(
+    "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
+)
+keep_key_option = click.option(
+    "--keep-key",
+    is_flag=True,
+    help="Keep the key of a device whose person is not active. Their copy of its file then works.",
+)
+
+
+@click.command("assign-many", cls=NefiaCommand)
+@click.argument("file", type=click.File("rb"))
+@drop_group_option
+@end_key_option
+@keep_key_option
+@service_option
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@timeout_option
+@pass_setup
+def assign_many(
+    setup: Setup, /, file: BinaryIO, service: str, dry_run: bool, **options: bool
+) -> None:
+    """Give up to 10,000 peers to people, and add the people who are missing.
+
+    Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
+    A line without a person is skipped. If any other cannot be assigned, nothing changes.
+    A device that leaves a person who is not active loses its key. --drop-group, --end-key and
+    --keep-key apply only to the devices that leave another person.
+
+    Each 200 lines are one change. If a longer list is interrupted, run the command again.
+    """
+    from nefia.config.tunnel import assignment_list
+
+    rows = assignment_list.read(read_list(file), MAX_ROWS)
+    answer = _preview(setup, rows, service)
+    if any(options.values()):
+        rows = tuple(
+            replace(asked, **options) if _leaves_person(it) else asked
+            for asked, it in zip(rows, answer.results, strict=True)
+        )
+        answer = _preview(setup, rows, service)
+    wrong = [each for each in answer.results if each.problem]
+    if not wrong and not dry_run:
+        answer = _assign(setup, rows, service)
+    _report(answer, dry_run=dry_run, has_options=any(options.values()))
+    if wrong:
+        raise Conflict(f"{len(wrong)} of the devices cannot be assigned", changed=False)
+    if not answer.changed:
+        note("Nothing was changed.")
+    require_in_effect(setup, in_effect=answer.in_effect)
+
+
+def _parts(rows: Part) -> list[Part]:
+    size = api.MAX_ASSIGNMENTS
+    return [rows[first : first + size] for first in range(0, len(rows), size)]
+
+
+def _preview(setup: Setup, rows: Part, service: str) -> api.Assigned:
+    requests = [api.PersonAssignMany(part, service, dry_run=True) for part in _parts(rows)]
+    preview = _joined([setup.call(each) for each in requests])
+    counts = Counter(each.device for each in preview.results if not each.problem)
+    if twice := [device for device, count in counts.items() if count > 1]:  # in different parts
+        raise Conflict(f"the list has {listed(twice)} twice", changed=False)
+    return preview
+
+
+def _assign(setup: Setup, rows: Part, service: str) -> api.Assigned:
+    answers: list[api.Assigned] = []
+    for part in _parts(rows):
+        try:
+            answers.append(send(setup, api.PersonAssignMany(part, service)).result)
+        except NefiaError as error:
+            if any(each.changed for each in answers):
+                done = _joined(answers)
+                note_regroupings(done.regroupings)
+                note(
+                    f"The first {len(done.results)} of {len(rows)} devices are assigned. Running "
+                    "the command again assigns the rest."
+                )
+                error.changed = error.changed or True
+            raise
+    return _joined(answers)
+
+
+def _joined(answers: Sequence[api.Assigned]) -> api.Assigned:
+    return api.Assigned(
+        results=[result for each in answers for result in each.results],
+        changed=any(each.changed for each in answers),
+        in_effect=answers[-1].in_effect,
+        regroupings=tuple([it for each in answers for it in each.regroupings]),
+        may_reach={group: it for each in answers for group, it in each.may_reach.items()},
+    )
+
+
+def _report(answer: api.Assigned, *, dry_run: bool, has_options: bool) -> None:
+    possible = [each for each in answer.results if not each.problem]
+    if not show_data(answer):
+        columns = "DEVICE PERSON ID FROM STATE GROUP EXPIRES-AT"
+        show_records(columns, "ISSUER", map(_row_of, possible))
+    if dry_run and any(map(_leaves_person, possible)):
+        note(AS_IF_DONE)
+    note_regroupings(answer.regroupings)
+    for each in filter(_leaves_person, possible):
+        assert each.handover is not None
+        note_handover(each.device, each.person_id or "", each.handover)
+    settled = [each.device for each in possible if not each.changes]
+    if settled and has_options:
+        note(
+            f"warning: the options do not apply to {listed(settled)}, whose person stays the "
+            "same. For such a device, give them to nefia person assign WHO DEVICE."
+        )
+    for each in answer.results:
+        if each.problem:
+            note(f"{each.device}: {each.problem}")
+
+
+def _leaves_person(result: api.AssignmentResult) -> bool:
+    return result.handover is not None and result.handover.former_person is not None
+
+
+def _row_of(result: api.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:
+    before = result.before
+    after = result.after
+    assert before is not None
+    assert after is not None
+
+    def change(old: str | None, new: str | None) -> str | None:
+        return new if old == new else f"{old or 'none'} -> {new or 'none'}"
+
+    who = "new" if result.is_new_person else result.person_id
+    rights = (
+        change(before.state, after.state),
+        change(before.group, after.group),
+        change(before.expires_at, after.expires_at),
+    )
+    return (result.device, after.person, who, before.person, *rights), (result.issuer,)

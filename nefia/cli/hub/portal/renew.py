@@ -1,0 +1,26 @@
+"""`nefia portal renew`: has the portal order its certificate now."""
+
+from __future__ import annotations
+
+import click
+
+from nefia.api.hub.acme import RenewPortalCertificate
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.hub.tunnel.requests import send
+from nefia.cli.options import timeout_option
+from nefia.cli.output import show
+
+
+@click.command(cls=NefiaCommand)
+@click.option("--new-account", is_flag=True, help="Also replace the key of the account at the CA.")
+@timeout_option
+@pass_setup
+def renew(setup: Setup, new_account: bool) -> None:
+    """Order a certificate by ACME now, as after opening port 80.
+
+    The portal renews it by itself otherwise. Each order counts against the CA's rate limits.
+    """
+    answer = send(setup, RenewPortalCertificate(new_account=new_account))
+    until = answer.result.not_before
+    when = f"at {until}, since the CA has asked for a pause" if until else "now"
+    show(answer, f"A certificate is due {when}. The leader's status warns if the order fails.")
