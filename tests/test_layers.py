@@ -164,13 +164,12 @@ OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
 HOMES = {
-    "nefia.cli.hub": "nefia.cli",
     "nefia.migrations.entries_format3": "nefia.state",
     "nefia.migrations.former_hooks": "nefia.config",
     "nefia.migrations.log_format3": "nefia.storage",
     "nefia.migrations.sentences": "nefia.api",
 }
-"""A feature's commands are part of the command line, and a migration is part of its caller."""
+"""A migration is part of its caller."""
 
 
 def package_of(module: str) -> str:

@@ -2,7 +2,6 @@
 
 Each part imports only those after it:
 
-commands/   `nefia setup`, `nefia tunnel`, `nefia person` and `nefia portal`
 wg_easy/    reads the data of wg-easy
 feature     what the hub adds to a daemon
 need        decides whether a daemon loads it

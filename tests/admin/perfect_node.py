@@ -145,7 +145,7 @@ class Node:
         self.asked.append(("remove", node_id, options))
         return {"changed": True}
 
-    async def transfer(self, to: str | None, reason: str) -> dict[str, Any]:
+    async def transfer(self, to: str | None, reason: str, force: bool = False) -> dict[str, Any]:
         self.require_leader()
         self.asked.append(("transfer", to, reason))
         return {"leader_id": to}

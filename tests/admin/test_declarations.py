@@ -14,6 +14,7 @@ from nefia.api import cluster, queue, values
 from nefia.api.docstrings import field_doc
 from nefia.base.errors import Undecodable
 from nefia.daemon.daemon import make_dispatcher
+from nefia.daemon.reload import ReloadPreview
 from nefia.provisioning.certificates import CertificateManager
 from nefia.provisioning.push.sender import Sender
 from nefia.provisioning.statements import Statements
@@ -40,7 +41,8 @@ def test_every_declared_action_has_a_handler():
     tls = Mock(
         statements=blank(Statements), certificates=blank(CertificateManager), sender=blank(Sender)
     )
-    actions = make_dispatcher(Mock(), Mock(), Mock(), tls, blank(Probe), blank(LogActions)).actions
+    owners = map(blank, (Probe, LogActions, ReloadPreview))
+    actions = make_dispatcher(Mock(), Mock(), Mock(), tls, *owners).actions
     assert actions.keys() == ACTIONS.keys()
     assert {name for name, each in actions.items() if each.perform is None} == COMMANDS.keys()
 
@@ -82,7 +84,7 @@ PORTAL_READS = {
     *("access", "access_who", "challenge", "devices", "group", "group_list", "groups", "history"),
     *("invitation", "invitations", "link", "list", "load_acme", "log", "machines", "me"),
     *("name_servers", "newcomers", "overview", "passkeys", "people", "person", "rechecks", "show"),
-    *("sign_ins", "unassigned"),
+    *("form", "sign_ins", "unassigned"),
 }
 
 

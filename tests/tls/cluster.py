@@ -127,7 +127,9 @@ class Member:
         return key_of(self.credentials.certificate)
 
     def contents(self):
-        return {path.name: path.read_bytes() for path in self.directory.iterdir() if path.is_file()}
+        """Return the files beside nefia.yaml, but not the note that each start writes there."""
+        files = (path for path in self.directory.iterdir() if path.suffix != ".state-dir")
+        return {path.name: path.read_bytes() for path in files if path.is_file()}
 
 
 class Cluster:
