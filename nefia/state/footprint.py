@@ -119,7 +119,8 @@ def of_profile(profile: PeerProfile) -> int:
     plain = [str(value) for value in plain_settings(profile).values() if value]
     text_bytes = sum(map(of_text, (profile.service, *plain, *texts)))
     fixed_bytes = PROFILE_BYTES + CLIENT_TEXT_BYTES * len(texts)
-    people = profile.identity, profile.admitted_by
+    rights = profile.last_rights or profile
+    people = rights.identity, rights.admitted_by
     return fixed_bytes + weighted(text_bytes) + sum(map(_of_identity, people))
 
 

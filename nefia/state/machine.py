@@ -494,7 +494,10 @@ class Machine:
         if conflict := find_conflict(new.peers.values(), new.begin.time_ms):
             return Refusal("invalid_argument", f"{conflict} The restore has ended.")
         self.time_ms = max(self.time_ms, new.begin.time_ms)
-        self.tunnels = self.tunnels.replaced_by(new.tunnel_records(), new.level, self.time_ms)
+        former = self.tunnels
+        self.tunnels = former.replaced_by(new.tunnel_records(), new.level, self.time_ms)
+        if command.keeps_last_rights:
+            self.tunnels.keep_last_rights(former)
         new.queue.index.finish_insert()
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)

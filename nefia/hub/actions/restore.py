@@ -21,6 +21,7 @@ from nefia.admin.actions.action import performs
 from nefia.api import cluster as api
 from nefia.api.history import ValueBeforeRestore
 from nefia.base.errors import Conflict, Overloaded, ServiceFailed
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.hubs import Hubs
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.codec import RECORDS
@@ -34,6 +35,7 @@ from nefia.state.tunnels.rights import (
     PersonRights,
     Rights,
     TunnelRights,
+    before_undoing,
     encode_rights,
     with_rights,
 )
@@ -91,7 +93,9 @@ class RestoreActions:
             raft = self._node.replica.raft
             machine = self._node.replica.applier.machine
             first = first_of_next_epoch(raft.term, machine.last_token, command.first)
-            await self._context.commit(replace(command, first=first), request.request_id)
+            keeps_last_rights = self._node.replica.feature_level >= SAFE_DEFAULTS_LEVEL
+            command = replace(command, first=first, keeps_last_rights=keeps_last_rights)
+            await self._context.commit(command, request.request_id)
         return api.Restored(changed=True)
 
     async def _record_losses(self, sent: list[TunnelRecord]) -> None:
@@ -134,11 +138,17 @@ class RestoreActions:
             profile = profiles.get((service, key)) or PeerProfile(service, key)
             return PeerRights(peers[service, key], profile, is_in_file, copies_nothing=True)
 
+        def of_undone_peers() -> Iterator[PeerRights]:
+            for place in sorted(profiles):
+                if last := profiles[place].last_rights:
+                    yield before_undoing(peers[place], last)
+
         return await self._hubs.in_thread(
             lambda: [
                 *(TunnelRights(access[name]) for name in sorted(access)),
                 *(PersonRights(people[key]) for key in sorted(people)),
                 *(of_peer(*place) for place in sorted(peers) if not peers[place].is_undone),
+                *of_undone_peers(),
                 *(EnabledKey(key) for _, key in sorted(peers) if key not in disabled),
             ]
         )

@@ -157,7 +157,7 @@ class EndRestore(Command, frozen=True, tag=17):
     """Completes a restore, and replaces the state."""
 
     action = "end_restore"
-    may_differ = frozenset({"first"})
+    may_differ = frozenset({"first", "keeps_last_rights"})
 
     restore_id: str
     parts: int
@@ -165,6 +165,8 @@ class EndRestore(Command, frozen=True, tag=17):
     first: int
     """The smallest token of the new epoch. It is larger than every term and token issued so far,
     here or in the snapshot's cluster. The leader raises its term to that epoch too."""
+    keeps_last_rights: Annotated[bool, Since(11)] = False
+    """If True, a peer that the restore undoes keeps its `LastRights`."""
 
     def check(self) -> None:
         not_empty("restore_id", self.restore_id)

@@ -69,7 +69,7 @@ class TunnelPeer(TunnelRecord, frozen=True):
     is_removed: bool = False
     is_undone: bool = False
     """True if restoring an earlier snapshot undid the peer. The record then only keeps its
-    addresses from being assigned again."""
+    addresses from being assigned again, and its profile has its `LastRights`."""
 
     def check(self, level: int = 3) -> None:
         tunnel_validation.check_peer(self, level)
@@ -171,6 +171,28 @@ class Identity(Value, frozen=True):
         return b32encode(digest[:5]).decode().lower()
 
 
+class LastRights(Value, frozen=True):
+    """The rights that a peer had when a restore undid it. The fields are named as in its records.
+
+    They give no access, and make the peer nobody's device. They wait for a restore that brings the
+    peer back, whose snapshot may be from before they were restricted.
+    """
+
+    expires_ms: int
+    group: str
+    identity: Identity | None
+    admitted_by: Identity | None
+    has_lost_group: bool
+    is_group_fixed: bool
+    is_expiry_fixed: bool
+
+    def check(self) -> None:
+        for identity in filter(None, (self.identity, self.admitted_by)):
+            identity.check()
+        tunnel_validation.check_owner_and_group("", self.group)
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+
+
 @has_plain_settings
 class PeerProfile(TunnelRecord, frozen=True):
     """What is known about the `TunnelPeer` with this service and key, beyond what wg needs."""
@@ -196,8 +218,12 @@ class PeerProfile(TunnelRecord, frozen=True):
     has_lost_group: Annotated[bool, Since(6)] = False
     """True if the peer once had a group through its person, and lost it. The tunnel's default for
     peers without a group then never applies to it, since the default may allow more."""
+    last_rights: Annotated[LastRights | None, Since(11)] = None
+    """Only an undone peer has them, and none that was undone below feature level 11."""
 
     def check(self) -> None:
+        if self.last_rights:
+            self.last_rights.check()
         for identity in filter(None, (self.identity, self.admitted_by)):
             identity.check()
         validation.not_empty("service", self.service)

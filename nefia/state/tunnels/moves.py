@@ -82,6 +82,10 @@ def _move_devices(tunnels: Tunnels, command: MovePerson) -> None:
             identity = _moved(profile.identity, command)
             admitted_by = _moved(profile.admitted_by, command)
             tunnels.profiles.put(replace(profile, identity=identity, admitted_by=admitted_by))
+        elif (last := profile.last_rights) and command.old in (last.identity, last.admitted_by):
+            identity = _moved(last.identity, command)
+            last = replace(last, identity=identity, admitted_by=_moved(last.admitted_by, command))
+            tunnels.profiles.put(replace(profile, last_rights=last))
 
 
 def _move_grants(tunnels: Tunnels, command: MovePerson) -> None:

@@ -62,7 +62,7 @@ from nefia.state.tunnels import group_sources, ungrouped
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.connection_log import ConnectionLog, entry_for
 from nefia.state.tunnels.grants import Grants
-from nefia.state.tunnels.profiles import Profiles, changed_profile
+from nefia.state.tunnels.profiles import Profiles, changed_profile, last_rights_of
 from nefia.state.tunnels.rule import person_of, terms
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
@@ -476,6 +476,17 @@ class Tunnels:
                     undone_ms = (of.is_undone and self.profiles.of(*place).removed_ms) or now
                     new.profiles.put(PeerProfile(of.service, of.public_key, removed_ms=undone_ms))
         return new
+
+    def keep_last_rights(self, former: Tunnels) -> None:
+        """Give each undone peer the rights that it had in `former`, the state before a restore."""
+        for place, peer in former.table.records.items():
+            restored = self.table.records.get(place)
+            if restored is None or not restored.is_undone:
+                continue
+            profile = former.profiles.of(*place)
+            rights = profile.last_rights if peer.is_undone else last_rights_of(peer, profile)
+            if rights:
+                self.profiles.put(replace(self.profiles.of(*place), last_rights=rights))
 
     @property
     def footprint_bytes(self) -> int:

@@ -103,11 +103,16 @@ class People:
             self._end_grants(command.identity, now)
         if command.new_name:
             self._relabel(command.identity, old.name or command.name, command.new_name)
-        if command.removes_devices:
-            for peer in self.devices(command.identity):
-                removal = RemoveTunnelPeerV4(peer.service, peer.name, peer.public_key)
-                self.tunnels.remove(removal, now)
+        if command.removes_devices or command.deletes:
+            self._remove_devices(command.identity, now)
         return TimeOutcome()
+
+    def _remove_devices(self, identity: Identity, now: int) -> None:
+        """This includes those that a restore has undone, since another could bring them back."""
+        peers = self.tunnels.table.records
+        undone = [peers[place] for place in self.tunnels.profiles.undone_of(identity)]
+        for peer in [*self.devices(identity), *undone]:
+            self.tunnels.remove(RemoveTunnelPeerV4(peer.service, peer.name, peer.public_key), now)
 
     def _objection(self, person: Person, command: ChangePerson) -> Denial | None:
         if command.deletes and self.devices(person.identity):

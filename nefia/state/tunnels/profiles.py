@@ -15,7 +15,14 @@ from nefia.api.hub.plain_settings import plain_settings
 from nefia.base.errors import TooLarge
 from nefia.state import footprint
 from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults
-from nefia.state.records import ClientSettings, Identity, PeerProfile, TunnelDefaults
+from nefia.state.records import (
+    ClientSettings,
+    Identity,
+    LastRights,
+    PeerProfile,
+    TunnelDefaults,
+    TunnelPeer,
+)
 from nefia.state.tables import KeyedTable
 from nefia.state.tunnels.validation import MAX_CLIENT_TEXTS, MAX_DEFAULTS
 
@@ -31,6 +38,7 @@ class Profiles:
         self._texts = 0
         """The number of routes and DNS entries in all profiles."""
         self._made_by: dict[tuple[str, Identity | None], set[str]] = {}
+        self._undone: dict[Identity, set[tuple[str, str]]] = {}
 
     def of(self, service: str, public_key: str) -> PeerProfile:
         return self.table.records.get((service, public_key)) or PeerProfile(service, public_key)
@@ -38,6 +46,10 @@ class Profiles:
     def made_by(self, service: str, identity: Identity | None) -> Collection[str]:
         """Return the keys of a person's own devices, removed ones too, in no order."""
         return self._made_by.get((service, identity), ())
+
+    def undone_of(self, identity: Identity) -> list[tuple[str, str]]:
+        """Return the places of the peers that were this person's when a restore undid them."""
+        return sorted(self._undone.get(identity, ()))
 
     def require_room(self, profile: PeerProfile) -> None:
         """Raise TooLarge if `profile` cannot take the place of the present one."""
@@ -58,7 +70,7 @@ class Profiles:
             self._count(profile, 1)
 
     def _count(self, profile: PeerProfile, sign: int) -> None:
-        """Add a profile to the totals and the index (`sign` is 1), or take it out (-1)."""
+        """Add a profile to the totals and the indexes (`sign` is 1), or take it out (-1)."""
         self._texts += sign * len(profile.client.texts)
         self.footprint_bytes += sign * footprint.of_profile(profile)
         if profile.identity:
@@ -67,10 +79,17 @@ class Profiles:
                 keys.add(profile.public_key)
             else:
                 keys.remove(profile.public_key)
+        if profile.last_rights and profile.last_rights.identity:
+            places = self._undone.setdefault(profile.last_rights.identity, set())
+            if sign > 0:
+                places.add((profile.service, profile.public_key))
+            else:
+                places.remove((profile.service, profile.public_key))
 
     def retire(self, service: str, public_key: str, now: int) -> None:
         """Record that a peer has gone. Its owner and group stay, to tell whose it was."""
-        self.put(replace(self.of(service, public_key), client=ClientSettings(), removed_ms=now))
+        profile = self.of(service, public_key)
+        self.put(replace(profile, client=ClientSettings(), removed_ms=now, last_rights=None))
 
     def set_defaults(self, command: SetTunnelDefaults, now: int) -> None:
         """Raises TooLarge."""
@@ -84,6 +103,18 @@ class Profiles:
             self.defaults.store(new)
         else:
             raise TooLarge(f"{MAX_DEFAULTS} tunnels have defaults already.")
+
+
+def last_rights_of(peer: TunnelPeer, profile: PeerProfile) -> LastRights:
+    return LastRights(
+        expires_ms=peer.expires_ms,
+        group=profile.group,
+        identity=profile.identity,
+        admitted_by=profile.admitted_by,
+        has_lost_group=profile.has_lost_group,
+        is_group_fixed=profile.is_group_fixed,
+        is_expiry_fixed=profile.is_expiry_fixed,
+    )
 
 
 def changed_profile(old: PeerProfile, command: AddTunnelPeerV4) -> PeerProfile:

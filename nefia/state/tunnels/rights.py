@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from nefia.state.levels import trimmed
 from nefia.state.records import (
     DisabledKey,
+    LastRights,
     PeerProfile,
     Person,
     TunnelAccess,
@@ -35,7 +36,7 @@ RIGHTS_IN_PROFILE = ("group", "identity", "admitted_by", "has_lost_group", *_SET
 
 
 class PeerRights(Struct, frozen=True, tag="peer"):
-    """A peer as the cluster has it now. It may be removed, but is not undone."""
+    """A peer as the cluster has it now, or had it until a restore undid it. It may be removed."""
 
     peer: TunnelPeer
     profile: PeerProfile
@@ -118,6 +119,15 @@ def with_rights(
         *(it for place, it in profiles.items() if it != PeerProfile(*place)),
         *(it for it in kept if not isinstance(it, TunnelPeer | PeerProfile)),
     ]
+
+
+def before_undoing(peer: TunnelPeer, last: LastRights) -> PeerRights:
+    """Return the rights that bind an undone peer if a restore brings it back."""
+    rights = {name: getattr(last, name) for name in RIGHTS_IN_PROFILE}
+    profile = PeerProfile(peer.service, peer.public_key, **rights)
+    peer = replace(peer, expires_ms=last.expires_ms)
+    # A snapshot that lacks the peer leaves it undone, whatever the tunnel's file has.
+    return PeerRights(peer, profile, is_in_file=False, copies_nothing=True)
 
 
 def _with_rights_of(present: PeerProfile, saved: PeerProfile) -> PeerProfile:
