@@ -82,7 +82,7 @@ def _with_options(
     if handover is None or handover.former_person is None:
         return asked
     drops_group = handover.leaves_inactive_person
-    ends_key = handover.leaves_inactive_person
+    ends_key = handover.ends_key_by_default
     if has_answer:
         drops_group = bool(visit.form[f"drop_group_{row}"])
         ends_key = bool(visit.form[f"end_key_{row}"])
@@ -90,5 +90,5 @@ def _with_options(
         asked,
         drop_group=drops_group and handover.own_group is not None,
         end_key=ends_key and handover.keeps_key,
-        keep_key=handover.leaves_inactive_person and not ends_key,
+        keep_key=handover.ends_key_by_default and not ends_key,
     )

@@ -36,7 +36,10 @@ def leavers_among(handovers: Iterable[Handover | None]) -> str:
     That decides which boxes a page shows and ticks, so its answer counts only while this stays the
     same.
     """
-    left = [(it.former_person, it.leaves_inactive_person) if it else None for it in handovers]
+    left = [
+        (it.former_person, it.leaves_inactive_person, it.is_device_inactive) if it else None
+        for it in handovers
+    ]
     return sha256(json.dumps(left).encode()).hexdigest()
 
 

@@ -64,6 +64,29 @@ async def test_an_active_persons_laptop_keeps_both_and_the_gain_is_found_in_the_
     assert "laptop of Ivy" in (await admin.open("/history?search=payroll")).text
 
 
+@pytest.mark.parametrize("is_list", [False, True])
+@pytest.mark.parametrize("clears_box", [False, True])
+async def test_a_disabled_laptops_key_ends_unless_its_box_is_cleared(
+    web, admin, is_list, clears_box
+):
+    await web.office.tunnel("disable", name="laptop")
+    key = (await web.office.peer("laptop"))["public_key"]
+    if is_list:
+        box, button = "end_key_0", "Assign devices"
+        question = await admin.press(
+            await admin.open("/people/assign"), "Preview", list="laptop,Ivy"
+        )
+    else:
+        box, button = "end_key", "Give it to Ivy"
+        question = await admin.press(await admin.open("/device/assign?name=laptop"), button)
+    assert ticked(question) == [box]
+
+    await admin.press(question, button, **({box: None} if clears_box else {}))
+
+    assert (await web.office.ask("person_show", who="Ivy"))["devices"]
+    assert ((await web.office.peer("laptop"))["public_key"] == key) == clears_box
+
+
 async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
     await web.office.ask("person_suspend", who="Lea")
     question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")

@@ -54,8 +54,8 @@ EndKey: TypeAlias = Annotated[
 KeepKey: TypeAlias = Annotated[
     bool,
     Meta(
-        description="Keep the device's key although it leaves a person who is not active. That "
-        "person's copy of its file then works again."
+        description="Keep the device's key although the device, or the person whom it leaves, is "
+        "not active. That person's copy of its file can then work again."
     ),
 ]
 IsNamesake: TypeAlias = Annotated[

@@ -207,6 +207,12 @@ class Handover(Struct, frozen=True, kw_only=True):
     own_group: str | None
     """The group that an administrator gave the device, if the device keeps one. It applies
     whenever the device's person has none."""
+    is_device_inactive: bool = False
+    """The device leaves a person while it has itself expired or is disabled."""
+
+    @property
+    def ends_key_by_default(self) -> bool:
+        return self.leaves_inactive_person or self.is_device_inactive
 
     @property
     def leaves_inactive_person(self) -> bool:

@@ -38,7 +38,7 @@ end_key_option = click.option(
 keep_key_option = click.option(
     "--keep-key",
     is_flag=True,
-    help="Keep the key of a device whose person is not active. Their copy of its file then works.",
+    help="Keep the key although the device or its person is not active. Old copies can then work.",
 )
 
 

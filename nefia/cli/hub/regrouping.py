@@ -50,7 +50,7 @@ def note_handover(device: str, who: str, handover: Handover) -> None:
             f"reissue {device} for a link, or nefia tunnel rotate {device}."
         )
     elif handover.former_person:
-        level = "" if handover.is_former_active else "warning: "
+        level = "warning: " if handover.ends_key_by_default else ""
         note(
             f"{level}{device} keeps its key, so a copy that {handover.former_person} has of its "
             f"file works too. To revoke it, run: {command} --end-key"

@@ -35,7 +35,8 @@ def group_of(invitation: Grant, tunnels: Tunnels) -> str:
     person = tunnels.person(invitation.holder)
     if group := person.group or invitation.group or person.claimed_group:
         return group
-    return LOST if tunnels.needs_group(invitation.service, invitation.holder) else ""
+    whose = invitation.service, invitation.holder
+    return LOST if tunnels.needs_group(*whose) or tunnels.had_narrower_group(*whose) else ""
 
 
 def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:

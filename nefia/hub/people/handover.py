@@ -1,7 +1,8 @@
 """Builds the command that gives a device to a person or to nobody, and says what the device keeps.
 
 A leaver's laptop goes to an intern. The leaver's suspension binds it no longer, so a copy of its
-file would work again. Its key therefore ends with the handover, unless the request keeps it.
+file would work again. Its key therefore ends with the handover, unless the request keeps it. So
+does the key of a device that has expired or is disabled, since its new person will be let in.
 """
 
 from __future__ import annotations
@@ -39,9 +40,20 @@ def settling_key(
     if level >= SAFE_DEFAULTS_LEVEL:
         # The state decides, since the person may be suspended just before this commits.
         return replace(_ending_key(command, peer, directory), only_leavers_key=True)
-    if rule.leaves_inactive(peer.identity, command.identity, directory.registry.people, now):
+    is_leaver = rule.leaves_inactive(
+        peer.identity, command.identity, directory.registry.people, now
+    )
+    if is_leaver or _is_inactive(command, peer, directory, now):
         return _ending_key(command, peer, directory)
     return command
+
+
+def _is_inactive(
+    command: AssignDevice, peer: KnownPeer, directory: PeerDirectory, now: int
+) -> bool:
+    record = directory.records[peer.public_key]
+    disabled = directory.registry.disabled
+    return rule.leaves_while_inactive(record, peer.identity, command.identity, disabled, now)
 
 
 def _ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory) -> AssignDevice:
@@ -58,11 +70,16 @@ def handover_of(
     place = directory.service, peer.public_key
     own_group = group_sources.own_group(registry.profiles.get(place) or PeerProfile(*place))
     is_leaver = rule.leaves_inactive(peer.identity, command.identity, registry.people, now)
-    changes_hands = peer.identity not in (None, command.identity) and not command.is_same_human
-    ends_key = command.placeholder_key and (is_leaver or not command.only_leavers_key)
+    is_inactive = _is_inactive(command, peer, directory, now)
+    is_same_human = command.is_same_human and not is_inactive
+    changes_hands = peer.identity not in (None, command.identity) and not is_same_human
+    ends_key = command.placeholder_key and (
+        is_leaver or is_inactive or not command.only_leavers_key
+    )
     return Handover(
         former_person=peer.person_name if changes_hands or is_leaver else None,
         is_former_active=changes_hands and not is_leaver,
         keeps_key=not (ends_key or is_placeholder(peer.public_key)),
         own_group=None if command.drops_group else own_group or None,
+        is_device_inactive=is_inactive,
     )

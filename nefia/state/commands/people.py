@@ -103,7 +103,8 @@ class AssignDevice(Command, frozen=True, tag=102):
     sealed_key: Annotated[bytes, Since(10)] = b""
     """The device's preshared key, sealed for `placeholder_key`."""
     only_leavers_key: Annotated[bool, Since(11)] = False
-    """If True, `placeholder_key` is used only if the device leaves a person who is not active."""
+    """If True, `placeholder_key` is used only if the device leaves a person, and either the
+    person or the device is not active."""
     drops_owner: Annotated[bool, Since(11)] = False
     """If True, the device loses its owner label, which stands for its former person."""
 

@@ -320,6 +320,34 @@ class Tunnels:
             return True
         return ungrouped.default_opens_more(access, self._groups(service, who).values())
 
+    def had_narrower_group(self, service: str, who: Identity) -> bool:
+        """Tell whether a person's removed device had a group that opens less than the default.
+
+        It no longer counts while another of their devices has the default.
+        """
+        access = self.access.table.records.get(service)
+        has_level_11 = () in self.of(ClaimMapping).records
+        if access is None or not has_level_11 or "" in self._groups(service, who).values():
+            return False
+        keys = [
+            it.public_key for it in self.owned_by(who) if it.is_removed and it.service == service
+        ]
+        groups = [group_sources.own_group(self.profiles.of(service, key)) or "" for key in keys]
+        return ungrouped.default_opens_more(access, groups)
+
+    def as_replacement(self, profile: PeerProfile) -> PeerProfile:
+        """Return the profile of a device that is about to come to its person.
+
+        The successor of a guest's removed laptop must not get more than the laptop had.
+        """
+        who = profile.identity
+        if who is None or not self.had_narrower_group(profile.service, who):
+            return profile
+        peer = self.table.records[profile.service, profile.public_key]
+        if terms(peer, profile, self.people.records, now=0).group:
+            return profile
+        return replace(profile, has_lost_group=True)
+
     def _groups(self, service: str, who: Identity) -> dict[str, str]:
         """Return the group of each device that a person has in a tunnel, by public key."""
         groups = {}

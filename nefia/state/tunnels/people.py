@@ -173,7 +173,10 @@ class People:
             return Denial("no_room")
         rotation = command.rotation
         is_leaver = rule.leaves_inactive(former, identity, tunnels.people.records, now)
-        if command.only_leavers_key and not is_leaver:
+        is_inactive = rule.leaves_while_inactive(
+            peer, former, identity, tunnels.disabled.records, now
+        )
+        if command.only_leavers_key and not (is_leaver or is_inactive):
             rotation = None
         if rotation:  # It can be refused, and so comes before all changes.
             outcome = tunnels.rotate(rotation, now)
@@ -182,7 +185,7 @@ class People:
             peer = tunnels.table.records[peer.service, rotation.public_key]
         profile = tunnels.profiles.of(peer.service, peer.public_key)
         if changes_hands:
-            profile = self._in_new_hands(command, peer, profile, by)
+            profile = tunnels.as_replacement(self._in_new_hands(command, peer, profile, by))
             tunnels.grants.end_replacement(peer.service, peer.public_key)
         if rotation:  # Whoever has made or seen the old key is out.
             profile = replace(profile, admitted_by=by.holder if by else None)

@@ -7,7 +7,7 @@ Log entries ask them too, so a change needs a new feature level.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import NamedTuple, TypeAlias
 
 from nefia.api.hub.people import LOST, GroupSource, Standing
@@ -49,6 +49,19 @@ def leaves_inactive(
     if former is None or former == to:
         return False
     return standing(person_of(former, people), now) != "active"
+
+
+def leaves_while_inactive(
+    peer: TunnelPeer,
+    former: Identity | None,
+    to: Identity | None,
+    disabled: Container[str],
+    now: int,
+) -> bool:
+    """Tell whether a device that goes from `former` to `to` has itself expired or is disabled."""
+    if former is None or former == to:
+        return False
+    return peer.state(now) is PeerState.EXPIRED or peer.public_key in disabled
 
 
 def counts(grant: Grant, people: PersonRecords, now: int) -> bool:

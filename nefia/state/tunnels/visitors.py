@@ -125,7 +125,7 @@ class Visitors:
         elif command.names_people:
             profile = _admitted(profile, grant)
         with tunnels.keeping_from_default(profile.identity):
-            tunnels.profiles.put(profile)
+            tunnels.profiles.put(tunnels.as_replacement(profile))
         if is_invited:
             self._use_up(grant, key, now)
         return outcome

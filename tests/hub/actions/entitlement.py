@@ -73,6 +73,8 @@ class Human:
     end: float = inf
     limit: int | None = None
     new_names: list[str] = field(factory=list)
+    had_own_group: bool = False
+    """One of their revoked keys had a group of its own."""
 
 
 @define
@@ -331,6 +333,12 @@ class Company:
         for device in self.devices.values():
             device.has_lost_group |= (device.number, device.owner) in overlooked
 
+    def arrive(self, device: Device) -> None:
+        """Give no default to the successor of a device that had a group."""
+        if device.owner and self.people[device.owner].had_own_group and not self.group_of(device):
+            others = [it for it in self.devices_of(device.owner).values() if it is not device]
+            device.has_lost_group = all(map(self.group_of, others))
+
     def set_routed(self, device: Device, *, is_routed: bool) -> None:
         device.has_lost_group |= is_routed and bool(self.sources(device)[1])
         device.is_routed = is_routed
@@ -434,6 +442,7 @@ class Company:
         request = secret.visitor("add_device", name=f"d{next(self.numbers)}", public_key=key)
         if await outcome(request, is_allowed=may):
             self.devices[key] = Device(name, end=self.now + LIFETIME_SECONDS)
+            self.arrive(self.devices[key])
 
     async def accept(self, _: str) -> None:
         if self.invitations:
@@ -442,6 +451,7 @@ class Company:
             if await outcome(secret.visitor.use(key), is_allowed=may):
                 end = self.now + LIFETIME_SECONDS if secret.people[0] in STAFF else inf
                 self.devices[key] = Device(secret.people[0], secret.group, end)
+                self.arrive(self.devices[key])
 
     # What administrators do, and others try.
 
@@ -466,7 +476,10 @@ class Company:
 
     def retire(self, key: str) -> Device:
         self.removed.add(key)
-        return self.devices.pop(key)
+        device = self.devices.pop(key)
+        if device.owner and device.group:
+            self.people[device.owner].had_own_group = True
+        return device
 
     async def dismiss(self, name: str) -> None:
         verb = self.random.choice(("suspend", "suspend", "remove"))
@@ -632,17 +645,19 @@ class Company:
 
     def hand_over(self, key: str, who: str | None, options: dict[str, bool], new_key: str) -> None:
         device = self.devices[key]
-        leaves_leaver = who != device.owner and not self.is_active(device.owner)
+        works = self.is_active(device.owner) and self.now < device.end and key not in self.disabled
+        is_shut_out = device.owner not in (None, who) and not works
+        if "end_key" in options or (is_shut_out and "keep_key" not in options):
+            self.replace_key(key, new_key)
         if who != device.owner:
             device.has_lost_group |= any(self.sources(device))
             if device.owner is None:
                 device.has_own_end = device.end < inf
             device.owner = who
+            self.arrive(device)
         if "drop_group" in options:
             device.group = ""
             device.has_lost_group = True
-        if "end_key" in options or (leaves_leaver and "keep_key" not in options):
-            self.replace_key(key, new_key)
 
     def handover_options(self, key: str) -> dict[str, bool]:
         """The tunnel's file has the printer's key too, so that one stays."""

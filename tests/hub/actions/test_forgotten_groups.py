@@ -66,6 +66,52 @@ async def test_a_contractors_second_device_reaches_nothing_without_a_group(offic
     assert access(office)[phone["public_key"]][0] == set()
 
 
+@pytest.mark.parametrize("way", [by_invitation, by_assignment])
+@pytest.mark.parametrize("has_lost_device", [False, True])
+async def test_a_contractors_replacement_reaches_nothing_without_a_group(
+    office, way, has_lost_device
+):
+    await with_contractor(office)
+    if has_lost_device:
+        await add(office, "tablet", "Gina")
+    await office.tunnel("remove", name="laptop")
+
+    await way(office)
+
+    phone = await office.peer("phone")
+    assert phone["group"] == LOST
+    assert access(office)[phone["public_key"]][0] == set()
+
+
+async def test_a_guest_who_is_invited_again_needs_a_group_again(office):
+    await restrict(office)
+    await (await office.invite("hugo", group="contractors")).use()
+    await office.tunnel("remove", name="hugo")
+
+    invited = await office.tunnel("invite", name="hugo")
+    await (await office.invite("hugo")).use(key := new_key())
+
+    assert invited["invitation"]["group_in_force"] == LOST
+    assert await group_of(office, key) == LOST
+
+
+async def test_a_removed_device_does_not_bind_somebody_who_has_the_default_since(office):
+    await with_contractor(office)
+    await office.tunnel("rotate", name="laptop", public_key=new_key())
+    await office.tunnel("set", name="laptop", unset=["group"])
+    await by_invitation(office)
+    assert await group_of(office, "laptop") is None
+    assert await group_of(office, "phone") is None
+
+
+async def test_a_replacement_gets_the_default_below_level_11(office, monkeypatch):
+    monkeypatch.setattr(Replica, "feature_level", 10)
+    await with_contractor(office)
+    await office.tunnel("remove", name="laptop")
+    await by_invitation(office)
+    assert await group_of(office, "phone") is None
+
+
 async def test_a_group_for_one_device_tells_what_the_other_loses(office):
     await restrict(office)
     await office.ask("person_add", name="Gina")

@@ -81,6 +81,48 @@ async def test_a_leavers_key_stays_if_that_is_asked(office, door):
     assert key in access(office)
 
 
+async def expire(office):
+    await office.tunnel("set", name="laptop", expires="3s")
+    await trio.sleep(4)
+
+
+async def disable(office):
+    await office.tunnel("disable", name="laptop")
+
+
+async def let_in_again(office):
+    await office.tunnel("set", name="laptop", unset=["expires"])
+    await office.tunnel("enable", name="laptop")
+
+
+@every_door
+@pytest.mark.parametrize("shut_out", [expire, disable])
+@pytest.mark.parametrize("level", [10, 11])
+async def test_an_inactive_devices_key_ends(office, monkeypatch, door, shut_out, level):
+    monkeypatch.setattr(Replica, "feature_level", level)
+    key = await with_laptop(office)
+    await shut_out(office)
+
+    await door(office)
+    await let_in_again(office)
+
+    assert key not in access(office)
+    assert is_ended_key((await office.peer("laptop"))["public_key"])
+
+
+@pytest.mark.parametrize("shut_out", [expire, disable])
+async def test_an_inactive_devices_key_stays_if_that_is_asked(office, shut_out):
+    key = await with_laptop(office)
+    await shut_out(office)
+
+    preview = await assign(office, dry_run=True)
+    await assign(office, keep_key=True)
+    await let_in_again(office)
+
+    assert not preview["handover"]["keeps_key"]
+    assert key in access(office)
+
+
 async def test_an_expired_persons_key_ends(office):
     key = await with_laptop(office)
     await office.ask("person_set", who="Lea", expires="3s")
