@@ -129,7 +129,7 @@ async def test_a_split_person_is_noticed_and_repaired(web):
     assert "phone" in person.one(id="same-owner").text
     form = await admin.follow(person, "assign them")
     assert "list" in (await admin.press(form, "Preview", list="laptop")).wrong
-    wrong = await admin.press(form, "Preview", list="typo, Tom\nphone\t<script>x</script>")
+    wrong = await admin.press(form, "Preview", list="typo\tTom\nphone\t<script>x</script>")
     assert "typo: wg0 has no such peer" in wrong.text
     assert (len(wrong.all("script")), wrong.named("button", "Assign devices")) == (1, [])
     await web.office.ask("person_set", who="phone", expires="72h")
