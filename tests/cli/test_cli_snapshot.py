@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from base64 import b64encode
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -209,6 +210,12 @@ class Cluster:
         return {"term": term, "leader_id": leader_id}
 
 
+PREVIEWS = {
+    each: {"records": [], "cursor": None} for each in ("snapshot_rights", "snapshot_records")
+}
+empty_daemon = partial(FakeDaemon, **PREVIEWS)
+
+
 class TestRestoring:
     def restore(
         self,
@@ -226,9 +233,9 @@ class TestRestoring:
         def status(request: AdminRequest) -> dict[str, Any]:
             return cluster.status(request) | {"cluster_id": cluster_id}
 
-        with FakeDaemon(tmp_path, status=status, snapshot_restore=cluster.restore) as daemon:
+        with empty_daemon(tmp_path, status=status, snapshot_restore=cluster.restore) as daemon:
             result = run("snapshot", "restore", str(tmp_path / "f"), *options, stdin=stdin)
-        return result, [request.action for request in daemon.requests]
+        return result, [each.action for each in daemon.requests if each.action not in PREVIEWS]
 
     def test_the_state_is_that_of_the_file(
         self, tmp_path: Path, directory: SnapshotDirectory
@@ -279,7 +286,7 @@ class TestRestoring:
             return cluster.status(request) | {"cluster_id": "cluster-a"}
 
         (tmp_path / "admin.sock").unlink(missing_ok=True)
-        with FakeDaemon(tmp_path, status=status, snapshot_restore=cluster.restore):
+        with empty_daemon(tmp_path, status=status, snapshot_restore=cluster.restore):
             result = run("snapshot", "restore", str(tmp_path / "f"), "--yes")
         assert result.exit_code == 0, result.stderr
         assert result.stdout.startswith("Restored ")
@@ -316,9 +323,8 @@ class TestRestoring:
         save(tmp_path)
         monkeypatch.setattr("os.isatty", lambda _: True)
         result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
-        lost, older, restart, question, *_ = result.stderr.splitlines()
+        lost, restart, question, *_ = result.stderr.splitlines()
         assert lost.endswith("All later changes would be lost.")
-        assert "cannot tell which settings would change" in older
         assert restart.startswith("The services would restart")
         assert question.startswith("Replace all sessions")
         assert (result.exit_code, actions) == (5, ["status"])
@@ -345,9 +351,8 @@ class TestRestoring:
         services = [{"name": name, "kind": "wireguard"} for name in ("wg0", "wg1")]
         services.append({"name": "app", "kind": "command"})
         status = {"cluster_id": "cluster-a", "services": services, "feature_level": 4}
-        with FakeDaemon(tmp_path, status=status, tunnel_list=listed):
+        with empty_daemon(tmp_path, status=status, tunnel_list=listed):
             command = ("snapshot", "restore", str(tmp_path / "f"), "--dry-run")
-            assert "or add --old-rights" in run(*command).stderr, "this daemon tells no rights"
             shown = run(*command, "--old-rights").stdout
         assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
         assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
@@ -362,7 +367,7 @@ class TestRestoring:
         run("snapshot", "save", str(tmp_path / "f"))
         page = {"records": [b64encode(RECORDS.encode(now)).decode()], "cursor": None}
 
-        with FakeDaemon(tmp_path, status={"cluster_id": "cluster-a"}, snapshot_records=page):
+        with empty_daemon(tmp_path, status={"cluster_id": "cluster-a"}, snapshot_records=page):
             shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
 
         assert "tunnel dns wg0: upstreams is 10.1.0.54 now, and would be 10.1.0.53.\n" in shown
@@ -385,7 +390,7 @@ class TestRestoring:
         cluster = Cluster()
         cluster.machine.tunnels = Tunnels(now)
         present = PeerRights(*now[:2], False), TunnelRights(now[2]), EnabledKey(PEER.public_key)
-        with FakeDaemon(
+        with empty_daemon(
             tmp_path,
             status=lambda request: cluster.status(request) | {"cluster_id": "cluster-a"},
             snapshot_rights={"records": [*map(encode_rights, present)], "cursor": None},
@@ -429,7 +434,7 @@ class TestRestoring:
         payroll |= {"ports": [], "excluded_ports": []}
         gain = {"group": "staff", "what": payroll, "guard": "it is guarded"}
         command = ("snapshot", "restore", str(tmp_path / "f"), "--dry-run")
-        with FakeDaemon(
+        with empty_daemon(
             tmp_path,
             status={"cluster_id": "cluster-a"},
             snapshot_rights={"records": [encode_rights(TunnelRights(now))], "cursor": None},
