@@ -28,6 +28,7 @@ from nefia.api.conditions import Condition, Conditions
 from nefia.api.history import HistoryEvent
 from nefia.api.members import Member, MemberAddress, Members
 from nefia.api.queue import Task
+from nefia.api.remarks import Coded
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.api.watch import MembershipEvent, ServiceEvent
@@ -136,12 +137,12 @@ def test_check_names_the_warning_of_another_member_and_passes(tmp_path: Path) ->
 
 
 def test_a_service_that_is_down_comes_first_on_a_follower(tmp_path: Path) -> None:
-    shown = replace(SICK, warning="the disk is nearly full")
+    shown = replace(SICK, remarks=[WARNING.coded()])
     with FakeDaemon(tmp_path, status=shown, service_list=on_leader(FAILED)):
         why, check = run("cluster", "why"), run("cluster", "status", "--check")
     assert why.output.startswith("Clients of vpn are affected.\nService vpn is down (waiting on")
     assert check.stderr.startswith("degraded: service vpn is down")
-    assert check.output.count("nearly full") == 1
+    assert check.output.count(WARNING.fact()) == 1
 
 
 @pytest.mark.parametrize(
@@ -337,9 +338,12 @@ def test_a_connection_that_breaks_off(tmp_path: Path, lines: tuple[dict[str, Any
 
 @pytest.mark.parametrize("form", ["table", "wide"])
 def test_check_shows_a_notice_once_and_passes(tmp_path: Path, form: str) -> None:
-    shown = status(BOTH, note="one", notices=["one", "two"])
+    shown = status(BOTH, remarks=[Coded(each, "notice", each) for each in ("one", "two")])
     result = checked(tmp_path, shown, on_leader(), "-o", form)
-    assert (result.exit_code, result.stderr) == (0, "notice: one\nnotice: two\n")
+    assert (result.exit_code, result.stderr) == (
+        0,
+        "notice: one\n  code: one\nnotice: two\n  code: two\n",
+    )
     assert "two" not in result.stdout
 
 

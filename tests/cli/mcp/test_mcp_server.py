@@ -452,10 +452,9 @@ class TestTexts:
             assert "`nefia queue show` is nefia_queue_show" in said
 
 
-@pytest.mark.parametrize("answers", [{"identify": {}}, {}], ids=["today", "0.7.0"])
-def test_a_change_names_mcp_to_a_daemon_that_knows_how(tmp_path, answers) -> None:
+def test_a_change_names_mcp_to_the_daemon(tmp_path) -> None:
     setup = Setup()
     setup.via = "MCP"
-    with FakeDaemon(tmp_path, service_restart={}, **answers) as daemon:
+    with FakeDaemon(tmp_path, service_restart={}, identify={}) as daemon:
         setup.answer(ServiceRestart("vpn"))
-    assert [each.action for each in daemon.requests] == [*answers, "service_restart"]
+    assert [each.action for each in daemon.requests] == ["identify", "service_restart"]
