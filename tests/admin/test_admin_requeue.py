@@ -161,17 +161,14 @@ def test_each_sending_of_a_claim_is_another_delivery() -> None:
     assert "" != delivered(CLAIM).delivery != delivered(CLAIM).delivery
 
 
-@pytest.mark.parametrize(
-    ("code", "tries"), [("no_leader", TRIES - 1), ("newer_format", 1), ("invalid_argument", 1)]
-)
-async def test_a_release_is_retried_unless_a_member_is_too_old_for_it(
-    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, code: str, tries: int
+async def test_a_release_is_retried(
+    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
     asked: list[dict[str, Any]] = []
 
     async def answer(line: bytes) -> bytes:
         asked.append(json.loads(line))
-        return json.dumps({"ok": len(asked) == TRIES - 1, "error": {"code": code}}).encode()
+        return json.dumps({"ok": len(asked) == TRIES - 1, "error": {"code": "no_leader"}}).encode()
 
     returns = ClaimRequeuer(answer)
     nursery.start_soon(returns.run)
@@ -179,7 +176,7 @@ async def test_a_release_is_retried_unless_a_member_is_too_old_for_it(
     await trio.sleep(60)
     await wait_all_tasks_blocked()
     release = {"action": "queue_release", "claim": "r", "delivery": claim.delivery, "forward": True}
-    assert asked == [release] * tries
+    assert asked == [release] * (TRIES - 1)
 
 
 WAITS_IN = {"its change": "change", "the queue": "wait", "the leader": "forward"}

@@ -53,6 +53,7 @@ def test_the_outcome_is_that_of_the_whole_command(tmp_path, asked, answer, outco
 def test_each_local_action_is_known_to_change_something_or_not():
     actions = declarations()
     local = {name for name, it in actions.items() if it.access is Access.NODE and not it.reads_only}
-    harmless = {"certificate_report", "certificate_survey", "config_check", "snapshot"}
+    harmless = {"certificate_report", "certificate_survey", "snapshot"}
+    harmless |= {"config_check", "reload_check"}
     assert local - harmless == {*framework._LOCAL_CHANGES}
     assert {actions[name].access for name in framework._PASSING_CHANGES} == {Access.CHANGE}

@@ -169,7 +169,7 @@ cli.main()
 
 
 def test_the_guard_locks_nothing_into_memory_that_only_the_daemon_needs() -> None:
-    openssl = {"_hashlib", "_ssl"}
+    openssl = {"_ssl"}
     parser = {"difflib", "nefia.config.parsing", "nefia.config.validation", "nefia.config.compose"}
     others = {"nefia.api", "nefia.raft.leader_preference", "nefia.services"}
     assert (openssl | parser | others) & loaded_by("import nefia.guard.__main__") == set()

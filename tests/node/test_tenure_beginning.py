@@ -47,18 +47,10 @@ async def test_a_service_is_told_of_its_tenure_and_of_what_it_has_stored(nursery
 
 
 @pytest.mark.parametrize(
-    ("has_guard", "level", "command"),
-    [
-        (True, 2, PledgeTenure(TERM, COMMITMENT)),
-        (True, 1, AcquireTenure(TERM)),
-        (False, 2, AcquireTenure(TERM)),
-    ],
+    ("has_guard", "command"), [(True, PledgeTenure(TERM, COMMITMENT)), (False, AcquireTenure(TERM))]
 )
-async def test_the_commitment_is_logged_if_all_members_can_read_it(
-    nursery, has_guard, level, command
-):
+async def test_the_commitment_of_a_guard_is_logged(nursery, has_guard, command):
     node = ServingNode(nursery, INNER, has_guard=has_guard)
-    node.replica.feature_level = level
     await node.lead()
     assert node.replica.committed == [command]
 

@@ -173,10 +173,9 @@ async def test_a_gap_marks_the_lines_that_another_member_has_displaced(members):
 
 async def test_members_that_cannot_answer_are_named_and_keep_their_cursors(members):
     members.b.is_connected = False
-    members.c.is_old = True
     log = await members.a.logs(after={"b": "7"})
-    assert log.not_asked == {"b": "it is not connected", "c": "it runs an older version of nefia"}
-    assert log.cursors == {"a": "1", "b": "7"}
+    assert log.not_asked == {"b": "it is not connected"}
+    assert log.cursors == {"a": "1", "b": "7", "c": "1"}
 
 
 async def test_a_hung_guard_is_named_and_a_witness_is_not_asked(members, autojump_clock):

@@ -51,7 +51,7 @@ async def test_the_guards_log(tmp_path: Path, capfd: pytest.CaptureFixture[str])
         await begin(guard)
         with pytest.raises(ServiceFailed):
             await guard.service(config).start(TENURE)
-        await eventually_on_stderr("failed")
+        await eventually_on_stderr("service_ended")
     logged = capfd.readouterr().err
     assert logged.count("denied: ${TOKEN}") == 2
     assert TOKEN not in logged

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from nefia.admin.actions.context import Context
-from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.errors import Conflict
 from nefia.hub.actions import lost_machine
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
@@ -92,10 +92,11 @@ async def test_a_sign_in_at_the_provider_counts_as_the_leaders(office):
 
 async def test_what_is_of_unknown_origin_stays_and_is_listed_in_pages(three, monkeypatch):
     with monkeypatch.context() as older:
-        older.setattr(type(leader_of(three).replica), "feature_level", 5)
+        # Releases before 0.5.0 have not recorded where a grant was made.
+        older.setattr(
+            "nefia.hub.actions.grants.GrantActions._with_origin", lambda self, grant: grant
+        )
         admin = await three.admin()
-        with pytest.raises(NewerFormat):
-            await three.tunnel("prepare_key")
     await admin("add", name="laptop", public_key=new_key())
     lost = min(three.cluster.up.keys() - {three.cluster.leader})
     await revoke(three, lost)
