@@ -82,7 +82,7 @@ async def test_the_fault_lasts_until_a_reload_removes_the_command(nursery):
         (command("sh -c 'systemctl --no-block start app; exec sleep infinity'"), True),
         (command("sh -c 'systemctl reload nginx; exec app'"), False),
         (HookConfig(name="a", on_promote=("systemctl", "start", "app")), True),
-        (HookConfig(name="a", on_promote=("systemctl", "start", "app"), on_demote=("x",)), False),
+        (HookConfig(name="a", on_promote=("systemctl", "start", "app"), on_demote=("x",)), True),
         (HookConfig(name="a", on_promote=("systemd-run", "app")), True),
         (HookConfig(name="a", on_promote=("systemd-run", "--wait", "chattr", "+i", "/a")), False),
     ],

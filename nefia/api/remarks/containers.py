@@ -30,7 +30,7 @@ class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
 
 
 class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
-    """A command or hook starts a systemd unit, which nothing stops when the services move.
+    """A command or hook starts a systemd unit, which nefia neither gates nor fences.
 
     A service has this fault if it ran before 0.10.0, or if its script was edited in place.
     """

@@ -86,8 +86,8 @@ def _faults(service: ProgramBase, key: str, script: str) -> Iterator[KeyMissing]
     commands = _COMMENT.sub("", script).replace("\\\n", " ")
     if _STARTS_CONTAINERS.search(commands):
         yield ContainersNotFenced(service.name, key)
-    # A hook's `on_demote` is the operator's own way to stop a unit.
-    leaves_unit = _STARTS_UNIT.search(commands) and not getattr(service, "on_demote", ())
+    # An `on_demote` is no fence: it may run late, and an enabled unit starts at a standby's boot.
+    leaves_unit = _STARTS_UNIT.search(commands)
     # For `run`, systemd-run is refused even if the service ran before.
     leaves_transient_unit = key == "on_promote" and _DETACHED_SYSTEMD_RUN.search(commands)
     if leaves_unit or leaves_transient_unit:
