@@ -109,7 +109,7 @@ def test_an_import_moves_the_peers_and_no_edit_seems_to_revoke_a_copy(tmp_path):
         assert office.is_restricted()
 
         # An import of an earlier release has left the peers in the file, as this rollback does.
-        first.type("nefia config rollback --yes")
+        first.type("nefia config rollback --yes --force")
         assert first.path(FILE).read_text() == office.with_laptop
         leader = site.serving()
         leader.install(FILE, office.without_laptop, 0o600)
