@@ -145,6 +145,8 @@ class Company:
         self.people |= {name: Human(Identity.local(name)) for name in (GUEST, HELP_DESK)}
         self.devices: dict[str, Device] = {}
         self.removed, self.disabled = set(), set()
+        self.dropped: dict[str, Device] = {}
+        """The devices that a restore has dropped. They come back with their last rights."""
         self.rules = {*zip(GROUPS, TARGETS, strict=True)}
         self.sign_ins: list[Secret] = []
         self.invitations: list[Secret] = []
@@ -486,8 +488,10 @@ class Company:
         if await self.decide(verb, name):
             self.people[name].is_suspended = True
             self.revoke(name, self.sign_ins + self.invitations)
-            for key in self.devices_of(name) if verb == "remove" else ():
-                self.retire(key)
+            if verb == "remove":
+                self.revoke_dropped(name)
+                for key in self.devices_of(name):
+                    self.retire(key)
 
     async def resume(self, name: str) -> None:
         if await self.decide("resume", name):
@@ -569,10 +573,16 @@ class Company:
             return
         who = self.people[name].identity.id
         await self.through_crash("person_delete", who=who)
+        self.revoke_dropped(name)
         await self.sign_in(name)
         await self.check()
         await self.office.ask("person_resume", who=who)
         await self.office.ask("person_suspend", who=who)
+
+    def revoke_dropped(self, name: str) -> None:
+        for key in [key for key, each in self.dropped.items() if each.owner == name]:
+            self.devices[key] = self.dropped.pop(key)
+            self.retire(key)
 
     def one_device(self) -> list[tuple[str, Device]]:
         return self.random.sample([*self.devices.items()], min(1, len(self.devices)))
@@ -753,13 +763,14 @@ class Company:
         records, saved = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
         await restore(self.office, records)
         await self.office.ask("person_list")
-        present = self.devices
+        present = self.dropped | self.devices
         self.devices = {key: each for key, each in present.items() if key == PRINTER}
         for key, then in deepcopy(saved).items():
             if key not in self.removed:
                 device = self.devices[key] = present.get(key, then)
                 self.set_routed(device, is_routed=then.is_routed)
                 device.end = min(device.end, then.end)
+        self.dropped = {key: each for key, each in present.items() if key not in self.devices}
         for name in self.people:
             self.revoke(name, self.sign_ins + self.invitations)
 
