@@ -60,6 +60,9 @@ class ConfigKind:
     """Yields each line of bash that a start runs, after its stage, such as `PostUp`."""
     files_read: Callable[[], Iterable[str]] = tuple
     """Yields the files that those commands read, which every node needs."""
+    compared_files: Callable[[], Iterable[str]] = tuple
+    """Yields the absolute paths of further files and directories that the service only reads, such
+    as a read-only mount. A push compares those that it does not copy (`push.uncopied`)."""
     script_files: Mapping[str, Path] = field(factory=dict)
     """The files that contain commands, by key. Only root may change them, and all nodes must have
     the same."""
