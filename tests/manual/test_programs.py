@@ -37,7 +37,8 @@ def test_every_program_has_a_name_and_a_test():
 def test_every_program_passes_mypy(tmp_path):
     for number, each in enumerate(PROGRAMS):
         (tmp_path / f"{number}_{each.program}").write_text(each.text)
-    (tmp_path / "importer.py").write_text(program("README.md", "importer.py"))  # A test imports it.
+    # A test imports it.
+    (tmp_path / "importer.py").write_text(program("docs/start/python.md", "importer.py"))
     argv = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "."]
     environment = os.environ | {"MYPYPATH": str(ROOT)}
     done = subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True)
@@ -235,12 +236,10 @@ def test_the_readme_forms_its_plain_cluster_as_the_manual_does():
 
     page = "docs/start/plain-cluster.md"
     assert cluster("README.md") == cluster(page)
-    assert steps(page) - steps("README.md") == {"nefia config check", "nefia cluster members"}
+    assert steps(page) - steps("README.md") == {"nefia config check"}
 
 
 def test_the_readme_has_the_steps_of_the_start_page():
     """tests/trials/programs/test_python.py follows that page."""
     of_page = [each.text for each in blocks("docs/start/python.md")]
-    *_, try_it, importer, service = blocks("README.md")
-    assert {try_it.text, importer.text, service.text} <= {*of_page}
-    assert importer.program == "importer.py"
+    assert blocks("README.md")[-1].text in of_page
