@@ -26,6 +26,7 @@ from nefia.config.environment import with_usable_env_file
 from nefia.config.kinds import kind_of
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.report import Report
+from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
@@ -209,8 +210,8 @@ def _words_of(service: ServiceConfig) -> Iterator[str]:
     """Yield the words of a service that may be paths: programs, arguments and variables."""
     yield from (program.word for program in programs_run_by(service))
     yield from (value for _, value in with_usable_env_file(service).env)
-    for _, value in values_of(service):
-        if isinstance(value, tuple):
+    for key, value in values_of(service):
+        if isinstance(value, tuple) and key not in DATA_KEYS:
             yield from (_without_option(word) for word in value if isinstance(word, str))
     yield from kind_of(service).files_read()
 

@@ -30,6 +30,7 @@ from typing import NamedTuple
 from attrs import frozen
 
 from nefia.config.files.sets import Entry
+from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import MAX_SERVICES
 
@@ -60,7 +61,12 @@ class DataRules:
         units = [unit for each in listed for unit in each.units if has_files]
         return cls.of_values(
             accounts=[*(each.account for each in listed), *map(account_of_unit, units)],
-            accepted=[name for each in listed for name in getattr(each, "accept_local_data", ())],
+            accepted=[
+                name
+                for each in listed
+                for key in DATA_KEYS
+                for name in getattr(each, key, None) or ()
+            ],
             own_files=[path for each in listed for path in each.own_files],
         )
 

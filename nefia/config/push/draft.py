@@ -27,10 +27,12 @@ from nefia.config.push.plan import PushPlan
 from nefia.config.push.rollback import for_rollback
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
+from nefia.config.schema import compose
+from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
-KEY_LEVELS = {"accept_unfenced": SAFE_DEFAULTS_LEVEL}
+KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS), SAFE_DEFAULTS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 
@@ -79,7 +81,9 @@ def draft(
 
 def _levels(plan: PushPlan) -> dict[str, int]:
     sections = (each for each in plan.services() if isinstance(each, dict))
-    return {key: KEY_LEVELS[key] for section in sections for key in section if key in KEY_LEVELS}
+    used = {(section.get("kind"), key) for section in sections for key in section}
+    used.discard((compose.KIND, "accept_local_data"))  # A project has always had this key.
+    return {key: level for key, level in KEY_LEVELS.items() if any(key == it for _, it in used)}
 
 
 def not_portable(config: Config) -> list[Path]:

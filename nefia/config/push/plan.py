@@ -35,6 +35,7 @@ from nefia.config.privacy import OWNER_AND_GROUP
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.compose import companion_files, sections_of_projects
+from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
     COPIED_MODE,
@@ -158,7 +159,7 @@ class PushPlan:
             plans.append(present)
         sections = [each for plan in plans for each in plan.services() if isinstance(each, dict)]
         with_user = [each for each in sections if each.get("user")]
-        accepted = [each.get("accept_local_data") for each in sections]
+        accepted = [each.get(key) for each in sections for key in DATA_KEYS]
         accounts = [(str(each["user"]), str(each.get("group") or "")) for each in with_user]
         units = [str(each["unit"]) for each in sections if each.get("unit")]
         return DataRules.of_values(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from enum import Enum, auto
 from pathlib import PurePath
-from typing import ClassVar, Self
+from typing import ClassVar, NamedTuple, Self
 
 from attrs import field, frozen
 
@@ -98,6 +98,18 @@ class Origin(Enum):
     """It did, with the same settings."""
     CHANGED = auto()
     """A service of its name did, with other settings."""
+
+
+class Declared(NamedTuple):
+    """Where a service keeps data: directories, or for a Compose project also names of volumes."""
+
+    data: tuple[str, ...] = ()
+    shared_data: tuple[str, ...] = ()
+    accept_local_data: tuple[str, ...] = ()
+
+    @property
+    def places(self) -> tuple[str, ...]:
+        return (*self.data, *self.shared_data, *self.accept_local_data)
 
 
 @frozen(kw_only=True)
@@ -288,6 +300,11 @@ class ServiceBase:
         """The paths of `files`, and those of `own_files` that none of them has."""
         own = (it for it in self.own_files if not any(map(PurePath(it).is_relative_to, self.files)))
         return (*self.files, *own)
+
+    @property
+    def declared(self) -> Declared:
+        """Where it keeps data."""
+        return Declared()
 
     @property
     def created_interface(self) -> str | None:

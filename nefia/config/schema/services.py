@@ -13,6 +13,7 @@ from attrs import evolve, field, fields, frozen
 
 from nefia.base.text import InvalidValue
 from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.data import WithData
 from nefia.config.schema.keys import (
     BOOLEAN,
     DIAL_ADDRESS,
@@ -335,7 +336,7 @@ def with_flows(services: Iterable[ServiceBase]) -> list[AddressConfig]:
 
 
 @frozen(kw_only=True)
-class ProgramBase(ServiceBase):
+class ProgramBase(WithData):
     """The keys of the kinds that run the operator's own programs."""
 
     user: str | None = setting(

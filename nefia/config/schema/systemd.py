@@ -7,8 +7,9 @@ import re
 from attrs import field, frozen
 
 from nefia.base.text import InvalidValue
+from nefia.config.schema.data import WithData
 from nefia.config.schema.keys import Kind, Scalar, described, shown
-from nefia.config.schema.service_base import ServiceBase, finishes_jobs_key, kind_of
+from nefia.config.schema.service_base import finishes_jobs_key, kind_of
 
 DROP_IN_NAME = "zz-nefia.conf"
 """Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
@@ -49,7 +50,7 @@ def _unit(raw: Scalar) -> str:
 
 
 @frozen(kw_only=True)
-class SystemdConfig(ServiceBase):
+class SystemdConfig(WithData):
     """A systemd service that can start only on the leader, and is killed when the lease ends."""
 
     kind: str = kind_of("systemd")
