@@ -1,5 +1,5 @@
 # The landing check for every change, and the long checks each week, with that day's seeds.
-# docs/design/testing.md describes both.
+# contributing/testing.md describes both.
 name: checks
 
 on:

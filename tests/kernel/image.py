@@ -35,7 +35,7 @@ printf "virtio_pci\\nvirtio_blk\\next4\\ncrc32c_generic\\n" \
 """
 TEST_PACKAGES = ("pytest", "pytest-timeout", "pytest-trio", "hypothesis")
 SITE_PACKAGES = f"opt/venv/lib/python{PYTHON}/site-packages"
-CODE = ("nefia", "tests", "tools", "benchmarks", "packaging", "docs", "fixtures")
+CODE = ("nefia", "tests", "tools", "benchmarks", "packaging", "docs", "contributing", "fixtures")
 
 FILES = {
     f"{SITE_PACKAGES}/checkout.pth": "/opt/src\n",

@@ -1,4 +1,4 @@
-"""The example of docs/design/contributing.md."""
+"""The example of contributing/code.md."""
 
 import pytest
 

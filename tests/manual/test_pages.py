@@ -11,7 +11,7 @@ import pytest
 from nefia.config.schema.keys import all_settings
 from nefia.config.schema.top_level import Config
 from tests import ROOT
-from tests.manual.contents import PAGES
+from tests.manual.contents import MANUAL, PAGES
 from tests.manual.exemptions import (
     DEVELOPER_COMMANDS,
     FILES,
@@ -38,9 +38,8 @@ WITH_OTHER_NAMES = {
     "CHANGELOG.md",  # of earlier versions
     "docs/reference/admin-api.md",  # generated from the source
     "docs/start/from-keepalived.md",
-    "docs/design/testing.md",
-    "docs/design/stages.md",
-    "docs/design/simulation.md",
+    "contributing/testing.md",
+    "contributing/simulation.md",
     "docs/reference/metrics.md",  # tests/daemon/http/ compares its metrics with the real ones
 }
 FOREIGN_NAMES = {
@@ -93,7 +92,7 @@ def pages_in(entry):
 
 
 def test_the_indexes_list_every_page_once():
-    assert sorted(pages_in(navigation())) == sorted(PAGES)
+    assert sorted(pages_in(navigation())) == sorted(MANUAL)
 
 
 @pytest.mark.parametrize("directory", ["nefia", "packaging", "scripts", "tools", "benchmarks"])
@@ -102,7 +101,9 @@ def test_pages_and_sections_that_hints_and_comments_cite_exist(directory):
         (path, page, anchor)
         for path in (ROOT / directory).rglob("*")
         if path.is_file() and path.parent.name != "__pycache__"
-        for page, anchor in re.findall(r"(docs/[\w/-]+\.md)#?([\w-]*)", path.read_text())
+        for page, anchor in re.findall(
+            r"((?:docs|contributing)/[\w/-]+\.md)#?([\w-]*)", path.read_text()
+        )
     ]
     assert cited
     for path, page, anchor in cited:

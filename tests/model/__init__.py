@@ -1,1 +1,1 @@
-"""A model of tenures for the model checker Spin, and its runner (docs/design/model.md)."""
+"""A model of tenures for the model checker Spin, and its runner (contributing/model.md)."""

@@ -1,4 +1,4 @@
-"""Checks the model of docs/design/model.md with Spin. Exits with 77 without spin or gcc."""
+"""Checks the model of contributing/model.md with Spin. Exits with 77 without spin or gcc."""
 
 from __future__ import annotations
 

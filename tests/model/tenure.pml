@@ -1,4 +1,4 @@
-/* Checks that no two nodes ever run services at once. docs/design/model.md maps each action to the code.
+/* Checks that no two nodes ever run services at once. contributing/model.md maps each action to the code.
 
    Any enabled action may come next, or never. So loss, partitions, freezes and dead machines need
    no actions, and neither do the timeouts that only make a node act. No counter bounds a run: the

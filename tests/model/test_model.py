@@ -15,7 +15,7 @@ from tests.model.spin import Result, Verdict
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs/design/model.md").read_text()
+PAGE = (ROOT / "contributing/model.md").read_text()
 ACTION_ROWS = re.findall(r"(?m)^\| (`.*`) \|.*\| (`nefia\..*`) \|$", PAGE)
 MODEL = {path.stem: path.read_text() for path in SOURCES}
 COMPLETE = "Full statespace search for:\nState-vector 108 byte, depth reached 9, errors: 0\n"

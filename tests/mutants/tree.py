@@ -20,7 +20,7 @@ from tests import ROOT
 from tests.mutants.failures import crash_in_text
 from tests.mutants.mistakes import Edit, Mutant
 
-COPIED = ("nefia", "tests", "fixtures", "docs", "packaging")
+COPIED = ("nefia", "tests", "fixtures", "docs", "contributing", "packaging")
 """Some tests run the examples of the manual, or read the shipped units."""
 TIMEOUT_SECONDS = 1800.0
 """The last resort for one program. Each test and each seed has a limit of its own."""

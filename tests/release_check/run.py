@@ -7,6 +7,7 @@ The exit status is 0 only if each of them has passed. The results and the logs a
 from __future__ import annotations
 
 import argparse
+import ast
 import fcntl
 import json
 import shlex
@@ -123,7 +124,7 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     forms.add_argument("--full", const=FULL, help="soaks of an hour, and more rounds", **form)
     modes = parser.add_mutually_exclusive_group()
     modes.add_argument("--table", action="store_true", help="only print the results so far")
-    modes.add_argument("--list", action="store_true", help="only print the commands and needs")
+    modes.add_argument("--list", action="store_true", help="only print what each shows and runs")
     modes.add_argument("--json", action="store_true", help="only print the stages' names, as JSON")
     parser.add_argument(
         "--jobs", type=int, default=DEFAULT_JOBS, metavar="N", help="stages at a time (%(default)s)"
@@ -150,9 +151,26 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     return options
 
 
+def subjects(stage: Stage) -> list[str]:
+    """Return the first line of the docstring of each module that the stage names."""
+    files: list[Path] = []
+    for program, *arguments in stage.commands():
+        module = ROOT / f"{program.replace('.', '/')}.py"
+        if module.is_file():
+            files.append(module)
+        for path in (ROOT / each for each in arguments if each.startswith("tests/trials/")):
+            files += sorted(path.glob("test_*.py")) if path.is_dir() else [path]
+    docstrings = (ast.get_docstring(ast.parse(each.read_text())) for each in dict.fromkeys(files))
+    return [each.splitlines()[0] for each in docstrings if each]
+
+
 def describe(stage: Stage, seed: int) -> None:
     needs = ", ".join(dict.fromkeys(need.name for need in stage.needs))
-    print(f"{stage}, which needs {needs}" if needs else stage)
+    print(stage)
+    for subject in subjects(stage):
+        print(f"    # {subject}")
+    if needs:
+        print(f"    # It needs {needs}.")
     for command in stage.commands(seed):
         print(f"    {shlex.join(spelled_out(command, 'python'))}")
 

@@ -1,4 +1,4 @@
-"""All stages, which docs/design/stages.md explains. `selection.GATE` names those of a release."""
+"""All stages. `selection.GATE` names those of a release, and `--list` says what each shows."""
 
 from __future__ import annotations
 

@@ -14,6 +14,7 @@ from tests import ROOT
 from tests.end_to_end import failover_mutants
 from tests.kernel.session import SESSION
 from tests.lab.patched import planted
+from tests.release_check.run import main, subjects
 from tests.release_check.selection import GATE, named
 from tests.release_check.stage import FORMS, FULL, SHORT
 from tests.release_check.stages import KERNEL, ONLY_ON_THE_HOST, STAGES
@@ -25,9 +26,10 @@ pytestmark = pytest.mark.slow
 COMMANDS = [command for stage in STAGES for command in stage.commands()]
 
 
-def column(page, heading, number):
-    """Return the names in one column of a table in docs/design/."""
-    table = (ROOT / "docs/design" / page).read_text().partition(heading)[2].partition("\n\n")[0]
+def column(number):
+    """Return the names in one column of the table of the nearest stages."""
+    page = (ROOT / "contributing/testing.md").read_text()
+    table = page.partition("| a change to |")[2].partition("\n\n")[0]
     cells = [line.split("|")[number] for line in table.splitlines()[2:]]
     return set(re.findall(r"`([^`]+)`", " ".join(cells)))
 
@@ -128,10 +130,16 @@ def test_each_simulator_gets_fresh_seeds():
     assert kinds == set(SIMULATORS)
 
 
-def test_the_manual_has_each_stage_and_says_which_a_package_calls_for():
-    groups = {stage.name.partition("-")[0] for stage in STAGES}
-    assert column("stages.md", "| stage | what it shows |", 1) == groups
-    nearest = column("testing.md", "| a change to |", 2)
-    assert [name for name in nearest if not named(name, STAGES)] == []
+def test_the_list_says_what_each_trial_shows(capsys):
+    assert main(["--list", "failovers", "units:short", "fuzz"]) == 0
+    listed = capsys.readouterr().out
+    assert "Many failovers of each kind, in which two services never run at once." in listed
+    assert [
+        stage.name for stage in STAGES if "--form" in stage.commands()[0] and not subjects(stage)
+    ] == []
+
+
+def test_the_manual_says_which_stages_a_package_calls_for():
+    assert [name for name in column(2) if not named(name, STAGES)] == []
     packages = {f"{path.parent.name}/" for path in ROOT.glob("nefia/*/__init__.py")}
-    assert packages - column("testing.md", "| a change to |", 1) == set()
+    assert packages - column(1) == set()

@@ -6,7 +6,7 @@ times are milliseconds of cluster time, and 0 means not yet.
 
 Each record declares how it is stored (`record.Stored`). The codec, the snapshot's format, restores
 and `consistency`, which checks every record that comes from outside, derive from that.
-docs/design/contributing.md says how to add a record or a field.
+contributing/code.md says how to add a record or a field.
 """
 
 from nefia.state.records.access_policy import *  # noqa: F403
