@@ -7,7 +7,7 @@ request id for an hour (`state.slots`).
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
@@ -33,13 +33,23 @@ from nefia.base.errors import (
 
 R = TypeVar("R")
 
+FIRST_PAUSE_SECONDS = 0.005
 RETRY_SECONDS = 0.2
+"""The longest pause between two attempts."""
 BETWEEN_LEADERS = (NoLeader, NoQuorum, NotLeader, ShuttingDown)
 TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, NoDaemon, DiskFailed)
 """The errors of a failover or of a daemon's restart."""
 DECISIVE = (Conflict, LeaseLost, NotFound, Internal)
 """The errors that are raised as they are, whatever an earlier attempt has done. The state looks up
 the request id before it refuses, and a bug must not pass for a failover."""
+
+
+def pauses(longest: float) -> Iterator[float]:
+    """Yield the pauses between attempts. They begin short, since a failover may take 30 ms."""
+    pause = min(FIRST_PAUSE_SECONDS, longest)
+    while True:
+        yield pause
+        pause = min(1.5 * pause, longest)
 
 
 class Attempts(Generic[R]):

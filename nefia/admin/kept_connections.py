@@ -1,8 +1,8 @@
-"""The idle connections that a process keeps for its calls to the key-value store.
+"""The idle connections that a process keeps for the calls of `nefia.Client`.
 
-Connecting costs half as much again as a put. So a call to the store borrows an idle connection, and
-gives it back once it has read its answer. Other calls do not: a claim relies on its connection's
-end to give back a task that was not read.
+Connecting costs half as much again as a put. So a call borrows an idle connection, and gives it
+back once it has read its answer. Otherwise it closes the connection, by which the daemon learns
+that a claimed task was not read.
 
 A connection is kept only after `kv_connect`, which lets the daemon close it while it is idle.
 Otherwise some hundred processes would take all of the daemon's connections.
@@ -55,8 +55,8 @@ _idle: list[_Idle] = []
 """The idle connections, the most recently used one last."""
 
 
-class StoreConnection(AdminClient):
-    """A connection for one call to the store. At the end of its `with` block, it is kept."""
+class KeptConnection(AdminClient):
+    """A connection for one call. At the end of its `with` block, it is kept."""
 
     def __init__(self, path: str) -> None:
         self._owner = os.getpid(), os.geteuid()

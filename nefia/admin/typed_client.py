@@ -6,13 +6,13 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts, StoreAttempts
+from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts, StoreAttempts, pauses
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
-from nefia.admin.kept_connections import StoreConnection
+from nefia.admin.kept_connections import KeptConnection
 from nefia.admin.kv_client import KvClient, socket_of_service
 from nefia.admin.state_dir import socket_for_client
 from nefia.api import queue as api
@@ -49,8 +49,7 @@ class Client:
     """A blocking client of the daemon on this machine. Threads may share it.
 
     `socket` is the path of `admin.sock`; without it, the path is found as the `nefia` command
-    finds it. There is nothing to close: each call makes a connection of its own, except that the
-    process keeps a few idle connections for `kv`.
+    finds it. There is nothing to close: the process keeps a few idle connections for all clients.
 
     The typed methods work on any node, and are retried through failovers and restarts for
     `timeout` seconds. A change keeps its request id meanwhile, so it happens at most once. If its
@@ -199,8 +198,7 @@ class Client:
         while True:
             limit = min(max(deadline - time.monotonic(), MAX_POLL_SECONDS), self.timeout)
             try:
-                with AdminClient(self.socket) as client:
-                    found = client.ask(api.QueueGet(task_id), timeout=limit, forward=True).task
+                found = _ask(os.fspath(self.socket), api.QueueGet(task_id), limit).task
             except (*TRANSIENT, Overloaded) as error:
                 why = f"it cannot be read now: {error.message}"
             else:
@@ -274,40 +272,48 @@ class Client:
     ) -> R:
         own = None if self._is_socket_given else socket_of_service(os.environ)
         path = os.fspath(own or self.socket)
-        attempts = StoreAttempts(request, request_id)
-
-        def attempt(seconds: float) -> R:
-            deadline = time.monotonic() + seconds
-            with StoreConnection(path) as connection:
-                connection.declare(seconds, attempts.request_id)
-                knows_slots = connection.is_kept  # Both have come with one release.
-                return connection.ask(
-                    attempts.request_in_slot if knows_slots else request,
-                    timeout=max(deadline - time.monotonic(), min(seconds, RETRY_SECONDS)),
-                    request_id=attempts.request_id,
-                    forward=True,
-                    consistency=consistency,
-                )
-
-        with attempts:
-            return _repeated(attempt, attempts, self.timeout, path)
+        with StoreAttempts(request, request_id) as attempts:
+            return _repeated(path, attempts.request_in_slot, attempts, self.timeout, consistency)
 
     def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
-        def attempt(seconds: float) -> R:
-            with AdminClient(self.socket) as client:
-                return client.ask(request, timeout=seconds, request_id=request_id, forward=True)
-
         attempts = Attempts(request, request_id)
-        return _repeated(attempt, attempts, self.timeout + wait, str(self.socket))
+        return _repeated(os.fspath(self.socket), request, attempts, self.timeout + wait)
 
 
-def _repeated(attempt: Callable[[float], R], attempts: Attempts[R], seconds: float, path: str) -> R:
+def _ask(
+    path: str,
+    request: Request[R],
+    seconds: float,
+    request_id: str | None = None,
+    consistency: Consistency | None = None,
+) -> R:
+    """Make one attempt, on a kept connection."""
+    deadline = time.monotonic() + seconds
+    with KeptConnection(path) as connection:
+        connection.declare(seconds, request_id)
+        return connection.ask(
+            request,
+            timeout=max(deadline - time.monotonic(), min(seconds, RETRY_SECONDS)),
+            request_id=request_id,
+            forward=True,
+            consistency=consistency,
+        )
+
+
+def _repeated(
+    path: str,
+    request: Request[R],
+    attempts: Attempts[R],
+    seconds: float,
+    consistency: Consistency | None = None,
+) -> R:
     """Make attempts for up to `seconds`. Each is given the time that is left."""
     began = time.monotonic()
     deadline = began + seconds
+    pause = pauses(RETRY_SECONDS)
     while True:
         try:
-            result = attempt(seconds)
+            result = _ask(path, request, seconds, attempts.request_id, consistency)
         except NefiaError as error:
             seconds = deadline - time.monotonic() - RETRY_SECONDS
             if not isinstance(error, TRANSIENT):
@@ -319,7 +325,7 @@ def _repeated(attempt: Callable[[float], R], attempts: Attempts[R], seconds: flo
         else:
             _awaited.discard(path)
             return result
-        time.sleep(RETRY_SECONDS)
+        time.sleep(next(pause))
 
 
 def _why_waiting(error: NefiaError, seconds: float) -> str:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.attempts import TRANSIENT
+from nefia.admin.attempts import TRANSIENT, pauses
 from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.task_text import error_text, result_text, shortened_error
 from nefia.admin.termination import exits_noted, sigterm_deferred
@@ -332,6 +332,7 @@ class Worker:
     ) -> T:
         """Retry a change under one request id until it has an outcome or `go_on` returns False."""
         request_id = new_request_id()
+        pause = pauses(PAUSE_SECONDS)
         while True:
             try:
                 return change(request_id=request_id)
@@ -339,7 +340,7 @@ class Worker:
                 if not go_on() or (isinstance(error, Overloaded) and _now() >= full_until):
                     raise
                 _log.warning("retrying after %s: %s", error.code, error)
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(next(pause))
 
 
 def _defers_its_work(do: Callable[..., object]) -> bool:

@@ -114,8 +114,7 @@ class KvList(Read[KeyValuePage]):
 class KvConnect(Local[Done]):
     """Let the daemon close this connection while it is idle, if other clients need the room.
 
-    Send it before you keep a connection between calls to the store. A daemon that knows this action
-    also knows the parameter `slot`.
+    Send it before you keep a connection between calls.
     """
 
     action = "kv_connect"

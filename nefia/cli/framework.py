@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 import click
 
-from nefia.admin.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts
+from nefia.admin.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, pauses
 from nefia.admin.client import AdminClient, Answer, CallOptions, new_request_id
 from nefia.admin.state_dir import socket_for_client
 from nefia.api.action import Access, Request
@@ -66,12 +66,13 @@ def with_retries(
     """
     deadline = time.monotonic() + (LEADER_WAIT_SECONDS if seconds is None else seconds)
     attempts = Attempts[T](transient=transient, decisive=decisive)
+    pause = pauses(RETRY_SECONDS)
     while True:
         try:
             return attempt()
         except NefiaError as error:
             attempts.raise_if_final(error, is_last=time.monotonic() > deadline)
-        time.sleep(RETRY_SECONDS)
+        time.sleep(next(pause))
 
 
 class Setup:

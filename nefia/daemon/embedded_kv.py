@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from nefia.admin.attempts import RETRY_SECONDS, StoreAttempts
+from nefia.admin.attempts import RETRY_SECONDS, StoreAttempts, pauses
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
 from nefia.admin.kv_client import require_text, term_of_write
 from nefia.api import kv as api
@@ -113,6 +113,7 @@ class EmbeddedKv:
     async def _retried(self, request: Request[R], request_id: str | None, **options: str) -> R:
         """Repeat a request through a failover, as `nefia.Client` does."""
         deadline = trio.current_time() + DEFAULT_TIMEOUT_SECONDS
+        pause = pauses(RETRY_SECONDS)
         with StoreAttempts(request, request_id) as attempts:
             params = attempts.request_in_slot.params() | options
             if attempts.request_id:
@@ -125,4 +126,4 @@ class EmbeddedKv:
                 except NefiaError as error:
                     is_last = self._is_over() or trio.current_time() >= deadline
                     attempts.raise_if_final(error, is_last=is_last)
-                await trio.sleep(RETRY_SECONDS)
+                await trio.sleep(next(pause))

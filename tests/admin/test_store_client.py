@@ -94,6 +94,27 @@ def test_the_calls_of_a_process_share_a_connection_and_a_slot(client, tmp_path):
     assert second.request_id != first.request_id
 
 
+def test_the_queue_and_the_sessions_share_that_connection(client, tmp_path):
+    missing = nefia.NotFound("none")
+    with daemon_in(tmp_path, queue_claim={"task": None}, session_get=missing) as daemon:
+        client.claim("mail")
+        with pytest.raises(nefia.NotFound):
+            client.session("12345678")
+        client.kv.get("a")
+    actions = [each.action for each in daemon.requests]
+    assert actions == ["kv_connect", "queue_claim", "session_get", "kv_get"]
+
+
+def test_a_short_failover_costs_a_short_pause(client, tmp_path, monkeypatch):
+    slept = []
+    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.2)
+    monkeypatch.setattr(typed_client.time, "sleep", slept.append)
+    with daemon_in(tmp_path, kv_put=in_turn(*[nefia.NoLeader("none")] * 15, WRITTEN)):
+        client.kv.put("a", "1")
+    assert sum(slept[:4]) < 0.05
+    assert slept[-1] == 0.2
+
+
 def test_a_refusal_keeps_the_connection_and_the_slot(client, tmp_path):
     with daemon_in(tmp_path, kv_put=in_turn(nefia.Conflict("no"), WRITTEN)) as daemon:
         with pytest.raises(nefia.Conflict):

@@ -66,6 +66,7 @@ class FakeDaemon(Opened):
         self._is_exact = is_exact
         self.answers = answers
         self.requests: list[AdminRequest] = []
+        self._clients: list[tuple[socket.socket, threading.Thread]] = []
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(str(state_dir / "admin.sock"))
         self._listener.listen()
@@ -79,6 +80,10 @@ class FakeDaemon(Opened):
         self._listener.shutdown(socket.SHUT_RDWR)
         self._thread.join()
         self._listener.close()
+        for connection, thread in self._clients:
+            connection.shutdown(socket.SHUT_RD)  # A client may keep it. What it has sent is read.
+            thread.join()
+            connection.close()
 
     def _serve(self) -> None:
         while True:
@@ -86,15 +91,25 @@ class FakeDaemon(Opened):
                 connection, _ = self._listener.accept()
             except OSError:
                 return
+            thread = threading.Thread(target=self._serve_client, args=(connection,), daemon=True)
+            self._clients.append((connection, thread))
+            thread.start()
+
+    def _serve_client(self, connection: socket.socket) -> None:
+        try:
             # An interrupted command disconnects in the middle of its request.
-            with suppress(ConnectionError), connection, connection.makefile("rb") as lines:
+            with suppress(ConnectionError), connection.makefile("rb") as lines:
                 for line in lines:
                     connection.sendall(self._answer(line))
+        finally:
+            connection.shutdown(socket.SHUT_RDWR)
 
     def _answer(self, line: bytes) -> bytes:
         request = parse_request(line.rstrip(b"\n"))
         if not isinstance(request, AdminRequest):
             return encode_error(request.seq, request.error)
+        if request.action == "kv_connect" and "kv_connect" not in self.answers:
+            return encode_answer(request.seq, {})
         if request.action not in self.answers:
             return encode_error(request.seq, UnknownAction(f"no answer for {request.action}"))
         self.requests.append(request)

@@ -28,12 +28,6 @@ AWKWARD = "two\r\nlines \x00\x1b[31m é \U0001f600\n\n"
 
 
 @pytest.fixture(autouse=True)
-def without_kept_connections(monkeypatch):
-    """The fake daemon serves one connection at a time, so none may stay open."""
-    monkeypatch.setattr("nefia.admin.kept_connections.StoreConnection.declare", lambda *_: None)
-
-
-@pytest.fixture(autouse=True)
 def outside_a_service(monkeypatch):
     for name in ("NEFIA_TERM", "NEFIA_SOCKET", "NEFIA_OWN_SOCKET", "NEFIA_OWN_WORKER_SOCKET"):
         monkeypatch.delenv(name, raising=False)

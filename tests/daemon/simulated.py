@@ -67,7 +67,7 @@ def simulated_machine():
         ),
         "nefia.admin.client.connect": _connect_to_daemon,
         # A simulated connection has no descriptor that could be kept.
-        "nefia.admin.kept_connections.StoreConnection.close": AdminClient.close,
+        "nefia.admin.kept_connections.KeptConnection.close": AdminClient.close,
         "nefia.cli.cluster.join_client._connect": partial(blocking.connect_to_join, loopback.dial),
     }
     with pytest.MonkeyPatch.context() as patch:
