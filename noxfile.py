@@ -61,6 +61,13 @@ def benchmarks(session: nox.Session) -> None:
 
 
 @nox.session
+def compare(session: nox.Session) -> None:
+    """nefia beside etcd and other task queues; `-- --help` has the options."""
+    install(session, "bench")
+    session.run("python", "-m", "benchmarks.compare", *session.posargs)
+
+
+@nox.session
 def docs(session: nox.Session) -> None:
     """The manual as a site with search, in dist/manual/site. A broken link fails it."""
     session.install("--constraint", LOCK, *nox.project.dependency_groups(PYPROJECT, "docs"))

@@ -1,6 +1,7 @@
-"""Compare write throughput with the last release and other systems, interleaved round by round.
+"""Compare nefia with the last release and other systems, interleaved round by round.
 
     python -m benchmarks.compare [--only nefia,etcd-follower:64] [--commit COMMIT]...
+    python -m benchmarks.compare --only queues [--queues nefia,huey] [--workers 1,4] [--task-ms 0]
 
 nefia gets what its own clients send, with `forward` and a request id, and its nodes use mTLS.
 `nefia` is this checkout. `release` and each `--commit` are installed from git history.
@@ -10,7 +11,8 @@ with the most writes in flight first. Every node of nefia takes a snapshot halfw
 Left alone it would take none, since the state only grows.
 
 The second table divides rates of the same round, which cancels most of a machine's drift. `python`
-adds a table of what the store's calls cost with the real Python clients (`python_clients`).
+adds a table of what the store's calls cost with the real Python clients (`python_clients`),
+and `queues` a table of task queues (`queues`). `nox -s compare -- OPTIONS` installs their packages.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from benchmarks import python_clients
+from benchmarks import python_clients, queues
 from benchmarks.measure import (
     CHANGES,
     Cluster,
@@ -54,8 +56,9 @@ PAYLOAD_BYTES = 256
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=1.0)
 IN_FLIGHT = (1, 64)
 """The runs of a system that is named without a number."""
-DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp,python"
+DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp,python,queues"
 PYTHON = "python"
+QUEUES = "queues"
 
 Results: TypeAlias = Mapping[int, Mapping[str, Sequence[Figures]]]
 """The figures of each round, by the number of writes in flight and the system's name."""
@@ -175,6 +178,23 @@ def selection(text: str) -> dict[str, set[int]]:
     return chosen
 
 
+def numbers(text: str) -> list[int]:
+    return [int(word) for word in text.split(",")]
+
+
+def add_queue_options(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument_group(QUEUES).add_argument
+    add(
+        "--queues",
+        type=lambda text: text.split(","),
+        default=queues.DEFAULT,
+        help=f"some of {', '.join(queues.SYSTEMS)}",
+    )
+    add("--workers", type=numbers, default=[1, 4])
+    add("--task-ms", type=numbers, default=[0, 10])
+    add("--run-seconds", type=float, default=1.0, help="for which the workers are timed")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -187,17 +207,20 @@ def main() -> None:
         type=selection,
         default=DEFAULT,
         metavar="SYSTEM[:IN_FLIGHT],...",
-        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, or a commit of --commit; "
+        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, {QUEUES}, or a commit of --commit; "
         f"by default {DEFAULT}",
     )
     parser.add_argument("--commit", action="append", default=[], help="measure this one too")
     parser.add_argument("--no-snapshot", action="store_true", help="ask nefia for no snapshots")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
+    add_queue_options(parser)
     options = parser.parse_args()
     systems = SYSTEMS | {commit: nefia_at(commit) for commit in options.commit}
-    require_known(parser, options.only, [*systems, PYTHON])
+    require_known(parser, options.only, [*systems, PYTHON, QUEUES])
+    require_known(parser, options.queues, queues.SYSTEMS)
     chosen: dict[str, set[int]] = dict(options.only)
     wants_python = bool(chosen.pop(PYTHON, None))
+    wants_queues = bool(chosen.pop(QUEUES, None))
     for commit in options.commit:
         chosen.setdefault(commit, set(IN_FLIGHT))
     for name in list(chosen):
@@ -212,6 +235,19 @@ def main() -> None:
         print(f"Without {PYTHON}: {missing}\n")
     elif wants_python:
         print(python_clients.calls_table(python_clients.measure(options.directory, options.rounds)))
+    if wants_queues:
+        compare_queues(options)
+
+
+def compare_queues(options: argparse.Namespace) -> None:
+    names = []
+    for name in options.queues:
+        if missing := queues.SYSTEMS[name].missing():
+            print(f"Without {name}: {missing}\n")
+        else:
+            names.append(name)
+    plan = queues.Plan(options.workers, options.task_ms, options.run_seconds)
+    print(queues.compare(names, plan, options.rounds, options.directory))
 
 
 def compare_writes(
