@@ -35,7 +35,7 @@ from nefia.base.errors import (
     ServiceFailed,
     TLSFailed,
 )
-from nefia.base.text import printable
+from nefia.base.text import listed, printable
 from nefia.cli import config_history
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
@@ -135,7 +135,7 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     signed = push_of(setup, config, force=force)
     checked = signed.check()
     if not force:
-        _require_equal_code(config, checked.result)
+        _require_equal_files(checked.result)
     if left_out := ", ".join(_left_out(config)):
         note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
@@ -300,12 +300,6 @@ class SignedPush:
             show_left_behind(self._setup, self._config, self._bundle)
         if absent := ", ".join(checked.result.unreachable):
             note(f"Not checked on these unreachable members: {absent}.")
-        for path in checked.result.unequal_files:
-            note(
-                f"warning: {printable(path)} differs between the servers, and a push does not copy "
-                "it, so a failover would use another version. Unless it is the program's own "
-                "data, name it or its directory in the service's files:."
-            )
         return checked
 
     def check_quietly(self) -> Answer[PushChecked]:
@@ -525,13 +519,11 @@ def _require_reloadable(setup: Setup, config: Config) -> None:
             raise
 
 
-def _require_equal_code(config: Config, checked: PushChecked) -> None:
-    from nefia.config.push.uncopied import code_among
-
-    if code := code_among(checked.unequal_files, config.services):
+def _require_equal_files(checked: PushChecked) -> None:
+    if paths := checked.unequal_files:
         raise Conflict(
-            f"the servers have different versions of {printable(', '.join(code))}, and a push does "
-            "not copy that, so a failover would run other code",
+            f"the servers have different versions of {printable(listed(paths))}, and a push does "
+            "not copy that, so a failover would use another version",
             hint="name it in the service's files:, or copy it yourself. To push something else "
             "meanwhile, add --force",
         )

@@ -1,65 +1,141 @@
-"""Which files that a push does not copy are compared between the servers."""
+"""Which files that a push does not copy must be equal on the servers."""
 
 from __future__ import annotations
 
-import json
+import shutil
+from pathlib import Path
 
 import pytest
+from attrs import evolve
 
+from nefia.config.kinds import kind_of
 from nefia.config.push import uncopied
 from nefia.config.push.plan import PushPlan
+from nefia.config.schema.services import CommandConfig, HookConfig
+
+CODE = {"server.js": "one", "lib/cart.js": "one", "lib/tax.js": "one"}
 
 
 @pytest.fixture
 def app(tmp_path):
-    (tmp_path / "app").mkdir()
-    (tmp_path / "etc").mkdir()
     return tmp_path / "app"
 
 
-def digests(app, salt=b"salt", **service):
-    text = json.dumps({"services": [{"name": "app", "kind": "command", **service}]})
-    return uncopied.digests(PushPlan(text, {}, directory=app.with_name("etc")), salt)
+def fill(app, files):
+    shutil.rmtree(app, ignore_errors=True)
+    for name, text in files.items():
+        (app / name).parent.mkdir(parents=True, exist_ok=True)
+        (app / name).write_text(text)
+        (app / name).chmod(0o755)
 
 
-def write(path, text="one"):
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(text)
-    return str(path)
+def digests(app, service, data=(), salt=b"salt", **options):
+    plan = PushPlan("", {}, directory=app.with_name("etc"))
+    return uncopied.digests(plan, [service], data, salt, **options)
 
 
-@pytest.mark.parametrize("key", ["run", "on_promote", "on_demote"])
-@pytest.mark.parametrize("word", ["{}", "--config={}", "cd /; sh {} -v"])
-def test_a_file_on_a_command_line_is_compared(app, key, word):
-    script = write(app / "importer")
-    line = {key: ["no-such-program", word.format(script)]}
-    before = digests(app, **line)
-    assert list(before) == [script]
-    assert digests(app, **line) == before
-
-    write(app / "importer", "two")
-    assert digests(app, **line) != before
+def command(*run, **keys):
+    return CommandConfig(name="app", run=run or ("no-such-program",), **keys)
 
 
-def test_a_relative_path_counts_from_the_services_directory(app):
-    script = write(app / "importer")
-    assert list(digests(app, run=["sh", "./importer"], directory=str(app))) == [script]
+def differing(app, *servers, service=None, data=()):
+    """Each server is the content of its files in `app`, which the service works in."""
+    answers = []
+    for files in servers:
+        fill(app, files)
+        answers.append(digests(app, service or command(directory=str(app)), data))
+    return [str(Path(path).relative_to(app)) for path in uncopied.differing(answers)]
 
 
-def test_a_script_that_the_path_finds_is_compared(app):
-    script = write(app / "importer")
-    (app / "importer").chmod(0o755)
-    assert list(digests(app, run=["nice", "importer"], env={"PATH": str(app)})) == [script]
+@pytest.mark.parametrize("name", ["lib/cart.js", "app.rb", "Rakefile", ".env", "my-views/a.html"])
+@pytest.mark.parametrize("edited", ["two", ""])
+def test_a_file_that_is_edited_on_one_server_counts_whatever_its_name(app, name, edited):
+    old = CODE | {name: "one"}
+    assert differing(app, old, old, old) == []
+    assert differing(app, old | {name: edited}, old, old) == [name]
 
 
-def test_a_digest_depends_on_the_salt(app):
-    run = [write(app / "importer")]
-    assert digests(app, b"one", run=run) != digests(app, b"two", run=run)
+def test_two_servers_judge_a_file_by_its_neighbours(app):
+    first = CODE | {"lib/cart.js": "two", "lib/app.log": "started at 9"}
+    second = CODE | {"lib/app.log": "started at 10"}
+    assert differing(app, first, second) == ["lib/cart.js"]
 
 
-def test_what_is_copied_missing_or_of_the_installation_is_not_compared(app):
-    copied = write(app.with_name("etc") / "script")
-    assert digests(app, run=[copied, write(app / "nefia"), f"{app}/missing", str(app)]) == {}
+@pytest.mark.parametrize(
+    "logs", [("a", None, None), ("a", "b", None), ("a", "b", "c"), ("a", "", ""), ("a", "a", None)]
+)
+def test_what_the_service_writes_does_not_count(app, logs):
+    servers = [CODE if log is None else CODE | {"out.js": log} for log in logs]
+    assert differing(app, *servers) == []
+    assert differing(app, *servers, service=command("app", f"--log={app}/out.js")) == []
+
+
+def test_an_open_log_does_not_count_even_if_it_was_copied_with_the_code(app):
+    service = command(directory=str(app))
+    fill(app, CODE | {"app.log": "started"})
+    standby = digests(app, service)
+    with open(app / "app.log", "a") as log:
+        print("a request", file=log, flush=True)
+        leader = digests(app, service)
+    assert uncopied.differing([leader, standby, standby]) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "beginning"),
+    [
+        ("env/lib/celery.py", ""),
+        ("node_modules/express/index.js", ""),
+        ("__pycache__/main.pyc", ""),
+        (".git/index", ""),
+        ("uploads/logo.svg", ""),
+        ("nefia", ""),
+        ("server", "\x7fELF"),
+        ("shop.db", "SQLite format 3\0"),
+    ],
+)
+def test_installed_packages_data_and_compiled_programs_may_differ(app, name, beginning):
+    old = CODE | {"env/pyvenv.cfg": "home", name: f"{beginning}one"}
+    new = old | {name: f"{beginning}two"}
+    for service in command(directory=str(app)), command("sh", str(app / name)):
+        if name != ".git/index" or service.directory:
+            assert differing(app, new, old, old, service=service, data=[app / "uploads"]) == []
+
+
+@pytest.mark.parametrize("line", [("sh", "{}"), ("sh", "-c", "cd /; sh {} -v"), ("nice", "{}")])
+def test_a_script_counts_even_if_no_two_servers_have_it_alike(app, line):
+    run = tuple(word.format(app / "importer") for word in line)
+    servers = [{"importer": version} for version in "abc"]
+    assert differing(app, *servers, service=command(*run)) == ["importer"]
+    assert differing(app, *servers, service=HookConfig(name="app", on_demote=run)) == ["importer"]
+
+
+def test_a_script_is_found_as_the_service_finds_it(app):
+    servers = {"importer": "one"}, {"importer": "two"}
+    relative = command("sh", "./importer", directory=str(app))
+    in_path = command("nice", "importer", env=(("PATH", f"{app}:/usr/bin"),))
+    assert differing(app, *servers, service=relative) == ["importer"]
+    assert differing(app, *servers, service=in_path) == ["importer"]
+
+
+def test_a_file_on_the_command_line_is_judged_by_the_rule(app):
+    servers = [{"app.conf": version} for version in "abb"]
+    service = command("app", f"--config={app}/app.conf")
+    assert differing(app, *servers, service=service) == ["app.conf"]
+
+
+def test_a_kind_names_further_files_and_directories(app, monkeypatch):
+    def with_mounts(service):
+        return evolve(kind_of(service), compared_files=lambda: [f"{app}/a.conf", f"{app}/lib"])
+
+    monkeypatch.setattr(uncopied, "kind_of", with_mounts)
+    old = CODE | {"a.conf": "one"}
+    new = dict.fromkeys(old, "two") | {"lib/tax.js": "one"}
+    assert differing(app, new, old, service=command()) == ["a.conf", "lib/cart.js"]
+
+
+def test_what_a_push_copies_is_not_compared(app):
+    fill(app.with_name("etc"), CODE)
+    assert digests(app, command(directory=str(app.with_name("etc")))) == {}
 
 
 @pytest.mark.parametrize(
@@ -68,51 +144,43 @@ def test_what_is_copied_missing_or_of_the_installation_is_not_compared(app):
         ("/opt/app/run", True),
         ("/usr/local/bin/run", True),
         ("/usr/src/app/run", True),
+        ("/etc/nginx/nginx.conf", True),
+        ("/etc/hostname", False),
+        ("/etc/localtime", False),
         ("/usr/share/app/run", False),
         ("/bin/run", False),
-        ("/sbin/run", False),
-        ("/lib/app/run", False),
         ("/run/app.pid", False),
-        ("/var/cache/app/index", False),
         ("/var/lib/app/db", False),
         ("/var/log/app.log", False),
-        ("/dev/shm/flag", False),
         ("/proc/cpuinfo", False),
-        ("/sys/class/net/eth0/address", False),
     ],
 )
 def test_the_files_of_the_distribution_and_the_machine_may_differ(
     app, monkeypatch, path, is_compared
 ):
-    monkeypatch.setattr(uncopied, "_digest", lambda path, salt: "digest")
-    monkeypatch.setattr(uncopied.os.path, "realpath", lambda path, **_: path)  # No merged /usr.
-    assert list(digests(app, run=[path])) == ([path] if is_compared else [])
+    monkeypatch.setattr(uncopied, "_digest", lambda *_: "digest")
+    assert list(digests(app, command("no-such-program", path))) == ([path] if is_compared else [])
 
 
-@pytest.mark.parametrize(
-    ("name", "is_compared"),
-    [
-        ("main.py", True),
-        ("shop/tasks.py", True),
-        ("data.json", False),
-        ("venv/lib/celery.py", False),
-        ("__pycache__/main.py", False),
-        (".git/hook.py", False),
-    ],
-)
-def test_only_the_modules_in_a_services_directory_are_compared(app, name, is_compared):
-    assert digests(app, run=["celery"], directory=str(app)) == {}
-    write(app / "main.py")
-    write(app / "venv/pyvenv.cfg")
-    write(app / name)
-    before = digests(app, run=["celery"], directory=str(app))
-    assert list(before) == [f"{app}/"]
-
-    write(app / name, "two")
-    assert (digests(app, run=["celery"], directory=str(app)) != before) == is_compared
+@pytest.mark.parametrize("directory", ["/", "/etc", "/tmp", "/var/log", "/proc"])
+def test_a_directory_of_the_whole_machine_is_not_searched(app, directory):
+    assert digests(app, command(directory=directory)) == {}
 
 
-def test_a_missing_file_is_a_difference_but_a_missing_directory_is_none():
-    one = {"/same": "1", "/changed": "1", "/missing": "1", "/edited/": "1", "/volume/": "1"}
-    two = {"/same": "1", "/changed": "2", "/edited/": "2"}
-    assert uncopied.differing([one, two]) == ["/changed", "/edited/", "/missing"]
+def test_many_files_deep_down_hide_no_code_above_them(app, monkeypatch):
+    monkeypatch.setattr(uncopied, "MAX_FILES", 5)
+    old = CODE | {f"a/b/{number}": "x" for number in range(9)}
+    assert differing(app, old | {"lib/tax.js": "two"}, old, old) == ["lib/tax.js"]
+
+
+def test_a_digest_depends_on_the_salt(app):
+    fill(app, CODE)
+    service = command(directory=str(app))
+    assert digests(app, service, salt=b"one") != digests(app, service, salt=b"two")
+
+
+def test_beside_an_older_member_a_script_has_the_digest_that_it_expects(app):
+    fill(app, CODE)
+    service = command("sh", f"{app}/server.js", directory=str(app))
+    expected = uncopied.blake2b(b"salt 3 one", digest_size=16).hexdigest()
+    assert digests(app, service, are_all_new=False) == {f"{app}/server.js": expected}

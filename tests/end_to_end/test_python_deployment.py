@@ -47,7 +47,10 @@ def test_a_push_is_refused_for_a_program_that_differs_and_is_not_copied(workdir)
         first.write("src/rows.py", "VERSION = 2\n")
         in_directory = importer(second, directory=f"{first.seen}/src")
         first.config.write_text(json.dumps(first.settings() | {"services": [in_directory]}))
-        assert f"versions of {first.seen}/src/," in first.refused("config", "push", "--dry-run")
+        first.write("src/app.log", "started at 9")
+        second.write("src/app.log", "started at 10")
+        said = first.refused("config", "push", "--dry-run")
+        assert f"versions of {first.seen}/src/rows.py, and a push" in said
 
         first.write("src/importer.py", f"{PROGRAM}# the second version\n")
         listed = importer(second, files=[f"{first.seen}/src"])

@@ -1,162 +1,240 @@
-"""Finds the files that a service's command lines name, and that a push does not copy.
+"""Compares the files that a service may read, and that a push does not copy.
 
-Suppose that a service runs `python /opt/app/importer.py`, without `files:`. The operator edits the
-script on one server and pushes. Nothing in the bundle has changed, so the next failover would run
-the old code. The servers therefore compare such files during the check of a push, and also the
-Python modules in a service's `directory`. The push is refused if code differs.
+Suppose that a service runs `node server.js` in /opt/shop, without `files:`. The operator edits a
+module on one server and pushes. Nothing in the bundle has changed, so the next failover would run
+the old code. The servers therefore compare such files during the check of a push, which is refused
+if they differ.
+
+But /opt/shop also has the program's log, which is meant to differ. One rule tells the two apart:
+**a file counts unless the service may have written it.** A service does not write its own script
+or settings. Nor has it written a file that two servers have alike, since it runs on one at a time.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
+import signal
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import BinaryIO
 
-from nefia.base.search_path import SearchPath
+from nefia.base.text import is_printable
+from nefia.config.environment import search_path
+from nefia.config.files.data import SQLITE_HEADER
 from nefia.config.files.sets import BYTECODE
+from nefia.config.kinds import kind_of
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.validation.programs import CODE_KEYS, programs_run_by
 
 DIGEST_BYTES = 16
 ELF = b"\x7fELF"
-MAX_COMPARED_BYTES = 16 * 1024 * 1024
-"""Of a larger file, only the size and this much of its beginning are compared."""
+MAX_NAMED_BYTES = 16 * 1024 * 1024
+MAX_FOUND_BYTES = 256 * 1024
+"""Of a larger file, only the size and this much of its beginning are compared. The first limit is
+for a file that the settings name, and the second for one that is found in a directory."""
 MAX_DIRECTORIES = 500
-MAX_MODULES = 2000
-"""Only this many directories and modules below a service's `directory` are compared."""
-OF_DISTRIBUTION = ("/usr", "/bin", "/sbin", "/lib")
-"""The distribution's programs differ whenever one server is upgraded before the others."""
+MAX_FILES = 2000
+"""The most that are compared below one directory, from the top down."""
+MAX_LISTED_BYTES = 512 * 1024
+"""The most bytes of all paths and digests, which must fit into one answer."""
+
+ONLY_READ = "="
+"""Precedes the digest of a file that the service is known only to read."""
+WRITTEN = "written"
+"""Replaces the digest of a file that a process has open for writing."""
+EMPTY = "empty"
+"""Replaces that of an empty file. Two of those prove nothing, since a rotation leaves a log so."""
+
 OF_OPERATOR = ("/usr/local", "/usr/src")
-OF_MACHINE = ("/run", "/var/cache", "/var/lib", "/var/log", "/dev", "/proc", "/sys")
-"""The places of data, logs, pid files and flags, which are meant to differ."""
+OF_DISTRIBUTION = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/boot", "/etc/ssl/certs")
+"""These differ whenever one server is upgraded before the others."""
+OF_MACHINE = (
+    *("/run", "/var/cache", "/var/lib", "/var/log", "/var/spool", "/dev", "/proc", "/sys"),
+    *("/etc/hostname", "/etc/hosts", "/etc/resolv.conf", "/etc/machine-id", "/etc/ssh"),
+    *("/etc/passwd", "/etc/shadow", "/etc/group", "/etc/localtime", "/etc/timezone"),
+)
+"""The places of data, logs and pid files, and what makes a machine this very one."""
+OF_EVERYBODY = ("/", "/etc", "/home", "/opt", "/srv", "/tmp", "/var", "/var/tmp")
+"""A service may work in one of these, but few of the files below it are the service's."""
+OF_INSTALLER = (BYTECODE, "node_modules", "site-packages")
 OPTION = re.compile(r"^-[^=]*=")
 """What precedes the path in an argument such as `--config=/opt/app/app.conf`."""
 
 
-def digests(plan: PushPlan, salt: bytes, *, looks_in_path: bool = True) -> dict[str, str]:
+def digests(
+    plan: PushPlan,
+    services: Iterable[ServiceConfig],
+    data: Collection[Path],
+    salt: bytes,
+    *,
+    are_all_new: bool = True,
+) -> dict[str, str]:
     """Return a salted digest of each such file that this node can read, by its path. Blocks.
 
-    A member of 0.9.0 does not look in the PATH, so it would seem to lack what is found there.
+    `data` has the real paths of the declared data. A member of 0.9.0 knows no marks, and
+    compares only what the command lines name.
     """
-    found = {}
-    for service in plan.services():
-        for path in _named_paths(service, looks_in_path):
-            if _is_copied(plan, path) or not _should_be_equal(path):
-                continue
-            if digest := _digest(path, salt):
-                found[str(path)] = digest
-        directory = service.get("directory")
-        if directory and (digest := _digest_of_modules(plan, directory, salt)):
-            found[f"{os.path.normpath(directory)}/"] = digest
-    return found
+    tops = (plan.directory, *plan.files, *(top for each in plan.file_sets for top in each.paths))
+    places = _Places([*(Path(os.path.realpath(top)) for top in tops), *data])
+    only_read: list[str] = []
+    named: list[str] = []
+    directories: list[str] = []
+    for service in services:
+        named += _named_paths(service)
+        if are_all_new:
+            declared = [*kind_of(service).compared_files()]
+            only_read += [*_scripts(service), *declared]
+            directories += filter(None, [service.directory_for("run"), *declared])
+
+    found: dict[str, str] = {}
+    for path in filter(places.should_be_equal, _normal(only_read)):
+        digest = _digest(path, salt, MAX_NAMED_BYTES)
+        found[path] = digest if digest in ("", WRITTEN) else ONLY_READ + digest
+    for path in filter(places.should_be_equal, _normal(named)):
+        found.setdefault(path, _digest(path, salt, MAX_NAMED_BYTES))
+    for directory in _normal(directories):
+        for path in islice(places.files_below(directory), MAX_FILES):
+            found.setdefault(path, _digest(path, salt, MAX_FOUND_BYTES))
+    return dict(_listable(found))
 
 
 def differing(servers: Collection[Mapping[str, str]]) -> list[str]:
-    """Return the paths that are not the same in the `digests` of all servers.
+    """Return the files that differ by the servers' `digests`, and that the service has not written.
 
-    A directory, whose path ends with a slash, counts only where it is, since it may be a volume
-    that only the leader has mounted.
+    A file counts only where it is, since it may be on a volume that only the leader has mounted.
     """
-    found = []
-    for path in sorted({path for server in servers for path in server}):
-        versions = {server.get(path) for server in servers}
-        if path.endswith("/"):
-            versions.discard(None)
-        if len(versions) > 1:
-            found.append(path)
-    return found
+    copies: dict[str, list[str]] = {}
+    for server in servers:
+        for path, digest in server.items():
+            copies.setdefault(path, []).append(digest)
+    alike = {path for path, each in copies.items() if _has_a_pair(each)}
+    sorts = {_sort_of(path) for path in alike if WRITTEN not in copies[path]}
+
+    def counts(path: str) -> bool:
+        if WRITTEN in copies[path]:  # It may be a log that was once copied with its directory.
+            return False
+        if path in alike or any(each.startswith(ONLY_READ) for each in copies[path]):
+            return True
+        # Two servers have no third copy to go by, so the file is judged by its neighbours.
+        return len(servers) == 2 and _sort_of(path) in sorts
+
+    def differs(path: str) -> bool:
+        return len({each.removeprefix(ONLY_READ) for each in copies[path]}) > 1
+
+    return [path for path in sorted(copies) if differs(path) and counts(path)]
 
 
-def code_among(paths: Collection[str], services: Iterable[ServiceConfig]) -> list[str]:
-    """Return those of the `differing` paths that the services run. The rest may be their data.
-
-    A compiled program does not count, since the servers may have different architectures.
-    """
-    programs = (each for service in services for each in programs_run_by(service))
-    scripts = {os.path.normpath(it.path() or "") for it in programs if it.key in CODE_KEYS}
-    return [it for it in paths if it.endswith("/") or (it in scripts and not _is_compiled(it))]
+def _has_a_pair(digests: Iterable[str]) -> bool:
+    filled = [each for each in digests if each != EMPTY]
+    return len(set(filled)) < len(filled)
 
 
-def _is_compiled(path: str) -> bool:
-    with suppress(OSError), open(path, "rb") as file:
-        return file.read(len(ELF)) == ELF
-    return False
+def _sort_of(path: str) -> tuple[str, str]:
+    return os.path.dirname(path), os.path.splitext(path)[1]
 
 
-def _named_paths(service: dict[str, Any], looks_in_path: bool) -> Iterator[Path]:
-    """Yield each word of a service's command lines that may be a path."""
-    directory = Path(service.get("directory") or "")
-    variables = service.get("env")
-    search = SearchPath.of(variables if isinstance(variables, dict) else {})
+def _scripts(service: ServiceConfig) -> Iterator[str]:
+    return (it.path() or "" for it in programs_run_by(service) if it.key in CODE_KEYS)
+
+
+def _named_paths(service: ServiceConfig) -> Iterator[str]:
+    """Yield each word of a service's command lines, as a path."""
     for key in CODE_KEYS:
-        line = service.get(key)
-        arguments = [*map(str, line)] if isinstance(line, list) else []
+        arguments = getattr(service, key, ())
         of_scripts = [word for each in arguments for word in each.split()]  # As after `sh -c`.
-        for word in dict.fromkeys(arguments + of_scripts):
-            path = directory / OPTION.sub("", word)
-            if path.is_absolute():
-                yield Path(os.path.normpath(path))
-            if looks_in_path and "/" not in word and (program := search.find(word)):
-                yield Path(os.path.normpath(program))
+        for word in (*arguments, *of_scripts):
+            yield search_path(service, key).located(OPTION.sub("", word))
 
 
-def _is_copied(plan: PushPlan, path: Path) -> bool:
-    """The command itself names what it leaves out of the configuration directory."""
-    tops = [
-        plan.directory,
-        *plan.files,
-        *(Path(top) for each in plan.file_sets for top in each.paths),
-    ]
-    real = Path(os.path.realpath(path))
-    return any(real.is_relative_to(os.path.realpath(top)) for top in tops)
+def _normal(paths: Iterable[str]) -> Iterable[str]:
+    return dict.fromkeys(os.path.normpath(path) for path in paths if os.path.isabs(path))
 
 
-def _should_be_equal(path: Path) -> bool:
-    if path.name == "nefia":  # Each installation's launcher names its own environment.
-        return False
-    real = Path(os.path.realpath(path))
-    if any(map(real.is_relative_to, OF_OPERATOR)):
-        return True
-    return not any(map(real.is_relative_to, OF_DISTRIBUTION + OF_MACHINE))
+def _listable(found: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    room_bytes = MAX_LISTED_BYTES
+    for path, digest in found.items():
+        if digest and is_printable(path):
+            room_bytes -= len(path.encode()) + len(digest)
+            if room_bytes < 0:
+                return
+            yield path, digest
 
 
-def _digest_of_modules(plan: PushPlan, directory: str, salt: bytes) -> str:
-    """Return one digest of the uncopied modules, or "" if there is none.
+class _Places:
+    """Knows where the servers may differ. `left_out` has the real paths of copies and of data."""
 
-    Other files are left out, since they may be the program's own data.
+    def __init__(self, left_out: Iterable[Path]) -> None:
+        self._left_out = set(left_out)
+
+    def should_be_equal(self, path: str) -> bool:
+        real = Path(os.path.realpath(path))
+        lineage = {real, *real.parents}
+        if os.path.basename(path) == "nefia":  # Each launcher names its own environment.
+            return False
+        if lineage & self._left_out or any(map(_is_installed, {*lineage, *Path(path).parents})):
+            return False
+        names = {*map(str, lineage)}
+        return bool(names & {*OF_OPERATOR}) or not names & {*OF_DISTRIBUTION, *OF_MACHINE}
+
+    def files_below(self, top: str) -> Iterator[str]:
+        """Yield the upper files first, so that a large directory of uploads hides no code."""
+        waiting = deque([] if os.path.realpath(top) in OF_EVERYBODY else [top])
+        for _ in range(MAX_DIRECTORIES):
+            if not waiting:
+                return
+            directory = waiting.popleft()
+            if not self.should_be_equal(directory):
+                continue
+            with suppress(OSError), os.scandir(directory) as entries:
+                for entry in sorted(entries, key=lambda each: each.name):
+                    if entry.is_dir(follow_symlinks=False):
+                        if not entry.name.startswith("."):  # Such as .git and .cache.
+                            waiting.append(entry.path)
+                    elif self.should_be_equal(entry.path):
+                        yield entry.path
+
+
+def _is_installed(directory: Path) -> bool:
+    """Return whether a package manager fills the directory, on each machine in its own way."""
+    return directory.name in OF_INSTALLER or os.path.exists(directory / "pyvenv.cfg")
+
+
+def _digest(path: str, salt: bytes, most_bytes: int) -> str:
+    """Return a file's digest, `WRITTEN` or `EMPTY`. Return "" for a file that is not compared.
+
+    A database is data, and a compiled program differs with the server's architecture.
     """
-    modules = islice(_modules_below(directory), MAX_MODULES)
-    listing = [(str(it), _digest(it, salt)) for it in modules if not _is_copied(plan, it)]
-    if not listing:
-        return ""
-    return blake2b(repr(listing).encode(), digest_size=DIGEST_BYTES).hexdigest()
-
-
-def _modules_below(directory: str) -> Iterator[Path]:
-    """Yield the Python modules in order, from packages, but not from a virtual environment."""
-    for parent, directories, files in islice(os.walk(directory), MAX_DIRECTORIES):
-        if "pyvenv.cfg" in files:
-            directories.clear()
-            continue
-        # `os.walk` goes on with the names that are left in this list.
-        directories[:] = sorted(it for it in directories if it.isidentifier() and it != BYTECODE)
-        yield from (Path(parent, name) for name in sorted(files) if name.endswith(".py"))
-
-
-def _digest(path: Path, salt: bytes) -> str:
-    """Return the digest of a regular file, or "" if there is none that can be read."""
     try:
-        if not path.is_file():
+        if not os.path.isfile(path):
             return ""
-        with path.open("rb") as file:
+        with open(path, "rb") as file:
+            if _is_open_for_writing(file):
+                return WRITTEN
             size = os.fstat(file.fileno()).st_size
-            content = file.read(MAX_COMPARED_BYTES)
+            content = file.read(most_bytes)
     except OSError:
         return ""
+    if content.startswith((ELF, SQLITE_HEADER)):
+        return ""
+    if not content:
+        return EMPTY
     return blake2b(b"%s %d %s" % (salt, size, content), digest_size=DIGEST_BYTES).hexdigest()
+
+
+def _is_open_for_writing(file: BinaryIO) -> bool:
+    """The kernel refuses a read lease on such a file. It tells only the file's owner."""
+    try:
+        # An opening during the lease sends a signal, and the usual one would end this process.
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False

@@ -324,8 +324,11 @@ class Receiver:
 
         def digests() -> dict[str, str]:
             bundle = Bundle.decode(data)
-            plan = PushPlan.of(self._config(), bundle)
-            return uncopied.digests(plan, bundle.salt, looks_in_path=are_all_new)
+            config = self._config()
+            plan = PushPlan.of(config, bundle)
+            services = plan.validate(config)[0].services
+            declared = plan.data_rules(config).accepted
+            return uncopied.digests(plan, services, declared, bundle.salt, are_all_new=are_all_new)
 
         found = await self.bundles.on_disk(digests)
         return Answer(lines=tuple(f"{digest} {path}" for path, digest in found.items()))
