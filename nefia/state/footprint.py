@@ -34,6 +34,9 @@ from nefia.state.records import (
 )
 
 TASK_BYTES = 1280
+DONE_BYTES = 704
+"""From feature level 11 on, a done task counts this much instead. The rest was for the name of its
+worker, which the tasks share. So one done task of each worker still counts `TASK_BYTES`."""
 UNFINISHED_BYTES = 2048
 """A task counts this much more until it is finished. Its ack then frees room for the request ids of
 the claim and the ack, so a full queue can be drained even if every request has an id."""

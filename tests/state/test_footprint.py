@@ -13,6 +13,7 @@ from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
 from nefia.state.records import ClientSettings, PeerSighting, Refusal
+from tests.state.dying import at_level
 from tests.state.filling import CLAIM, LARGE, limited, push, reloaded
 from tests.state.state_driver import DAY_MS, NEW_SESSION
 
@@ -71,6 +72,8 @@ SHAPES = {
     "hosts": lambda n: [push(host=f"h{n}", delay_ms=DAY_MS)],
     "long names": lambda n: [push(queue=long(n, 128), host=long(n, 255), key=long(n, 256))],
     "done": lambda n: finished(n, ack(b"null"), f"worker-{n}"),
+    "done by one worker": lambda n: finished(n, ack(b"null")),
+    "done by long names": lambda n: finished(n, ack(b"null"), f"{n}".ljust(128, "w")),
     "done with keys": lambda n: finished(n, ack(b"null"), key=f"{n}".ljust(256, "k")),
     "results": lambda n: finished(n, ack(LARGE)),
     "errors": lambda n: finished(n, fail("e" * 4000)),
@@ -93,7 +96,7 @@ SHAPES = {
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_record_counts_more_than_it_takes(shape, ids):
     """The records are loaded from a snapshot, where they share the fewest objects."""
-    driver = limited(2**30)
+    driver = at_level(driver=limited(2**30))
     driver.do(c.AdvanceTime())
     empty_bytes = min(bytes_to_load(driver.machine) for _ in range(2)) + NOISE_BYTES
     for n in range(COUNT):
@@ -103,6 +106,23 @@ def test_a_record_counts_more_than_it_takes(shape, ids):
     # A load sometimes rebuilds Python's table of interned strings, which is not part of the state.
     taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
     assert 1.5 * (taken_bytes - empty_bytes) <= driver.machine.budget.used_bytes
+
+
+def test_a_done_task_counts_more_than_it_takes_with_no_time_in_common():
+    """Small numbers take no memory in Python, and tasks of one entry share their times."""
+    driver = at_level(driver=limited(2**30))
+    sizes = []
+    for _ in range(2):
+        for _ in range(4 * COUNT):
+            driver.now_ms += 10
+            driver.push(b"null", delay_ms=1)
+            driver.now_ms += 10
+            task = driver.claim()
+            driver.do(c.AckTask(task.id, task.token, b"null"))
+        taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
+        sizes.append((taken_bytes, driver.machine.budget.used_bytes))
+    (taken_before, used_before), (taken, used) = sizes
+    assert 1.5 * (taken - taken_before) <= used - used_before < 1.7 * (taken - taken_before)
 
 
 def bytes_to_load(machine):

@@ -139,6 +139,9 @@ class TaskIndex:
         self.queue_bytes: defaultdict[str, int] = defaultdict(int)
         """The sum of `Task.size_bytes` for each queue that holds any task."""
         self.senders = Senders()
+        self._done_by: Counter[str] = Counter()
+        """The number of done tasks of each worker that has any."""
+        self._done = 0
         self.scheduled: Counter[tuple[str, str]] = Counter()
         """The number of tasks that are `is_scheduled`, for each queue and host that has any."""
         self._buckets: dict[tuple[str, str], Bucket] = {(ANY, ANY): self.everything}
@@ -272,6 +275,12 @@ class TaskIndex:
         timers.remove(timer)
         self.kept.add(timer)
 
+    def _count_done(self, task: Task, change: int) -> None:
+        self._done += change
+        self._done_by[task.worker] += change
+        if not self._done_by[task.worker]:
+            del self._done_by[task.worker]
+
     def _count_scheduled(self, task: Task, change: int) -> None:
         if is_scheduled(task):
             self.scheduled[task.queue, task.host] += change
@@ -323,14 +332,18 @@ class TaskIndex:
     def _start_timer(self, task: Task, stage: int, buckets: tuple[Bucket, ...]) -> None:
         timers, timer = self._timer_of(task, stage)
         timers.add(timer)
-        if stage == DELAYED:
+        if stage == DONE:
+            self._count_done(task, 1)
+        elif stage == DELAYED:
             for bucket in buckets:
                 bucket.delayed.add(timer)
 
     def _cancel_timer(self, task: Task, stage: int, buckets: tuple[Bucket, ...]) -> None:
         timers, timer = self._timer_of(task, stage)
         timers.remove(timer)
-        if stage == DELAYED:
+        if stage == DONE:
+            self._count_done(task, -1)
+        elif stage == DELAYED:
             for bucket in buckets:
                 bucket.delayed.remove(timer)
 
@@ -363,6 +376,12 @@ class TaskIndex:
     def buckets(self) -> int:
         """The number of buckets besides `everything`."""
         return len(self._buckets) - 1
+
+    @property
+    def shared_bytes(self) -> int:
+        """What the done tasks save by sharing the names of their workers."""
+        sharing = self._done - len(self._done_by)
+        return sharing * (footprint.TASK_BYTES - footprint.DONE_BYTES)
 
     def largest_queue(self) -> tuple[str, TaskState] | None:
         """Return the queue that takes the most room, and the state of most of its tasks."""

@@ -216,9 +216,12 @@ class Queue:
         """The bytes that the tasks count against the state limit. Call `flush` first."""
         index = self.index
         periods_bytes = footprint.PERIOD_BYTES * len(index.periods.records)
-        return periods_bytes + footprint.of_tasks(
+        tasks_bytes = footprint.of_tasks(
             len(self.table), self.unfinished, index.content_bytes, index.buckets
         )
+        if self.keeping is not None:  # The state has feature level 11.
+            tasks_bytes -= index.shared_bytes
+        return periods_bytes + tasks_bytes
 
     @property
     def unfinished(self) -> int:
