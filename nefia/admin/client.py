@@ -20,6 +20,7 @@ from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack
 from nefia.admin import MAX_LINE_BYTES, WORKER_SOCKET_NAME
 from nefia.api.action import Request, declarations
 from nefia.api.legacy.requests import needing_upgrade
+from nefia.api.values import from_json
 from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
@@ -177,7 +178,7 @@ class AdminClient:
         try:
             self._socket.sendall(request + b"\n")
             while True:
-                answer = json.loads(self._line(math.inf))
+                answer = from_json(self._line(math.inf))
                 seq = answer.pop("seq")
                 if "event" in answer and seq == self._seq:
                     yield answer
@@ -207,7 +208,7 @@ class AdminClient:
             if is_abandoned := _is_abandoned.get():
                 self._await_answer(deadline, is_abandoned)
             while True:
-                answer = json.loads(self._line(deadline))
+                answer = from_json(self._line(deadline))
                 # `seq` is None if the daemon could not parse the request or rejects the connection.
                 if answer.get("seq") in (self._seq, None):
                     self.is_idle = answer.get("seq") is not None and not self._received

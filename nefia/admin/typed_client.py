@@ -6,7 +6,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
@@ -14,6 +14,7 @@ from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts, StoreAttemp
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
 from nefia.admin.kept_connections import KeptConnection
 from nefia.admin.kv_client import KvClient, socket_of_service
+from nefia.admin.pushing import push_all, tasks_of
 from nefia.admin.state_dir import socket_for_client
 from nefia.api import queue as api
 from nefia.api import sessions
@@ -107,6 +108,34 @@ class Client:
             max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
         )
         return self._change(push, request_id).task
+
+    def push_many(
+        self,
+        payloads: Iterable[Any],
+        *,
+        queue: str | None = None,
+        host: str | None = None,
+        priority: int | None = None,
+        delay: float = 0,
+        keys: Iterable[str | None] | None = None,
+        max_attempts: int | None = None,
+        request_id: str | None = None,
+    ) -> list[str]:
+        """Add a task for each payload, in order, and return their ids. `keys` has one for each.
+
+        The tasks are committed in batches, so an error may come after some were pushed. Its
+        `details["pushed"]` are their ids. Repeat the call with `details["request_id"]` to go on.
+        """
+        options = api.TaskParams(
+            payload=Json.of(None),
+            queue=api.DEFAULT_QUEUE if queue is None else queue,
+            host=host or "",
+            priority=priority or 0,
+            delay=_duration("delay", delay) if delay != 0 else api.AT_ONCE,
+            max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
+        )
+        tasks = tasks_of(payloads, keys, options)
+        return push_all(self._change, tasks, request_id or new_request_id())
 
     def claim(
         self,

@@ -1,0 +1,102 @@
+"""The work of `Client.push_many`, which sends any number of tasks in batches.
+
+A batch is one request and one commit. Its request id derives from that of the call, and the same
+tasks always give the same batches. So a call that has failed halfway can be repeated under its id:
+the batches that were pushed get their first answers again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypeAlias, TypeVar
+
+from msgspec.structs import replace
+
+from nefia.api.queue import PushedMany, QueuePushMany, TaskParams
+from nefia.api.values import MAX_REQUEST_ID_CHARACTERS, Json
+from nefia.base.errors import InvalidArgument, NefiaError, OutcomeUnknown
+
+BATCH_TASKS = 1_000
+"""The most that a daemon takes in one push."""
+BATCH_CHARACTERS = 75_000
+"""The payloads and names of a batch, unless it has only one task. So much fits into a request
+even if each character is escaped in 12 bytes, or if each pair is an array."""
+BATCH_NUMBER_CHARACTERS = 8
+"""The room that a request id must leave for the number of a batch."""
+
+T = TypeVar("T")
+Send: TypeAlias = Callable[[QueuePushMany, str], PushedMany]
+"""Pushes a batch under a request id, with retries."""
+
+
+def tasks_of(
+    payloads: Iterable[Any], keys: Iterable[str | None] | None, options: TaskParams
+) -> list[TaskParams]:
+    """Return a task with these `options` for each payload. Raises InvalidArgument."""
+    all_payloads = _listed("payloads", payloads)
+    all_keys = [None] * len(all_payloads) if keys is None else _listed("keys", keys)
+    if len(all_keys) != len(all_payloads):
+        raise InvalidArgument(
+            f"there are {len(all_payloads)} payloads, but {len(all_keys)} keys",
+            hint="give None for a task that has no key",
+        )
+    tasks = []
+    for position, (payload, key) in enumerate(zip(all_payloads, all_keys, strict=True)):
+        if key is not None and not isinstance(key, str):
+            raise InvalidArgument(f"keys[{position}] must be text, not {type(key).__name__}")
+        try:
+            tasks.append(replace(options, payload=Json.of(payload), key=key or ""))
+        except InvalidArgument as error:
+            raise InvalidArgument(f"payloads[{position}]: {error.message}") from None
+    return tasks
+
+
+def _listed(name: str, values: Iterable[T]) -> list[T]:
+    """Refuse one value in place of many. Its characters or keys would each become a task."""
+    if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
+        raise InvalidArgument(
+            f"{name} must be a list with an item for each task, not {type(values).__name__}",
+            hint="use push for one task",
+        )
+    return list(values)
+
+
+def push_all(send: Send, tasks: Sequence[TaskParams], request_id: str) -> list[str]:
+    """Push the tasks in order, and return their ids."""
+    most = MAX_REQUEST_ID_CHARACTERS - BATCH_NUMBER_CHARACTERS
+    if len(request_id) > most:
+        raise InvalidArgument(f"request_id must have at most {most} characters")
+    ids: list[str] = []
+    for number, batch in enumerate(_batches(tasks)):
+        try:
+            pushed = send(QueuePushMany(tuple(batch)), f"{request_id}/{number}")
+        except NefiaError as error:
+            raise _stopped(error, ids, request_id) from error
+        ids += [task.id for task in pushed.tasks]
+    return ids
+
+
+def _batches(tasks: Sequence[TaskParams]) -> Iterator[list[TaskParams]]:
+    batch: list[TaskParams] = []
+    left = BATCH_CHARACTERS
+    for task in tasks:
+        size = len(task.payload.text) + len(f"{task.queue}{task.host}{task.key}")
+        if batch and (size > left or len(batch) == BATCH_TASKS):
+            yield batch
+            batch = []
+            left = BATCH_CHARACTERS
+        left -= size
+        batch.append(task)
+    if batch:
+        yield batch
+
+
+def _stopped(error: NefiaError, ids: list[str], request_id: str) -> NefiaError:
+    """Return the error of a batch as that of the call, which has pushed the tasks `ids`."""
+    fields = error.to_json() | {"request_id": request_id, "pushed": ids}
+    if ids:
+        fields["message"] = f"after {len(ids)} tasks were pushed: {error.message}"
+        fields["changed"] = error.changed or True
+    if ids or isinstance(error, OutcomeUnknown):
+        fields["hint"] = f"to go on, repeat the call with request_id={request_id!r}"
+    return NefiaError.from_json(fields)

@@ -1,0 +1,145 @@
+"""`nefia.Client.push_many`, against the real parser and the real state machine."""
+
+from contextlib import contextmanager
+
+import pytest
+
+import nefia
+from nefia.admin import kept_connections, pushing, typed_client
+from nefia.admin.actions.table import COMMANDS
+from nefia.admin.views import Views
+from nefia.state import limits
+from nefia.state.commands import validate
+from nefia.state.records import unless_refused
+from tests.admin.test_store_client import daemon_in
+from tests.state.state_driver import Driver
+
+
+@pytest.fixture(autouse=True)
+def _short_pauses_and_no_leftovers(monkeypatch):
+    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
+    yield
+    kept_connections.close_idle()
+
+
+@pytest.fixture
+def small_batches(monkeypatch):
+    monkeypatch.setattr(pushing, "BATCH_TASKS", 2)
+
+
+@contextmanager
+def queue_in(directory, lost=(), refused=()):
+    """Yield a client and its state. The answers to the requests `lost`, counted from 1, get lost.
+    The requests `refused` find the state full."""
+    driver = Driver()
+    action = COMMANDS["queue_push"]
+    requests = []
+
+    def push(request):
+        requests.append(request)
+        if len(requests) in refused:
+            return nefia.Overloaded("the state is full")
+        try:
+            command = action.command(None, request)
+            validate(command, request.request_id)
+            outcome = unless_refused(driver.do(command, request.request_id))
+        except nefia.NefiaError as error:
+            return error
+        if len(requests) in lost:
+            return nefia.OutcomeUnknown("no answer")
+        return action.view(Views(0), request, outcome)
+
+    with daemon_in(directory, queue_push=push):
+        yield nefia.Client(directory / "admin.sock"), driver.machine
+
+
+def payloads_in(machine):
+    return [task.payload for task in machine.list_tasks()[0]]
+
+
+def test_the_tasks_get_their_options_and_their_order(tmp_path, small_batches):
+    with queue_in(tmp_path) as (client, machine):
+        numbers = (number for number in range(5))
+        ids = client.push_many(numbers, queue="q", host="h", priority=3, delay=2, max_attempts=1)
+        assert client.push_many([]) == []
+    assert ids == ["1", "2", "3", "4", "5"]
+    assert payloads_in(machine) == [b"0", b"1", b"2", b"3", b"4"]
+    task = machine.get_task("5")
+    assert (task.queue, task.host, task.priority, task.max_attempts) == ("q", "h", 3, 1)
+    assert task.run_at_ms == task.created_ms + 2000
+
+
+def test_a_key_in_use_gives_the_id_of_its_task(tmp_path, small_batches):
+    with queue_in(tmp_path) as (client, machine):
+        client.push("first", key="a")
+        assert client.push_many([1, 2, 3, 4], keys=["b", "a", None, "b"]) == ["2", "1", "3", "2"]
+    assert payloads_in(machine) == [b'"first"', b"1", b"3"]
+
+
+def test_a_batch_whose_answer_was_lost_is_pushed_once(tmp_path, small_batches):
+    with queue_in(tmp_path, lost={2}) as (client, machine):
+        assert client.push_many(range(5)) == ["1", "2", "3", "4", "5"]
+    assert len(payloads_in(machine)) == 5
+
+
+@pytest.mark.parametrize(
+    ("faults", "kind", "changed"),
+    [
+        ({"refused": {2}}, nefia.Overloaded, True),
+        ({"lost": {2}, "refused": {3}}, nefia.OutcomeUnknown, "unknown"),
+    ],
+)
+def test_a_call_that_failed_halfway_goes_on(tmp_path, small_batches, faults, kind, changed):
+    with queue_in(tmp_path, **faults) as (client, machine):
+        with pytest.raises(kind, match="after 2 tasks were pushed") as raised:
+            client.push_many(range(5))
+        assert raised.value.changed == changed
+        assert raised.value.details["pushed"] == ["1", "2"]
+        ids = client.push_many(range(5), request_id=raised.value.details["request_id"])
+    assert ids == ["1", "2", "3", "4", "5"]
+    assert len(payloads_in(machine)) == 5
+
+
+@pytest.mark.parametrize(
+    ("payloads", "options", "said"),
+    [
+        ({"to": "ana"}, {}, "payloads must be a list"),
+        ("text", {}, "payloads must be a list"),
+        (7, {}, "payloads must be a list"),
+        ([1, 2, 3], {"keys": "abc"}, "keys must be a list"),
+        ([1, 2, 3], {"keys": ["a"]}, "3 payloads, but 1 keys"),
+        ([1, 2, 3], {"keys": ["a", "b", 3]}, r"keys\[2\] must be text"),
+        ([1, 2, {3}], {}, r"payloads\[2\]: the value is not JSON"),
+        ([1, 2, 3], {"request_id": "r" * 121}, "at most 120 characters"),
+        ([1, 2, 3], {"queue": "_own"}, "must not begin with"),
+    ],
+)
+def test_a_mistake_pushes_nothing(tmp_path, small_batches, payloads, options, said):
+    with (
+        queue_in(tmp_path) as (client, machine),
+        pytest.raises(nefia.InvalidArgument, match=said) as raised,
+    ):
+        client.push_many(payloads, **options)
+    assert raised.value.changed is False
+    assert payloads_in(machine) == []
+
+
+WIDE = "\N{GRINNING FACE}"
+
+
+@pytest.mark.parametrize(
+    ("payloads", "options"),
+    [
+        ([0] * (limits.MAX_PUSH_TASKS + 1), {}),
+        (["x" * (limits.MAX_PAYLOAD_BYTES - 2)] * 5, {}),
+        ([[[[[[[[[[[]]]]]]]]]] * 6] * 1000, {}),
+        (
+            ["x" * 80] * 1000,
+            {"keys": [f"{WIDE * 63}{n}" for n in range(1000)], "host": WIDE * 63},
+        ),
+    ],
+    ids=["many", "large", "nested", "long names"],
+)
+def test_every_batch_keeps_the_limits_of_a_request(tmp_path, payloads, options):
+    with queue_in(tmp_path) as (client, _):
+        assert len(set(client.push_many(payloads, **options))) == len(payloads)
