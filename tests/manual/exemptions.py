@@ -51,6 +51,8 @@ SYSTEM_COMMANDS = (
     "nefia cluster join 10.99.0.1:9750 --start",
     "PIPX_BIN_DIR=",
     "UV_TOOL_BIN_DIR=",
+    "pipx run ",
+    "uv tool run ",
     "cp packaging/",
     'cp -rsf "$(dirname',
 )

@@ -109,7 +109,7 @@ class SetUpHub:
         files = {
             "wg0.conf": FILE.format(hooks=setup.hooks.format(directory=directory), **keys),
             "route.sh": ROUTE_SCRIPT,
-            "tokens": "a-token-of-more-than-thirty-two-characters\n",
+            "tokens": "a-token-of-more-than-thirty-two-characters *\n",
         }
         for name, text in files.items():
             (directory / name).touch(0o700 if name.endswith(".sh") else 0o600)

@@ -62,6 +62,8 @@ def test_the_workarounds_of_0_8_0_keep_working(workdir):
 
         assert node.stop() == 0
         node.release = None
+        assert "belongs to the user nobody" in node.refused("config", "check")
+        shutil.chown(node.disk / "app/bin/sleep", "root")
         assert "own-path" in node.ok("config", "check")
         node.start()
         at_leisure(node.runs_services, "this version runs them")
