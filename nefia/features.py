@@ -55,7 +55,7 @@ def _load_hub() -> DaemonPart:
 
 
 FEATURES = {
-    "cluster": Feature("nefia.cli", ("cluster", "cert", "config", "service", "watch")),
+    "cluster": Feature("nefia.cli", ("cluster", "cert", "config", "service", "data", "watch")),
     "backups": Feature("nefia.cli", ("backup", "restore", "snapshot")),
     "queue": Feature("nefia.cli", ("queue", "session", "event")),
     "kv": Feature("nefia.cli", ("kv",)),

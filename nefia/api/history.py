@@ -476,6 +476,16 @@ class ServiceRefreshed(Happening, tag="service_refreshed"):
     change: Public[Literal["restarted", "reloaded"]]
 
 
+class DataAccepted(Happening, tag="data_accepted"):
+    group = "service"
+    path: str
+    accepts_loss: Public[bool]
+
+    def __str__(self) -> str:
+        flag = ", with --accept-loss" if self.accepts_loss else ""
+        return f"an operator has accepted the data in {self.path}{flag}"
+
+
 class FlowsTakenOver(Happening, tag="flows_taken_over"):
     group = "service"
     says = "flows are taken over"

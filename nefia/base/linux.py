@@ -55,6 +55,21 @@ def orphans_not_adopted() -> Iterator[None]:
         checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, before.value, 0, 0, 0))
 
 
+def syncfs(descriptor: int) -> None:
+    """Write the file system of this descriptor to disk. Raises OSError."""
+    checked(_libc.syncfs(descriptor))
+
+
+@contextmanager
+def files_accessed_as(uid: int) -> Iterator[None]:
+    """Give this thread a user's access to files during the block, if the process may do so."""
+    before = _libc.setfsuid(uid)
+    try:
+        yield
+    finally:
+        _libc.setfsuid(before)
+
+
 def set_process_title(title: str) -> None:
     """Replace the name and the command line that ps shows. Raises OSError."""
     Path("/proc/self/comm").write_bytes(title.encode())

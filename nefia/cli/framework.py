@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
 LEADER_WAIT_SECONDS = 30.0
-_LOCAL_CHANGES = ("init", "invite", "config_push", "renew_certificate")
+_LOCAL_CHANGES = ("init", "invite", "config_push", "renew_certificate", "data_accept")
 """The actions that change the cluster although this node answers them itself."""
 _PASSING_CHANGES = ("tunnel_probe_admit", "tunnel_probe_end")
 """The changes that their command undoes again."""

@@ -18,7 +18,7 @@ HEADINGS = {
     "Get started": ("dev", "setup", "daemon"),
     "See what is going on": ("status", "why", "members", "watch"),
     "Manage the VPN": ("tunnel", "person", "portal"),
-    "Manage the cluster": ("cluster", "service", "config", "cert", "alerts"),
+    "Manage the cluster": ("cluster", "service", "data", "config", "cert", "alerts"),
     "Run work": ("queue", "kv", "session", "event"),
     "Back up and test": ("backup", "restore", "snapshot", "drill", "bench"),
     "Other commands": ("mcp", "completion", "version"),

@@ -77,6 +77,9 @@ class ConfigKind:
     """The programs that nefia runs for it, and that may be installed later."""
     problems: Callable[[], Iterable[str]] = tuple
     """Yields what the service lacks on this machine. A push is then refused, and status warns."""
+    data_directory: Callable[[str, bool], str | None] = lambda name, creates: name
+    """Returns the directory behind a name in `data` or `shared_data`, or None if there is nothing
+    to verify. The second argument says whether a missing volume is created."""
     may_mount: bool = False
     """Its start may mount or create a directory that a later service works in."""
     needs_only_kernel: bool = False

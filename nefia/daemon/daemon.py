@@ -26,6 +26,7 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
+from nefia.admin.actions.data import DataActions
 from nefia.admin.actions.dispatcher import Dispatcher, MakeOwners
 from nefia.admin.actions.requeue import ClaimRequeuer
 from nefia.admin.actions.service import LogActions
@@ -547,11 +548,12 @@ class Daemon:
                 provisioner,
                 alert_actions,
                 LogActions(logs),
+                DataActions(node, lambda: factory.acceptance),
                 ReloadPreview(lambda: self._config, node.check_change),
                 features=self._features,
             )
             async with trio.open_nursery() as nursery:
-                self._service_factory = ServiceFactory(
+                self._service_factory = factory = ServiceFactory(
                     node,
                     self._config.services,
                     guard=self._guard,

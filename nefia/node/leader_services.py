@@ -82,6 +82,10 @@ class LeaderServices:
         """True while no service may start, as during the installation of a push."""
         return False
 
+    def pinned_here(self) -> list[str]:
+        """Return the services whose `data` this node holds."""
+        return []
+
     def running_seconds(self, name: str) -> float:
         """Return for how long the service has been running here without a break, or 0."""
         return 0.0

@@ -21,6 +21,9 @@ from nefia.node.node import Node
 from nefia.services.checks.eligibility import Condition, EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.conntrack.sync import ConntrackSync
+from nefia.services.data.acceptance import Acceptance
+from nefia.services.data.disk import Disk
+from nefia.services.data.keeper import DataKeeper
 from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import update_fence_peers
 from nefia.services.interface import Guard, GuardedService, Service
@@ -86,6 +89,7 @@ class ServiceFactory:
         raft_addresses: Callable[[], Iterable[str]] = tuple,
         extensions: Iterable[MakeExtension] = (),
         sockets: Callable[[], Mapping[str, str]] = dict,
+        disk: Disk | None = None,
     ) -> None:
         self._node = node
         self._guard = guard
@@ -94,7 +98,10 @@ class ServiceFactory:
         self._nursery = nursery
         self._configs = services if node.may_lead else ()
         self._own = own if node.may_lead else ()
-        self._health = Health(node.node_id, clock, hold, node.failovers.note_outage)
+        self._data = DataKeeper(node, clock, disk or Disk(clock))
+        self._data.configure(self._configs)
+        self.acceptance = Acceptance(node, self._data)
+        self._health = Health(node.node_id, clock, hold, node.failovers.note_outage, self._data)
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
@@ -120,9 +127,7 @@ class ServiceFactory:
             self._health,
             stop_budget,
             is_installing,
-            lambda configs: [
-                it for each in self._extensions.values() for it in each.conditions(configs)
-            ],
+            self._conditions,
         )
         node.conditions.add_source(self._remarks)
         nursery.start_soon(self._health.run)
@@ -149,6 +154,10 @@ class ServiceFactory:
             if make not in self._extensions:
                 self._extensions[make] = make(site)
                 self._extensions[make].configure(self._configs)
+
+    def _conditions(self, configs: Sequence[ServiceConfig]) -> list[Condition]:
+        of_features = (it for each in self._extensions.values() for it in each.conditions(configs))
+        return [*self._data.conditions(configs), *of_features]
 
     def _publish_service_names(self) -> None:
         names = tuple(each.name for each in (*self._configs, *map(attrgetter("config"), self._own)))
@@ -184,6 +193,7 @@ class ServiceFactory:
         if self._node.may_lead:
             self._configs = services
             self._publish_service_names()
+            self._data.configure(services)
             self._eligibility.configure(services, self._guard)
             self.flows.take(services)
             for each in self._extensions.values():
@@ -213,6 +223,7 @@ class ServiceFactory:
         """Yield what concerns no running service. Each of those has its remarks in its detail."""
         yield from self.flows.remarks()
         yield from self.addresses.remarks()
+        yield from self._data.remarks()
         yield from map(ServiceCannotStart, self._eligibility.problems)
         are_keys_known = self._node.replica.feature_level >= SAFE_DEFAULTS_LEVEL
         for each in self._eligibility.remarks():

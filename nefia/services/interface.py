@@ -178,8 +178,35 @@ class CallsDevices(Protocol):
         """Count the answers by `deadline`. Return None if it has called nobody `since` then."""
 
 
+class DataSource:
+    """Knows where the services' data is, by their names. This base class knows of no data."""
+
+    def has_data(self, name: str) -> bool:
+        """Return whether the service has `data` or `shared_data`."""
+        return False
+
+    async def examine(self, name: str) -> str:
+        """Look at the service's directories now. Return why it must not start on them, or ""."""
+        return ""
+
+    def obstacle(self, name: str) -> str:
+        """Return the last result of `examine`, for as long as it holds."""
+        return ""
+
+    async def until_moved(self, name: str) -> str:
+        """Wait until the running service has lost its data to another node, and say so."""
+        await trio.sleep_forever()
+        raise AssertionError
+
+    def pinned_here(self) -> list[str]:
+        """Return the services whose `data` this node holds."""
+        return []
+
+
 class HealthSource:
     """Judges the health of services from outside. This base class finds all of them healthy."""
+
+    data = DataSource()
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
         """Run the service's check. Return its error, or "" if it passes or there is none."""

@@ -132,6 +132,7 @@ TRANSITIONS = {
     Phase.STOPPED: _NEXT_STEP,
     Phase.PAUSED: _NEXT_STEP,
     Phase.STARTING: {
+        Event.BLOCK: Phase.BLOCKED,  # Its data is not here.
         Event.READY: Phase.RUNNING,
         Event.FAIL: Phase.FAILED,
         Event.STOP: Phase.STOPPING,
@@ -147,6 +148,7 @@ TRANSITIONS = {
         Event.END_BATCH: Phase.BETWEEN_BATCHES,
     },
     Phase.BETWEEN_BATCHES: {
+        Event.BLOCK: Phase.BLOCKED,
         Event.READY: Phase.RUNNING,
         Event.FAIL: Phase.FAILED,
         Event.GONE: Phase.QUEUED,  # It may not start now.

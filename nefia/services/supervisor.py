@@ -178,6 +178,11 @@ class Supervisor:
         """Try once to start the service, and repeat its check until that passes."""
         each.stop_reason = ""
         each.is_stale = False
+        if self._health.data.has_data(each.name):
+            if obstacle := await self._health.data.examine(each.name):
+                each.error = obstacle
+                return Event.BLOCK
+            await trio.lowlevel.checkpoint_if_cancelled()
         config = each.service.config
         tenure = evolve(tenure, memory=self._memories(each.name))
         error = f"not ready within its start_timeout of {config.start_timeout:g} s"
@@ -273,7 +278,8 @@ class Supervisor:
             return Event.BLOCK
         if each.companion_of and each.companion_of.state is not ServiceState.RUNNING:
             return Event.BLOCK
-        if obstacle := self._health.obstacle(each.service.config):
+        health = self._health
+        if obstacle := health.obstacle(each.service.config) or health.data.obstacle(each.name):
             each.error = obstacle
             return Event.BLOCK
         return Event.START

@@ -663,6 +663,9 @@ class TenureManager(LeaderServices):
     def is_held(self) -> bool:
         return bool(self._hold())
 
+    def pinned_here(self) -> list[str]:
+        return self._health.data.pinned_here()
+
     def running_seconds(self, name: str) -> float:
         for each in self.supervisor.all:
             if each.name == name and each.state is ServiceState.RUNNING:

@@ -27,6 +27,7 @@ from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
+from nefia.state.cluster import data
 from nefia.state.cluster.history import History
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.cluster.statements import StatementTable
@@ -404,6 +405,7 @@ class Machine:
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
             self.tunnels.void_after_recovery()
+            data.void_after_recovery(self.service_lease, self.time_ms)
         for revoked in configuration.revoked_names:
             # An invited node's addition revokes certificates too. Nothing has an origin below
             # feature level 6, so older entries apply as before.

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from nefia.admin.actions.data import DataActions
 from nefia.admin.actions.service import LogActions
 from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.client import AdminClient
@@ -41,7 +42,7 @@ def test_every_declared_action_has_a_handler():
     tls = Mock(
         statements=blank(Statements), certificates=blank(CertificateManager), sender=blank(Sender)
     )
-    owners = map(blank, (Probe, LogActions, ReloadPreview))
+    owners = map(blank, (Probe, LogActions, DataActions, ReloadPreview))
     actions = make_dispatcher(Mock(), Mock(), Mock(), tls, *owners).actions
     assert actions.keys() == ACTIONS.keys()
     assert {name for name, each in actions.items() if each.perform is None} == COMMANDS.keys()

@@ -21,7 +21,8 @@ def test_only_the_end_of_its_stop_makes_a_service_absent():
     for phase, row in TRANSITIONS.items():
         for event, to in row.items():
             if STATES[phase] not in ABSENT and STATES[to] in ABSENT:
-                assert event is Event.GONE, (phase, event)
+                # A start is blocked before anything has been run.
+                assert event in (Event.GONE, Event.BLOCK), (phase, event)
 
 
 def test_only_a_start_that_has_succeeded_makes_a_service_run():

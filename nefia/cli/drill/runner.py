@@ -14,6 +14,7 @@ from attrs import frozen
 from nefia.api.cluster import GetMembers, GetStatus, TransferLeader
 from nefia.api.history import Failover
 from nefia.api.members import Members
+from nefia.api.remarks.data import DataPinned
 from nefia.api.services import ServiceStatus, stop_seconds
 from nefia.api.status import Status
 from nefia.base.container import is_container, signal_command
@@ -120,6 +121,8 @@ def _check_health(kind: DrillKind, status: Status, view: Members) -> None:
             f"the cluster has {len(voters)} voters, but a {kind} drill needs at least {least}",
             hint="add nodes with nefia cluster add-peer",
         )
+    if pinned := next(filter(None, (each.read(DataPinned) for each in status.remarks)), None):
+        raise DrillRefused(f"{pinned}", hint="a drill needs a standby; see docs/guides/data.md")
     successors = [it for it in voters if it.id != status.leader_id and it.fitness in ELIGIBLE]
     if successors and all(each.config_drift for each in successors):
         raise DrillRefused(

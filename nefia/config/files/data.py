@@ -3,7 +3,7 @@
 Three things count as data:
 
 * an SQLite database, with its journals;
-* a path in `accept_local_data`;
+* a path in `data`, `shared_data` or `accept_local_data`;
 * a directory that the `user` of a service, or the User= of its unit, can write, with all that is
   below it.
 
@@ -50,7 +50,7 @@ class DataRules:
     users: dict[str, frozenset[str]]
     """For each user but root, the names under which it gets rights, such as `group:www-data`."""
     accepted: frozenset[Path]
-    """The real paths in `accept_local_data`."""
+    """The real paths that are declared as data."""
     own_files: frozenset[Path]
     """A Compose file or an `env_file` is no data, even in an accepted directory."""
 
@@ -139,8 +139,8 @@ class Data(NamedTuple):
 _MOVE = "move it elsewhere, or list only the code in files:"
 DATABASE = Data("is an SQLite database", _MOVE, is_certain=True)
 ACCEPTED = Data(
-    "is in accept_local_data",
-    "mount it with :ro if the project only reads it, or else list only the code in files:",
+    "is declared as data",
+    "list only the code in files:. If a project only reads it, mount it with :ro instead",
     is_certain=True,
 )
 

@@ -17,6 +17,7 @@ from nefia.base.feature_levels import (
     SAFE_DEFAULTS_LEVEL,
 )
 from nefia.base.text import format_size
+from nefia.config.data_places import Place, places_of
 from nefia.config.loader import load
 from nefia.config.push import bundle
 from nefia.config.push.bundle import Bundle, Origin, digest_of
@@ -45,6 +46,8 @@ class Draft:
     """The kinds and keys that it uses, and the feature level that each of them needs."""
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
+    places: list[Place]
+    """The directories of the services' data. A rollback has none, since its push has had them."""
 
 
 def draft(
@@ -54,6 +57,7 @@ def draft(
     assert running.path is not None
     origin = Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
     before = stored_plan(running, history, last)
+    places: list[Place] = []
     if source.rollback_of:
         kept = for_rollback(running, history, history.bundle(history.find(source.rollback_of)))
         data = bundle.repack(kept, source.salt, origin)
@@ -66,6 +70,7 @@ def draft(
         is_root = os.geteuid() == 0
         config = load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root)
         data = bundle.pack(config, source.salt, origin)
+        places = places_of(config.services)
         if before and not source.force:
             _require_still_copied(config, before)
     if digest_of(data) != digest:
@@ -76,7 +81,7 @@ def draft(
         )
     plan = PushPlan.of(running, Bundle.decode(data))
     changes = describe(before, plan) if before else None
-    return Draft(data, bool(plan.file_sets), _levels(plan), changes)
+    return Draft(data, bool(plan.file_sets), _levels(plan), changes, places)
 
 
 def _levels(plan: PushPlan) -> dict[str, int]:

@@ -11,17 +11,21 @@ from nefia.config.schema.keys import Kind, Scalar, Texts, described, shown
 from nefia.config.schema.service_base import COPIED_PATH, Declared, ServiceBase
 
 MAX_PLACES = 100
+MAX_PATH_BYTES = 256
+"""The path is the key of the directory's record."""
 DATA_KEYS = ("data", "shared_data", "accept_local_data")
 
 
-def _directory(raw: Scalar) -> str:
+def data_directory(raw: Scalar) -> str:
     path = str(COPIED_PATH.convert(raw))
     if path == "/":
         raise InvalidValue(f"{shown(raw)} is the whole machine; name the directories of the data")
+    if len(path.encode()) > MAX_PATH_BYTES:
+        raise InvalidValue(f"{shown(raw)} is too long; use at most {MAX_PATH_BYTES} bytes")
     return path
 
 
-_DIRECTORIES = Texts(Kind("absolute path", _directory), MAX_PLACES)
+_DIRECTORIES = Texts(Kind("absolute path", data_directory), MAX_PLACES)
 
 
 def data_key(kind: Texts) -> Any:

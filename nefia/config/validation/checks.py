@@ -21,6 +21,7 @@ from nefia.config.validation.cluster import (
     check_timeouts,
     check_tls,
 )
+from nefia.config.validation.data import check_data
 from nefia.config.validation.findings import Check, Finding
 from nefia.config.validation.ownership import check_ownership
 from nefia.config.validation.programs import programs_run_by
@@ -101,6 +102,7 @@ CHECKS: tuple[Check, ...] = (
     check_worker_directory,
     check_eligibility,
     check_role,
+    check_data,
     check_env_files,
     check_environments,
     check_validators,

@@ -23,7 +23,7 @@ from nefia.node.placement.leadership_transfer import RECORD_SECONDS, LeadershipT
 from nefia.node.placement.picture import Move
 from nefia.raft.leader_preference import best_first
 from nefia.state.cluster.placement import BY_PORTAL, DRAINED, PASSED_OVER, STOPPED, STRIKES, YES
-from nefia.state.commands import Remember
+from nefia.state.commands import AdvanceTime, Remember
 
 MOVE_SECONDS = 30.0
 """How long `drain` waits for the leader to step down. Services may take a while to stop."""
@@ -58,6 +58,7 @@ class PlacementRequests:
         if to == node_id:
             self._transfers.lock.require_free()  # Otherwise this node would not stay the leader.
             return Transferred(to, self._replica.raft.term)
+        self._require_no_data()
         if not force:
             to = await self.require_same_code(to)
         has_chosen = False
@@ -104,8 +105,20 @@ class PlacementRequests:
             reason="other_code",
         )
 
+    def _require_no_data(self) -> None:
+        """Raise CannotServe if the services would leave their data behind."""
+        node_id = self._replica.raft.node_id
+        if pinned := self._transfers.services().pinned_here():
+            raise CannotServe(
+                f"{listed(pinned)} can run only on {node_id}, which has the data",
+                hint="move the data as docs/guides/data.md describes. To go on with only the "
+                f"other services, run on {node_id}: nefia cluster drain {node_id} --force",
+                reason="pinned_data",
+            )
+
     async def _require_drainable(self, node_id: str) -> None:
         if node_id == self._replica.raft.node_id and node_id not in self.drains():
+            self._require_no_data()
             await self.require_same_code()
 
     async def cancel_transfer(self, reason: str) -> Changed:
@@ -224,6 +237,15 @@ class PlacementRequests:
         await services.settle(name)
         cut_short_by = timeout_of([name]) if services.job_timeouts(name) > timeouts else ""
         return ServiceChanged(changed, services.view(name), cut_short_by)
+
+    async def commit_unless(self, refuse: Callable[[], None], commands: Iterable[Remember]) -> None:
+        """Commit `commands`, unless `refuse` raises. No `service start` or `stop` comes between."""
+        async with self._lock:
+            # Unlike a read, this also waits for a change whose client has given up.
+            await self._replica.change(AdvanceTime())
+            refuse()
+            for command in commands:
+                await self._records.commit(command)
 
     async def _set(
         self,

@@ -15,7 +15,10 @@ import msgspec
 from attrs import evolve
 
 from nefia.api.remarks import Fault
+from nefia.base.errors import Conflict
+from nefia.base.text import listed
 from nefia.config import Config
+from nefia.config.data_places import Place
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
 from nefia.config.service_files import files_in_keys
@@ -28,6 +31,7 @@ from nefia.services import machine_faults
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
+from nefia.state.cluster.data import record_of
 
 
 def new_obstacles(
@@ -91,6 +95,25 @@ def require_one_link(config: Config, node: Node, answers: Mapping[str, bytes]) -
             by_node[name] = msgspec.json.decode(data, type=tuple[Attachment, ...])
     known = [fault for _, fault in misplaced(node.member_health)]
     machine_faults.refuse(config, (it for it in placement.compared(by_node) if it not in known))
+
+
+def require_accepted(node: Node, places: Iterable[Place]) -> None:
+    """Raise Conflict if a service would have to wait for `nefia data accept`."""
+    holders = {}
+    for place in places:
+        record = record_of(node.machine.service_lease, place.path)
+        if record is None or record.is_shared != place.is_shared:
+            raise Conflict(
+                f"the cluster does not know where {place.path} is",
+                hint="if this node has the data, run nefia data accept",
+            )
+        if not (record.is_shared or record.is_void):
+            holders[record.holder] = f"{place.path} is on {record.holder}"
+    if len(holders) > 1:
+        raise Conflict(
+            f"{listed([*holders.values()])}, but all data of a cluster has one holder",
+            hint="move one of them, as docs/guides/data.md describes",
+        )
 
 
 def _units_of(config: Config) -> set[str]:

@@ -52,7 +52,7 @@ from nefia.provisioning.push.messages import (
     Store,
 )
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
-from nefia.provisioning.push.requirements import require_one_link
+from nefia.provisioning.push.requirements import require_accepted, require_one_link
 from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.records import Statement
@@ -177,6 +177,7 @@ class Sender:
                 raise NewerFormat(
                     f"a member runs a version of nefia that does not know {what}", hint=UPGRADE_HINT
                 )
+        require_accepted(self._node(), drafted.places)
         return drafted
 
     @performs(ConfigPush)

@@ -17,7 +17,7 @@ from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
 from nefia.services.checks.helper import CANNOT_START
 from nefia.services.checks.network import check_http, check_tcp, shown_url
-from nefia.services.interface import HealthSource, Supervisable, Tenure
+from nefia.services.interface import DataSource, HealthSource, Supervisable, Tenure
 from nefia.services.kinds import kind_of
 from nefia.services.links import Links
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
@@ -32,7 +32,9 @@ class Health(HealthSource):
         clock: NodeClock,
         hold: Callable[[], str] = lambda: "",
         note_outage: Callable[[float], None] = lambda since: None,
+        data: DataSource = HealthSource.data,
     ) -> None:
+        self.data = data
         self.note_outage = note_outage
         """Takes the time since which the services have not worked, once a check is sure of it."""
         self._hold = hold
@@ -126,6 +128,8 @@ class Health(HealthSource):
 
             if isinstance(config, ServiceBase) and config.has_check:
                 nursery.start_soon(end_with, partial(self._check_failure, config, tenure))
+            if self.data.has_data(config.name):
+                nursery.start_soon(end_with, partial(self.data.until_moved, config.name))
             if watch := kind_of(config).watch:
                 nursery.start_soon(end_with, partial(watch, self.addresses))
             await trio.sleep_forever()

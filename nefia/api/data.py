@@ -1,0 +1,51 @@
+"""The actions on the directories that hold the services' data."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from nefia.api.action import Done, Local, Params, Read, ReadResult
+
+MAX_DIRECTORIES = 1000
+
+
+class AcceptedDirectory(Struct):
+    path: str
+    holder: str
+    """The node that has it. Empty for a share."""
+    token: str
+    """Its mark, which is no secret."""
+    is_void: bool
+    """The cluster was recovered or restored since, so it has to be accepted again."""
+
+
+class AcceptedDirectories(ReadResult):
+    directories: list[AcceptedDirectory]
+
+
+class DataList(Read[AcceptedDirectories]):
+    """List the directories that `nefia data accept` has recorded."""
+
+    action = "data_list"
+
+
+class MarkedDirectory(Params):
+    path: Annotated[str, Meta(pattern=r"^/[^\x00-\x1f]+\Z")]
+    """Its absolute path."""
+    is_shared: bool = False
+    """It is in `shared_data`, and not in `data`."""
+
+
+class DataAccept(Local[Done]):
+    """Record directories that `nefia data accept` has marked on this node."""
+
+    action = "data_accept"
+    is_slow = True
+    directories: Annotated[list[MarkedDirectory], Meta(min_length=1, max_length=MAX_DIRECTORIES)]
+    """The directories."""
+    token: Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
+    """The mark that each of them has."""
+    accept_loss: bool = False
+    """Record them although they may lack data that the service has written."""

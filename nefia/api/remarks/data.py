@@ -1,0 +1,92 @@
+"""Why a service with `data` or `shared_data` waits, and where it is pinned."""
+
+from __future__ import annotations
+
+import shlex
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import Fault, Impact, Notice
+
+
+class DataFault(Fault):
+    """A service waits on the leader, because its data is not known to be there."""
+
+    scope = "cluster"
+    impact = Impact.OUTAGE
+    explains = ("service_down",)
+    subject_fields = ("service",)
+    service: Public[str]
+
+
+class DataElsewhere(DataFault, tag="data_elsewhere"):
+    """A service's `data` is on a node that does not lead. The other services run."""
+
+    says = "service {service} waits for {holder}, which has its data"
+    advice = "bring {holder} back, or resume it if it is drained"
+    remedy = (
+        "Bring that node back, and the services return to it. Only if its data is lost for good, "
+        "restore your backup of the data on another server, and run `nefia data accept "
+        "--accept-loss` there."
+    )
+    holder: Public[str]
+
+
+class DataNotAccepted(DataFault, tag="data_not_accepted"):
+    """The cluster does not know which directory has a service's data."""
+
+    headline = "service {service} waits for nefia data accept"
+    remedy = (
+        "Run `nefia data accept` on the server that has the newest data. If the cluster was "
+        "recovered or restored, add `--accept-loss`."
+    )
+    path: str
+    is_after_recovery: Public[bool] = False
+    """The cluster was recovered or restored, and may have forgotten that the data has moved."""
+
+    def fact(self) -> str:
+        since = " since the cluster was recovered or restored" if self.is_after_recovery else ""
+        return f"service {self.service} waits, since {self.path} has not been accepted{since}"
+
+    def advised(self) -> str:
+        if self.is_after_recovery:
+            return (
+                "find the server with the newest data. Once you know it, run nefia data accept "
+                "--accept-loss there"
+            )
+        return "run nefia data accept on the server that has the newest data"
+
+
+class DataMissing(DataFault, tag="data_missing"):
+    """A directory is not the one that was accepted, as when a share is not mounted."""
+
+    headline = "service {service} does not find its data on {node}"
+    remedy = (
+        "Mount the disk or the share. Only if the data is lost for good, restore your backup of "
+        "it, and run `nefia data accept --accept-loss DIRECTORY`."
+    )
+    node: Public[str]
+    path: str
+    error: str = ""
+    """Why it cannot be read. Empty if it only lacks the token."""
+
+    def fact(self) -> str:
+        if self.error:
+            return f"{self.node} cannot read {self.path} for {self.service}: {self.error}"
+        return f"{self.path} on {self.node} is not the directory with the data of {self.service}"
+
+    def advised(self) -> str:
+        if self.error:
+            return ""
+        accept = f"nefia data accept --accept-loss {shlex.quote(self.path)}"
+        return f"mount its disk or share. Only if the data is lost for good, run {accept}"
+
+
+class DataPinned(Notice, tag="data_pinned"):
+    """A service has `data`, so it is down whenever the node with that data is."""
+
+    says = "service {service} has no standby, since its data is only on {holder}"
+    remedy = "For a failover, use a share, Litestream or Patroni, as docs/guides/data.md describes."
+    scope = "cluster"
+    is_replicated = True
+    service: Public[str]
+    holder: Public[str]

@@ -1,0 +1,139 @@
+"""`nefia data`: tell the cluster where the services' data is."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from nefia.api.cluster import GetStatus
+from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.cli.options import reading_state
+from nefia.cli.output import line, show_data, show_table
+
+if TYPE_CHECKING:
+    from nefia.config.data_places import Place
+
+ACCEPT_SECONDS = 24 * 3600.0
+"""A digest reads every byte of the data."""
+
+
+@click.group(cls=Group)
+def data() -> None:
+    """Tell the cluster where the services' data is."""
+
+
+@data.command("list")
+@reading_state
+@pass_setup
+def list_(setup: Setup) -> None:
+    """List the accepted directories, with the node that has each."""
+    if show_data(answer := setup.answer(DataList())):
+        return
+    rows = (
+        (each.path, each.holder or "(shared)", "void" if each.is_void else "accepted")
+        for each in answer.result.directories
+    )
+    show_table(["DIRECTORY", "HOLDER", "STATE"], rows)
+
+
+@data.command()
+@click.argument("paths", metavar="[DIRECTORY]...", nargs=-1, type=click.Path(readable=False))
+@click.option("--shared", is_flag=True, help="A DIRECTORY that nefia.yaml lacks is a share.")
+@click.option("--accept-loss", is_flag=True, help="Go on although newer data may be elsewhere.")
+@pass_setup
+def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: bool) -> None:
+    """Declare that this node's directories have the services' data.
+
+    Without a DIRECTORY, these are all `data` and `shared_data` of this node's nefia.yaml. If the
+    data is on another node, stop its services and copy it first. Both copies are then compared.
+    """
+    from nefia.services.data import directories
+
+    node_id = setup.call(GetStatus()).node_id
+    known = {each.path: each for each in setup.call(DataList()).directories}
+    places = _chosen(setup, paths, shared=shared)
+    new = [each for each in places if not _is_accepted(each, known.get(each.path), node_id)]
+    for each in [] if paths else new:
+        _require_mounted(each, known.get(each.path))
+    token = secrets.token_hex(directories.TOKEN_BYTES)
+    try:
+        for each in new:
+            _mark(each, token)
+        if marked := [MarkedDirectory(each.path, each.is_shared) for each in new]:
+            setup.call(DataAccept(marked, token, accept_loss), timeout=ACCEPT_SECONDS)
+    except NefiaError as error:
+        for each in new if error.changed is False else ():
+            with suppress(OSError):
+                directories.remove_token_file(each.path, token)
+        raise
+    for each in places:
+        what = "is a share" if each.is_shared else f"is on {node_id}"
+        line(f"{each.path} {what}{'' if each in new else ', as before'}.")
+
+
+def _chosen(setup: Setup, paths: Sequence[str], *, shared: bool) -> list[Place]:
+    from nefia.config.data_places import Place, places_of
+    from nefia.config.schema.data import data_directory
+
+    declared = {each.path: each for each in places_of(setup.load().services, creates=True)}
+    try:
+        named = [data_directory(os.path.abspath(each)) for each in paths]
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    if not (named or declared):
+        raise InvalidArgument(
+            "no service in this node's nefia.yaml has data or shared_data",
+            hint="add the key, or name the directory",
+        )
+    return [declared.get(path, Place(path, shared)) for path in dict.fromkeys(named or declared)]
+
+
+def _has_token(record: AcceptedDirectory) -> bool:
+    from nefia.config.data_places import Place
+    from nefia.services.data import directories
+
+    try:
+        return directories.has_mark(Place(record.path, not record.holder), record.token)
+    except OSError as error:
+        raise Permission(f"{record.path} cannot be read: {error.strerror}") from None
+
+
+def _is_accepted(place: Place, record: AcceptedDirectory | None, node_id: str) -> bool:
+    if record is None or record.is_void:
+        return False
+    return record.holder == ("" if place.is_shared else node_id) and _has_token(record)
+
+
+def _require_mounted(place: Place, record: AcceptedDirectory | None) -> None:
+    """An --accept-loss that is meant for other data must not also give up a share."""
+    if record and not record.holder and not _has_token(record):
+        raise Conflict(
+            f"{place.path} is not the share that was accepted",
+            hint="mount it. Only if its data is lost for good, run nefia data accept "
+            f"--accept-loss {shlex.quote(place.path)}",
+        )
+
+
+def _mark(place: Place, token: str) -> None:
+    from nefia.services.data import directories
+
+    try:
+        directories.mark(place, token)
+    except (FileNotFoundError, NotADirectoryError):
+        raise NotFound(
+            f"there is no directory {place.path}",
+            hint="create or mount it, and give it to the service's user",
+        ) from None
+    except OSError as error:
+        raise Permission(
+            f"{place.path} cannot be marked: {error.strerror}",
+            hint="run this as root. `data` needs a file system with extended attributes",
+        ) from None

@@ -1,0 +1,33 @@
+"""Finds the directories behind a service's `data` and `shared_data`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from attrs import frozen
+
+from nefia.config.kinds import kind_of
+from nefia.config.schema.services import ServiceConfig
+
+
+@frozen
+class Place:
+    """A directory whose content the service must find again at each start."""
+
+    path: str
+    is_shared: bool
+
+
+def has_places(service: ServiceConfig) -> bool:
+    return bool(service.declared.data or service.declared.shared_data)
+
+
+def places_of(services: Iterable[ServiceConfig], *, creates: bool = False) -> list[Place]:
+    """Blocks. `creates` makes a project's missing volumes. Raises InvalidConfiguration."""
+    found = (
+        Place(path, is_shared=name in service.declared.shared_data)
+        for service in services
+        for name in (*service.declared.data, *service.declared.shared_data)
+        if (path := kind_of(service).data_directory(name, creates))
+    )
+    return list(dict.fromkeys(found))

@@ -1,0 +1,264 @@
+"""Records a directory that `nefia data accept` has marked on this node, unless that loses data.
+
+The node with the directory does the work, since digests may take minutes. Suppose that node-2 takes
+the data of `shop` from node-1:
+
+1. node-2 notes its *basis*: the present records, and since when `shop` is stopped.
+2. node-1 has the same basis, finds `shop` gone and its own token in place, and returns a digest.
+3. node-2 has the same digest, and asks the leader to record the new token.
+4. The leader does so only if the basis still holds. So `shop` has not run since step 2.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from attrs import frozen
+
+from nefia.api.history import DataAccepted
+from nefia.base.caller import caller_user, set_caller
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NoLeader
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.base.text import listed
+from nefia.config.data_places import Place
+from nefia.net.call import Call
+from nefia.node.node import Node
+from nefia.raft.timing import epoch_of
+from nefia.services.data.keeper import DataKeeper
+from nefia.state.cluster.data import DataRecord, basis_of
+
+ASK_SECONDS = 15.0
+CATCH_UP_SECONDS = 2.0
+DIGEST_SECONDS = 6 * 3600.0
+MAX_REQUEST_BYTES = 512 * 1024
+
+
+@frozen
+class Basis:
+    services: tuple[str, ...]
+    """The services that use the directories."""
+    digest: str
+    """See `basis_of`."""
+
+
+@frozen
+class Look:
+    place: Place
+    token: str
+
+
+@frozen
+class Seen:
+    has_other_files: bool
+
+
+@frozen
+class Compare:
+    path: str
+    basis: Basis
+
+
+@frozen
+class Digest:
+    value: str
+
+
+@frozen
+class Record:
+    places: tuple[Place, ...]
+    token: str
+    basis: Basis
+    accepts_loss: bool
+    user: str
+
+
+@frozen
+class Recorded:
+    pass
+
+
+_LEVEL = SAFE_DEFAULTS_LEVEL
+LOOK = Call(110, Look, Seen, level=_LEVEL, witness_may_ask=False)
+COMPARE = Call(
+    111, Compare, Digest, level=_LEVEL, max_bytes=16 * 1024, witness_may_ask=False, waits=True
+)
+RECORD = Call(
+    112,
+    Record,
+    Recorded,
+    level=_LEVEL,
+    max_bytes=MAX_REQUEST_BYTES,
+    witness_may_ask=False,
+    changes=True,
+)
+
+
+class Acceptance:
+    """Its methods raise NefiaError."""
+
+    def __init__(self, node: Node, keeper: DataKeeper) -> None:
+        self._node = node
+        self._keeper = keeper
+        self._disk = keeper.disk
+        node.calls.serve(LOOK, self._look)
+        node.calls.serve(COMPARE, self._compare)
+        node.calls.serve(RECORD, self._record)
+
+    async def accept(self, places: Sequence[Place], token: str, *, accepts_loss: bool) -> None:
+        node = self._node
+        if not node.may_lead:
+            raise InvalidArgument("a witness runs no service", hint="run this on a server")
+        if node.replica.feature_level < SAFE_DEFAULTS_LEVEL:
+            raise NewerFormat("a member does not know data yet", hint="upgrade all members first")
+        declared = await self._keeper.declared()
+        paths = {each.path for each in places}
+        users = tuple(name for name, its in declared.items() if paths & {it.path for it in its})
+        basis = Basis(users, basis_of(node.machine.service_lease, users))
+        self._require_one_holder(places, [each for its in declared.values() for each in its])
+        for place in places:
+            if not await self._disk.has_mark(place, token):
+                raise Conflict(
+                    f"the daemon does not see the token that was put on {place.path}",
+                    hint="it has a /tmp and a /var/tmp of its own; keep the data elsewhere",
+                )
+            if not accepts_loss:
+                await self._require_no_loss(place, token, basis)
+        record = Record(tuple(places), token, basis, accepts_loss, caller_user())
+        if node.leads:
+            await self._record(node.node_id, record)
+        elif node.leader_id:
+            await node.calls.ask(node.leader_id, RECORD, record, ASK_SECONDS)
+        else:
+            raise NoLeader("this node knows no leader", hint="see nefia why")
+
+    def _require_one_holder(self, places: Sequence[Place], declared: Sequence[Place]) -> None:
+        """All services run on one node, so data on two nodes would leave one of them waiting."""
+        if all(each.is_shared for each in places):
+            return
+        paths = {each.path for each in places}
+        for path in (it.path for it in declared if not it.is_shared and it.path not in paths):
+            record = self._keeper.record_of(path)
+            if record and not record.is_void and record.holder not in ("", self._node.node_id):
+                raise Conflict(
+                    f"{path} is on {record.holder}, and all data of a cluster has one holder",
+                    hint=f"run this on {record.holder}. To move all data here, copy it and name "
+                    "no directory",
+                )
+
+    async def _require_no_loss(self, place: Place, token: str, basis: Basis) -> None:
+        path = place.path
+        record = self._keeper.record_of(path)
+        if record is None:
+            await self._require_no_other_data(place, token, is_declared=bool(basis.services))
+        elif record.is_void:
+            raise _loss(f"the cluster was recovered or restored, so {path} may be outdated")
+        elif record.holder not in ("", self._node.node_id):
+            await self._require_copy(path, record.holder, basis)
+        elif not await self._has_token(path, record):
+            raise _loss(f"{path} is not the directory that was accepted", "mount that one")
+
+    async def _require_no_other_data(self, place: Place, token: str, *, is_declared: bool) -> None:
+        """A first `accept` must not pass over what the service has written on another node."""
+        node = self._node
+        if is_declared and epoch_of(node.term) > 0:
+            raise _loss(f"a recovery may have lost the record of {place.path}")
+        runs_here = node.leads and not is_declared
+        if runs_here and await self._disk.has_files(place.path):
+            return
+        for peer in sorted(node.configuration.ids - {node.node_id}):
+            report = node.member_health.report_of(peer)
+            if report and not report.may_lead:
+                continue
+            try:
+                seen = await node.calls.ask(peer, LOOK, Look(place, token), ASK_SECONDS)
+            except NefiaError as error:
+                if runs_here:
+                    continue
+                why = f"{peer} may have data in {place.path}: {error.message}"
+                raise _loss(why, "run this on the leader, or once that node answers") from None
+            if seen.has_other_files:
+                raise _loss(f"{peer} has other files in {place.path}", "run this where the data is")
+
+    async def _look(self, _peer: str, look: Look) -> Seen:
+        if look.place.is_shared and await self._disk.has_mark(look.place, look.token):
+            return Seen(has_other_files=False)
+        return Seen(await self._disk.has_files(look.place.path))
+
+    async def _require_copy(self, path: str, holder: str, basis: Basis) -> None:
+        self._require_stopped(basis.services)
+        try:
+            there = await self._node.calls.ask(
+                holder, COMPARE, Compare(path, basis), DIGEST_SECONDS
+            )
+        except NefiaError as error:
+            why = f"{path} cannot be compared with {holder}: {error.message}"
+            raise _loss(why, "try again once that has passed") from None
+        if await self._disk.digest(path) != there.value:
+            raise _loss(
+                f"{path} differs from the directory on {holder}, in contents, modes or owners",
+                "copy it with rsync -ac --delete",
+            )
+
+    def _require_stopped(self, services: Sequence[str]) -> None:
+        stopped = self._node.member_health.placement.stopped
+        if running := [name for name in services if name not in stopped]:
+            stops = " && ".join(f"nefia service stop {shlex.quote(name)}" for name in running)
+            raise _loss(
+                f"{listed(running)} could change the data after it was copied",
+                f"run {stops}, and then copy the data",
+            )
+
+    async def _compare(self, _peer: str, compare: Compare) -> Digest:
+        """Answer as the holder."""
+        node = self._node
+        path = compare.path
+        await node.replica.until(lambda: self._holds(compare.basis), CATCH_UP_SECONDS)
+        declared = await self._keeper.declared()
+        self._require_basis(compare.basis)
+        users = {name for name, its in declared.items() if any(it.path == path for it in its)}
+        if not users <= {*compare.basis.services}:
+            raise Conflict(f"{listed(sorted(users))} use it here, so the configurations differ")
+        for each in node.services.status():
+            is_removed = each.name not in node.member_health.own.services
+            may_write = each.name in compare.basis.services or (is_removed and ":" not in each.name)
+            if may_write and each.state != "stopped":
+                raise Conflict(f"{each.name} is still {each.state} there")
+        record = self._keeper.record_of(path)
+        is_holder = record and record.holder == node.node_id
+        if not (record and is_holder and await self._has_token(path, record)):
+            raise Conflict("it has lost the directory that was accepted")
+        return Digest(await self._disk.digest(path))
+
+    async def _has_token(self, path: str, record: DataRecord) -> bool:
+        return await self._disk.has_mark(Place(path, record.is_shared), record.token)
+
+    def _holds(self, basis: Basis) -> bool:
+        return basis_of(self._node.machine.service_lease, basis.services) == basis.digest
+
+    def _require_basis(self, basis: Basis) -> None:
+        if not self._holds(basis):
+            raise Conflict(
+                "a service was started or stopped meanwhile, or data was accepted elsewhere",
+                hint="see nefia data list, and run this again",
+            )
+
+    async def _record(self, peer: str, record: Record) -> Recorded:
+        """Answer as the leader."""
+        set_caller(record.user, peer)
+        commands = [
+            DataRecord(record.token, "" if each.is_shared else peer).stored_for(each.path)
+            for each in record.places
+        ]
+        for each in commands:
+            each.check()
+        requests = self._node.placement_requests
+        await requests.commit_unless(lambda: self._require_basis(record.basis), commands)
+        for place in record.places:
+            await self._node.history.record(DataAccepted(place.path, record.accepts_loss), peer)
+        return Recorded()
+
+
+def _loss(why: str, cure: str = "") -> Conflict:
+    otherwise = "add --accept-loss to go on with what this node has"
+    return Conflict(why, hint=f"{cure}. Or {otherwise}" if cure else otherwise)

@@ -1,0 +1,145 @@
+"""Marks and reads the directories of the services' data. Every function blocks, or raises OSError.
+
+A directory of `data` gets its token as an extended attribute. A file would make `initdb` refuse the
+directory, and an interrupted rsync would have copied it first. A share gets an empty file with the
+token in its name, since NFS may have no attributes.
+
+The service's user owns these directories, so nothing here follows a link inside them.
+"""
+
+from __future__ import annotations
+
+import errno
+import grp
+import hashlib
+import os
+import pwd
+import re
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TypeVar
+
+from nefia.base import linux
+from nefia.config.data_places import Place
+
+T = TypeVar("T")
+
+TOKEN_BYTES = 16
+_TOKEN_FILE = re.compile(r"\.nefia-[0-9a-f]{32}")
+_BLOCK_BYTES = 1024 * 1024
+
+
+def _attribute(path: str) -> str:
+    """Two declared paths may lead to one directory, and neither may replace the other's token."""
+    return "user.nefia." + hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
+
+
+def token_file(token: str) -> str:
+    return f".nefia-{token}"
+
+
+@contextmanager
+def _opened(path: str, flags: int, directory: int | None = None) -> Iterator[int]:
+    descriptor = os.open(path, flags, 0o444, dir_fd=directory)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _in_share(path: str, act: Callable[[int], T]) -> T:
+    """Call `act` with the share's descriptor. NFS usually refuses root, but admits the owner."""
+    with _opened(path, os.O_PATH | os.O_DIRECTORY) as directory:
+        try:
+            return act(directory)
+        except PermissionError:
+            with linux.files_accessed_as(os.fstat(directory).st_uid):
+                return act(directory)
+
+
+def mark(place: Place, token: str) -> None:
+    """Mark the directory, and write it to disk with all that was copied into it."""
+
+    def create(directory: int) -> None:
+        with _opened(token_file(token), os.O_WRONLY | os.O_CREAT | os.O_EXCL, directory) as file:
+            linux.syncfs(file)
+
+    if place.is_shared:
+        _in_share(place.path, create)
+        return
+    with _opened(place.path, os.O_RDONLY | os.O_DIRECTORY) as directory:
+        os.setxattr(directory, _attribute(place.path), token.encode())
+        linux.syncfs(directory)
+
+
+def remove_token_file(path: str, token: str) -> None:
+    with suppress(FileNotFoundError):
+        _in_share(path, lambda directory: os.unlink(token_file(token), dir_fd=directory))
+
+
+def has_mark(place: Place, token: str) -> bool:
+    try:
+        if place.is_shared:
+            _in_share(place.path, lambda directory: os.lstat(token_file(token), dir_fd=directory))
+            return True
+        return os.getxattr(place.path, _attribute(place.path)) == token.encode()
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ENODATA, errno.ENOTSUP):
+            return False
+        raise
+
+
+def has_files(path: str) -> bool:
+    """Return whether there is anything but directories and tokens at or below `path`."""
+    if not os.path.isdir(path):
+        return False
+    return any(not stat.S_ISDIR(found.st_mode) for _, _, found in _entries(path))
+
+
+def digest(path: str, on_progress: Callable[[], None] = lambda: None) -> str:
+    """Return a digest of the names, contents, modes and owners' names, as `rsync -a` keeps them."""
+    total = hashlib.sha256()
+    for name, (directory, entry), found in _entries(path):
+        content = hashlib.sha256()
+        if stat.S_ISLNK(found.st_mode):
+            content.update(os.fsencode(os.readlink(entry, dir_fd=directory)))
+        elif stat.S_ISREG(found.st_mode):
+            with _opened(entry, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, directory) as file:
+                for block in iter(partial(os.read, file, _BLOCK_BYTES), b""):
+                    content.update(block)
+                    on_progress()
+        facts = f"{name}\0{found.st_mode}\0{_owner(found)}\0{content.hexdigest()}\0"
+        total.update(os.fsencode(facts))
+    return total.hexdigest()
+
+
+def _entries(path: str) -> Iterator[tuple[str, tuple[int, str], os.stat_result]]:
+    """Yield each entry's relative path, its directory and name, and its status, in a fixed order.
+
+    A socket is left out, since it holds nothing.
+    """
+
+    def fail(error: OSError) -> None:
+        raise error
+
+    with _opened(path, os.O_RDONLY | os.O_DIRECTORY) as top:
+        yield ".", (top, "."), os.fstat(top)
+        for below, directories, files, directory in os.fwalk(".", onerror=fail, dir_fd=top):
+            directories.sort(key=os.fsencode)
+            for name in sorted([*directories, *files], key=os.fsencode):
+                found = os.lstat(name, dir_fd=directory)
+                is_token = below == "." and _TOKEN_FILE.fullmatch(name)
+                if not (is_token or stat.S_ISSOCK(found.st_mode)):
+                    yield f"{below}/{name}", (directory, name), found
+
+
+def _owner(found: os.stat_result) -> str:
+    user = str(found.st_uid)
+    group = str(found.st_gid)
+    with suppress(KeyError):
+        user = pwd.getpwuid(found.st_uid).pw_name
+    with suppress(KeyError):
+        group = grp.getgrgid(found.st_gid).gr_name
+    return f"{user}:{group}"

@@ -1,0 +1,49 @@
+"""Reads the directories of the services' data in threads, since a share may hang."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from nefia.base.clock import NodeClock
+from nefia.base.errors import Permission
+from nefia.base.threads import in_thread
+from nefia.config import ServiceConfig
+from nefia.config.data_places import Place, places_of
+from nefia.services.data import directories
+
+T = TypeVar("T")
+
+LOOK_SECONDS = 5.0
+
+
+class Disk:
+    """Its methods raise NefiaError."""
+
+    def __init__(self, clock: NodeClock) -> None:
+        self._clock = clock
+        self._threads: dict[str, trio.CapacityLimiter] = defaultdict(
+            lambda: trio.CapacityLimiter(1)
+        )
+        """One for each directory, so that a hung share neither piles up nor holds up the others."""
+
+    async def places_of(self, service: ServiceConfig) -> list[Place]:
+        return await in_thread(places_of, [service])
+
+    async def has_mark(self, place: Place, token: str) -> bool:
+        return await self._look(place.path, partial(directories.has_mark, place, token))
+
+    async def has_files(self, path: str) -> bool:
+        return await self._look(path, partial(directories.has_files, path))
+
+    async def digest(self, path: str) -> str:
+        return await in_thread(directories.digest, path, trio.from_thread.check_cancelled)
+
+    async def _look(self, path: str, function: Callable[[], T]) -> T:
+        with self._clock.deadline_scope(self._clock.now() + LOOK_SECONDS):
+            return await in_thread(function, limiter=self._threads[path])
+        raise Permission(f"its file system has not answered within {LOOK_SECONDS:g} s")

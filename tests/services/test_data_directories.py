@@ -1,0 +1,114 @@
+"""The tokens and the digests of real directories."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+
+import pytest
+
+from nefia.config.data_places import Place
+from nefia.services.data import directories
+
+TOKEN = "0123456789abcdef" * 2
+
+
+@pytest.fixture(autouse=True)
+def _no_sync(monkeypatch):
+    monkeypatch.setattr("nefia.base.linux.syncfs", lambda descriptor: None)
+
+
+@pytest.fixture
+def shop(tmp_path):
+    top = tmp_path / "shop"
+    (top / "media").mkdir(parents=True)
+    (top / "db").write_text("rows")
+    (top / "media" / os.fsdecode(b"caf\xe9\n.jpg")).write_text("picture")
+    (top / "current").symlink_to("media")
+    os.mkfifo(top / "pipe")
+    return top
+
+
+def copy_of(top):
+    copy = top.with_name("copy")
+    subprocess.run(["cp", "-a", top, copy], check=True)
+    return copy
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_only_the_marked_directory_has_the_token(shop, is_shared):
+    place = Place(str(shop), is_shared)
+    before = directories.digest(place.path)
+    assert not directories.has_mark(place, TOKEN)
+    directories.mark(place, TOKEN)
+    assert directories.has_mark(place, TOKEN)
+    assert not directories.has_mark(place, TOKEN[::-1])
+    assert directories.digest(place.path) == before
+    shutil.rmtree(shop)
+    assert not directories.has_mark(place, TOKEN)
+    shop.mkdir()
+    assert not directories.has_mark(place, TOKEN)
+
+
+def test_an_empty_directory_stays_empty_for_initdb(tmp_path):
+    directories.mark(Place(str(tmp_path), is_shared=False), TOKEN)
+    assert os.listdir(tmp_path) == []
+
+
+def test_a_link_in_a_share_is_not_followed(shop, tmp_path):
+    (shop / directories.token_file(TOKEN)).symlink_to(tmp_path / "other")
+    with pytest.raises(FileExistsError):
+        directories.mark(Place(str(shop), is_shared=True), TOKEN)
+    assert not (tmp_path / "other").exists()
+
+
+def test_a_copy_has_the_same_digest_without_sockets_and_times(shop, monkeypatch):
+    copy = copy_of(shop)
+    os.utime(copy / "db", (0, 0))
+    monkeypatch.chdir(shop)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind("app.sock")
+        assert directories.digest(str(copy)) == directories.digest(str(shop))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "printf rowz > db",
+        "touch db-wal",
+        "rm media/*",
+        "mv db db2",
+        "chmod 600 db",
+        "chmod 700 .",
+        "ln -sfn db current",
+        "mkdir empty",
+        pytest.param(
+            "chown nobody db", marks=pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+        ),
+    ],
+)
+def test_any_difference_changes_the_digest(shop, change):
+    shop.chmod(0o755)
+    (shop / "db").chmod(0o644)
+    copy = copy_of(shop)
+    subprocess.run(["sh", "-c", change], cwd=copy, check=True)
+    assert directories.digest(str(copy)) != directories.digest(str(shop))
+
+
+def test_the_digest_reads_nothing_behind_a_link(shop, tmp_path):
+    (tmp_path / "outside").mkdir()
+    (shop / "out").symlink_to(tmp_path / "outside")
+    before = directories.digest(str(shop))
+    (tmp_path / "outside" / "file").touch()
+    assert directories.digest(str(shop)) == before
+
+
+def test_directories_and_tokens_are_no_files(tmp_path):
+    assert not directories.has_files(str(tmp_path / "missing"))
+    (tmp_path / "media").mkdir()
+    directories.mark(Place(str(tmp_path), is_shared=True), TOKEN)
+    assert not directories.has_files(str(tmp_path))
+    (tmp_path / "media" / "upload").touch()
+    assert directories.has_files(str(tmp_path))
