@@ -14,6 +14,8 @@ services:
     network_mode: host
     volumes:
       - data:/data
+      # It tells whether this machine forwards only for the hub, or is meant to be a router.
+      - /etc/sysctl.d:/etc/sysctl.d:ro
     # A file outside the volume would be lost in an upgrade, so writing one fails at once.
     read_only: true
     tmpfs:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests import ROOT
 from tests.lab.hosts import Host, needs
 from tests.lab.laptops import Tunnel
 from tests.lab.machines.namespace import namespaces
@@ -126,6 +127,24 @@ def test_a_router_goes_on_routing(office):
     office.hub.shell("sysctl -qw net.ipv4.ip_forward=1")
     office.open_gateway()
     assert reached_from(guest) == [SERVER]
+
+
+@pytest.mark.parametrize("has_routed", [False, True])
+def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, has_routed):
+    guest = office.attach("guests")
+    office.hub.shell(
+        "mount -t tmpfs tmpfs /etc/modules-load.d",
+        f"sysctl -qw net.ipv4.ip_forward={int(has_routed)}",
+    )
+    for _ in range(2):  # An upgrade runs it again. The PATH has no dockerd, as with Podman.
+        office.hub.run("env", "PATH=/usr/bin:/bin", str(ROOT / "scripts/prepare-host"))
+    assert answers(guest, SERVER)
+
+    office.open_gateway()
+    assert answers(guest, SERVER) == has_routed
+    office.hub.shell("nft flush ruleset")
+    office.await_device()
+    at_leisure(lambda: answers(guest, SERVER) == has_routed, "the table is back")
 
 
 def test_an_upgrade_ends_what_0_9_has_opened(office):

@@ -1,8 +1,7 @@
 """Says when a hub's machine also forwards for its neighbours, because no firewall drops that.
 
-That happens in a container, which cannot know what its host has routed before, and where the kernel
-refuses the table of `isolation`. The same look at the firewalls tells a standby that one of them
-would block the hub's devices.
+That happens where the kernel refuses the table of `isolation`. The same look at the firewalls tells
+a standby that one of them would block the hub's devices.
 """
 
 from __future__ import annotations
@@ -72,7 +71,7 @@ class Exposure:
                     continue
                 if version == 4 and default.has_docker:
                     notices.append(DockerFirewallOff(is_container()))
-                elif (version == 4 and is_container()) or await _lacks_isolation(version):
+                elif await _lacks_isolation(version):
                     notices.append(ForwardingUnfiltered(version))
         return notices
 

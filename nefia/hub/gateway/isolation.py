@@ -23,6 +23,9 @@ Whoever makes a link later, as Docker does, expects forwarding and brings rules 
 somebody's explicit wish too, as for a node port of k3s. A packet may leave by the link that it came
 from, since with br_netfilter the frames within a bridge pass this hook.
 
+A container cannot set the switch, so scripts/prepare-host does that on its host. The daemon then
+records the links when it starts.
+
 Like the switch, the record and the table stay until a reboot. All functions block.
 """
 
@@ -46,6 +49,8 @@ PREFIX = "nefia_isolation/"
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 SETTINGS = Path("/etc")
 """Has sysctl.conf and sysctl.d."""
+PREPARED = "sysctl.d/90-nefia.conf"
+"""What scripts/prepare-host writes there."""
 
 _SWITCHES = {
     4: ("net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding"),
@@ -123,8 +128,10 @@ def _recorded(version: int) -> list[str]:
     try:
         text = forwarding_record(version).read_text()
     except FileNotFoundError:
-        return []
-    if not text:  # Up to 0.9.0, the record named no links.
+        if not (version == 4 and is_prepared()):
+            return []
+        text = ""
+    if not text:  # Up to 0.9.0, the record named no links either.
         _write(version, _other_links())
         return _recorded(version)
     return text.split()
@@ -141,13 +148,25 @@ def _other_links() -> list[str]:
     return names
 
 
+def is_prepared() -> bool:
+    """Return whether scripts/prepare-host turns forwarding on, for the hub alone."""
+    return (forwarding.IPV4_FORWARDING, "1") in _settings_in(SETTINGS / PREPARED)
+
+
 def _is_router(version: int) -> bool:
     """Return whether the operator turns forwarding on for each boot. The last setting counts."""
     value = ""
     for path in (*sorted(SETTINGS.glob("sysctl.d/*.conf")), SETTINGS / "sysctl.conf"):
-        with suppress(OSError):
-            for line in path.read_text(errors="replace").splitlines():
-                name, _, given = line.partition("=")
-                if name.strip().removeprefix("-").replace("/", ".") in _SWITCHES[version]:
-                    value = given.strip()
+        if path == SETTINGS / PREPARED and is_prepared():
+            continue
+        for name, given in _settings_in(path):
+            if name in _SWITCHES[version]:
+                value = given
     return value == "1"
+
+
+def _settings_in(path: Path) -> Iterator[tuple[str, str]]:
+    with suppress(OSError):
+        for line in path.read_text(errors="replace").splitlines():
+            name, _, value = line.partition("=")
+            yield name.strip().removeprefix("-").replace("/", "."), value.strip()
