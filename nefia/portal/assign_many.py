@@ -79,7 +79,7 @@ def _with_options(
     visit: Visit, row: int, asked: api.Assignment, handover: Handover | None, *, has_answer: bool
 ) -> api.Assignment:
     """Add the row's checkboxes. At first, both are ticked for somebody who is not active."""
-    if handover is None or handover.former_person is None:
+    if handover is None or not handover.has_former_user:
         return asked
     drops_group = handover.leaves_inactive_person
     ends_key = handover.ends_key_by_default

@@ -28,13 +28,14 @@ async def assign(visit: Visit) -> Response:
 
 
 async def _give(visit: Visit, device: Device) -> Response:
-    """Ask first if the device has a person, or opens a guarded address to its new one."""
+    """Ask first if the device has a person, has expired, or opens a guarded address."""
     request = PortalAssign(visit.secret, visit.query("name"), visit.form["who"], keep_key=True)
     kept = await visit.site.ask(replace(request, dry_run=True))
     assert kept.handover is not None
     dropped = await _with_group_dropped(visit, request)
     effects = [*kept.regroupings, *(dropped.regroupings if dropped else ())]
-    needs_answer = device.person or visit.form["confirmed"] or any(it.openings for it in effects)
+    had_user = device.person or kept.handover.has_former_user
+    needs_answer = had_user or visit.form["confirmed"] or any(it.openings for it in effects)
     leavers = gains.leavers_among([kept.handover])
     has_answer = gains.is_confirmed(visit, effects) and visit.form["leavers"] == leavers
     if needs_answer and not has_answer and not await visit.is_repeat():

@@ -59,7 +59,7 @@ def assign_many(
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
     A device that leaves a person who is not active loses its key. --drop-group, --end-key and
-    --keep-key apply only to the devices that leave another person.
+    --keep-key apply only to the devices that leave another person, or have expired.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """
@@ -149,7 +149,7 @@ def _report(answer: api.Assigned, *, dry_run: bool, has_options: bool) -> None:
 
 
 def _leaves_person(result: api.AssignmentResult) -> bool:
-    return result.handover is not None and result.handover.former_person is not None
+    return result.handover is not None and result.handover.has_former_user
 
 
 def _row_of(result: api.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:

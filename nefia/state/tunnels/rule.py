@@ -58,10 +58,16 @@ def leaves_while_inactive(
     disabled: Container[str],
     now: int,
 ) -> bool:
-    """Tell whether a device that goes from `former` to `to` has itself expired or is disabled."""
-    if former is None or former == to:
+    """Tell whether a device that goes from `former` to `to` has itself expired or is disabled.
+
+    A disabled device of nobody does not count. An import brings those, and only an administrator
+    can enable them. An expired device would come back with its new person's next sign-in.
+    """
+    if former == to:
         return False
-    return peer.state(now) is PeerState.EXPIRED or peer.public_key in disabled
+    if peer.state(now) is PeerState.EXPIRED:
+        return True
+    return former is not None and peer.public_key in disabled
 
 
 def counts(grant: Grant, people: PersonRecords, now: int) -> bool:

@@ -656,7 +656,9 @@ class Company:
     def hand_over(self, key: str, who: str | None, options: dict[str, bool], new_key: str) -> None:
         device = self.devices[key]
         works = self.is_active(device.owner) and self.now < device.end and key not in self.disabled
-        is_shut_out = device.owner not in (None, who) and not works
+        if device.owner is None:
+            works = self.now < device.end
+        is_shut_out = device.owner != who and not works
         if "end_key" in options or (is_shut_out and "keep_key" not in options):
             self.replace_key(key, new_key)
         if who != device.owner:

@@ -123,6 +123,23 @@ async def test_an_inactive_devices_key_stays_if_that_is_asked(office, shut_out):
     assert key in access(office)
 
 
+@pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
+@pytest.mark.parametrize(("shut_out", "is_kept"), [(expire, False), (disable, True)])
+@pytest.mark.parametrize("level", [10, 11])
+async def test_a_device_of_nobody_loses_its_key_if_it_has_expired(
+    office, monkeypatch, door, shut_out, is_kept, level
+):
+    monkeypatch.setattr(Replica, "feature_level", level)
+    key = await with_laptop(office)
+    await unassign(office)
+    await shut_out(office)
+
+    await door(office)
+    await let_in_again(office)
+
+    assert (key in access(office)) == is_kept
+
+
 async def test_an_expired_persons_key_ends(office):
     key = await with_laptop(office)
     await office.ask("person_set", who="Lea", expires="3s")
