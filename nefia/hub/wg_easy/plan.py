@@ -65,7 +65,7 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
         _require_nobody_cut_off(other_peers)
         plan.default = NONE
         plan.notes.append("A peer that is added later reaches nothing until it has a group.")
-    elif not (_has_rules(access) or other_peers):
+    elif access.is_new_hub:
         _plan_first_rules(plan, hub, api.ClientParams(**hub_defaults | added_defaults))
     for client in new_clients:
         rules = _rules_of(client, server, hub)

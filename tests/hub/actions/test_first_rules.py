@@ -36,6 +36,12 @@ async def rules_of(hub) -> set[tuple[str, str]] | None:
     return {(each["to"], each.get("ports", "")) for each in shown["policy"]["rules"]}
 
 
+async def test_setup_and_the_import_learn_from_the_leader_whether_a_hub_is_new(hub):
+    assert (await hub.tunnel("access"))["is_new_hub"]
+    await hub.tunnel("access_off")
+    assert not (await hub.tunnel("access"))["is_new_hub"]
+
+
 async def by_invitation(hub):
     await (await hub.invite("laptop")).use()
 

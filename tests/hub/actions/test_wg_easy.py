@@ -15,13 +15,13 @@ from tests.hub.wg_easy.data import DAY, HUB_KEY, Client, company, write_14, writ
 pytestmark = pytest.mark.slow
 
 NOW = 1_790_000_000
-OPEN = AccessRules("wg0", None, 0, [])
 EVERYTHING = ["0.0.0.0/0", "::/0"]
 
 
-async def planned(office, file, access=OPEN, key=HUB_KEY, variables=()):
+async def planned(office, file, access=None, key=HUB_KEY, variables=()):
     office.files["wg0"] = parse_tunnel_file(f"[Interface]\nPrivateKey={key}\nAddress=10.8.0.1/24")
     page = msgspec.convert(await office.tunnel("list", removed=True, limit=1000), PeerPage)
+    access = access or msgspec.convert(await office.tunnel("access"), AccessRules)
     return plan_import(wg_easy.read(file, variables=variables), page, access, NOW)
 
 

@@ -18,7 +18,6 @@ from nefia.admin.why import services_down
 from nefia.api.cluster import GetMembers
 from nefia.api.hub.access import AccessApply, AccessShow, described
 from nefia.api.hub.dns import DnsShow
-from nefia.api.hub.tunnels import TunnelList
 from nefia.api.status import Status
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
 from nefia.base.text import parse_address
@@ -209,12 +208,11 @@ def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> 
 
 def _restrict(setup: Setup, tunnel: WireguardConfig) -> None:
     """Keep the devices of a new hub to the networks that were named for them."""
-    page = setup.call(TunnelList(service=tunnel.name, limit=1))
-    if page.peers or setup.call(AccessShow(service=tunnel.name)).default is not None:
+    if not setup.call(AccessShow(service=tunnel.name)).is_new_hub:
         return
-    assert page.hub.defaults is not None
-    client = page.hub.defaults.client
-    rules = first_rules.rules_for(page.hub.networks, client.routes, client.dns)
+    hub = describe_hub(setup, tunnel.name)
+    client = hub.defaults.client
+    rules = first_rules.rules_for(hub.networks, client.routes, client.dns)
     if policy := first_rules.first_policy(rules):
         send(setup, AccessApply(policy, tunnel.name))
         note(f"Devices may reach {described(rules)}. nefia tunnel access allow opens more.")
