@@ -77,7 +77,7 @@ def owners(context: Context) -> list[object]:
     gate = Gate(hubs, grants)
     rechecks = Rechecks(gate)
     return [
-        PeerAdmin(hubs, context.commit),
+        PeerAdmin(hubs),
         PeerImport(hubs),
         Probing(hubs),
         lookup,

@@ -217,8 +217,11 @@ class Hubs:
         return all(done)
 
     async def record(self, what: Happening) -> None:
-        _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))
+        self.log(what)
         await self.node.history.record(what)
+
+    def log(self, what: Happening) -> None:
+        _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))
 
 
 def tunnels_of(node: Node) -> dict[str, Tunnel]:

@@ -25,6 +25,7 @@ from msgspec.structs import astuple, replace
 from nefia.migrations import entries_format3
 from nefia.state import footprint
 from nefia.state.commands import (
+    ChangeWithHistory,
     ClaimTasks,
     ClaimTasksV4,
     Command,
@@ -64,6 +65,8 @@ AS_PUSHED = b"="
 
 def fingerprint(command: Command, *, as_format3: bool = False) -> bytes:
     """Hash the content of a request, to detect a request id that is reused for another request."""
+    if type(command) is ChangeWithHistory and len(command.changes) == 1:
+        command = command.changes[0]  # A repeat has nothing to record, and so comes bare.
     content = entries_format3.content(command) if as_format3 else command.content()
     encoded = canonical_plain((command.action, content))
     return blake2b(encoded, digest_size=FINGERPRINT_BYTES).digest()

@@ -47,6 +47,7 @@ from nefia.state.records import (
     Counters,
     DeadTaskFate,
     DeadTaskKeeping,
+    Denial,
     Event,
     KeyValue,
     Memory,
@@ -253,6 +254,7 @@ class Machine:
             commands.VouchForPerson: people.vouch,
             commands.AssignDevice: people.assign,
             commands.ChangeTogether: _weakly(self._change_together),
+            commands.ChangeWithHistory: _weakly(self._change_with_history),
             commands.AddPasskey: passkeys.add,
             commands.UsePasskey: passkeys.use,
             commands.RevokePasskeys: passkeys.revoke,
@@ -433,6 +435,17 @@ class Machine:
         for event in command.events:
             self._record_event(event, now)
         return AnswerOutcome(command.answer)
+
+    def _change_with_history(self, command: commands.ChangeWithHistory, now: int) -> Outcome:
+        outcome: Outcome = TimeOutcome()
+        for made, change in enumerate(command.changes):
+            outcome = self._handlers[type(change)](change, now)
+            if isinstance(outcome, Refusal | Denial):
+                break
+            if not made:
+                for event in command.events:
+                    self._record_event(event, now)
+        return outcome
 
     def _release_claim(self, command: commands.ReleaseClaim, now: int) -> Outcome:
         return self._queue.release(self._requests.withdraw(command), now)

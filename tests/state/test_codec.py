@@ -191,8 +191,12 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
         (c.RecordEvent("tunnel", "n1", 2, "moved", "", 7),),
         b"{}",
     ),
-    c.SetAccess("wg0", wire_records.POLICY, "3d", "2e", "", "file", "7c"),
+    c.SetAccess("wg0", wire_records.POLICY, "3d", "2e", "", "file", "7c", 1_800_000_000),
     c.RecordClaimMapping(wire_records.MAPPING),
+    c.ChangeWithHistory(
+        (c.AddTunnelPeerV4("wg0", "laptop", "k=", group="staff"),),
+        (c.RecordEvent("tunnel", "n1", 2, "changed", "", 7),),
+    ),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -123,6 +123,7 @@ GOOD: list[Command] = [
     commands.ChangePerson(GRANT.holder, "Anna"),
     commands.ChangeTogether("5e", (commands.ChangePerson(GRANT.holder, "Anna"),)),
     commands.VouchForPerson(GRANT.holder, "Anna", None),
+    commands.ChangeWithHistory((commands.VouchForPerson(GRANT.holder, "Anna", None),) * 2, ()),
     commands.AssignDevice("wg0", "A" * 43 + "=", None),
     commands.RenewDevices(GRANT.hash, (), 1, ""),
     commands.ClaimOldestTasks("worker", "", "", limits.MIN_LEASE_MS, 1),

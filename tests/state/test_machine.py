@@ -316,6 +316,7 @@ STRANGE: list[Command] = [
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.ChangeTogether(NO_TEXT, (commands.AssignDevice(NO_TEXT, NO_TEXT, None),) * 2),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),
+    commands.ChangeWithHistory((commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),), ()),
     commands.AssignDevice(NO_TEXT, NO_TEXT, None),
     commands.RenewDevices(GRANT.hash, (NO_TEXT,), HUGE, NO_TEXT),
     commands.RevokeGrants(NO_TEXT),

@@ -268,6 +268,9 @@ class AccessRules(ReadResult):
     """The `warnings` again, each with its remedy apart."""
     version: str = ""
     """Identifies the policy, for `based_on`. Empty from a leader before 0.10.0."""
+    is_new_hub: bool = False
+    """The tunnel has never had a peer, and nobody has decided on its rules. So it gets its first
+    rules with its first peer."""
 
 
 class AccessResult(Struct):
@@ -466,6 +469,9 @@ class AccessApply(Change[AccessResult]):
     applied again, as long as it has each change that was made in another way since."""
     overwrite: bool = False
     """Also undo the changes that the policy has not seen."""
+    saved_at: Annotated[int, Meta(ge=0, le=2**40)] = 0
+    """When the file was last saved, in Unix seconds. It is refused if it is older than the file
+    that has made the last change."""
 
 
 PolicyChange: TypeAlias = (

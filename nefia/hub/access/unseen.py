@@ -7,7 +7,9 @@ to all who reach the office. A file has seen the policy in force in two cases:
 * It is the file that was applied last, and has kept up with each other change since. A file in git
   that is the only source of changes is such a file, whatever its `based_on` says.
 
-Two exports of one policy differ in their `file_id`, so neither passes for the other.
+Two exports of one policy differ in their `file_id`, so neither passes for the other. An older
+copy of one file has the same content as a revert in git, but a revert writes the file anew. So the
+time at which a file was saved tells them apart.
 """
 
 from __future__ import annotations
@@ -52,6 +54,12 @@ def require_seen(
         raise Conflict(
             "another file has been applied since this one was made, and this one would change "
             f"what that has set: {next(edits.changes(present, new))}",
+            hint=HOW_TO_GO_ON,
+        )
+    if 0 < file.saved_at < base.saved_at:
+        raise Conflict(
+            "this file is older than the one that was applied last, and would change what that "
+            f"has set: {next(edits.changes(present, new))}",
             hint=HOW_TO_GO_ON,
         )
     then = _entries(base.policy)

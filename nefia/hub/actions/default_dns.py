@@ -28,7 +28,7 @@ class DefaultDns:
                 asked = TunnelSetDefaults(service, ClientParams(dns=request.dns).check())
             else:
                 asked = TunnelSetDefaults(service, unset=("dns",))
-            result = await PeerAdmin(visit.hubs, visit.hubs.context.commit).set_defaults(asked)
+            result = await PeerAdmin(visit.hubs).set_defaults(asked)
             return await _shown(visit, result.defaults.client.dns or ())
 
 

@@ -234,7 +234,7 @@ class DnsActions:
     async def _set_default(self, service: str, dns: Sequence[str]) -> bool:
         request = TunnelSetDefaults(service, ClientParams(dns=tuple(dns)))
         try:
-            result = await PeerAdmin(self._hubs, self._hubs.context.commit).set_defaults(request)
+            result = await PeerAdmin(self._hubs).set_defaults(request)
         except NefiaError as error:
             raise error.with_unknown_outcome() from None
         return result.changed

@@ -7,7 +7,7 @@ history.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Literal, TypeAlias
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import (
+    Happening,
     PeerChanged,
     PeerRenamed,
     PeerRotated,
@@ -44,6 +45,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub.actions.regrouping import GroupChange, peer_in
 from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.actions.together import commit_with_history
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
@@ -56,6 +58,7 @@ from nefia.hub.peers.peer_directory import (
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
+    AddTunnelPeerV4,
     Command,
     RemoveTunnelPeer,
     RotateTunnelKey,
@@ -64,20 +67,27 @@ from nefia.state.commands import (
 from nefia.state.records import Outcome, TunnelOutcome, unless_refused
 from nefia.state.tunnels import rule
 
-Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
+Commit: TypeAlias = Callable[[Command, str, Sequence[Happening]], Awaitable[Outcome]]
 Verb: TypeAlias = Literal["added", "changed", "removed"]
 
 
 class PeerAdmin:
-    """`commit` takes a command and a request id.
+    """`commit` takes a command, a request id, and the events to commit with it.
 
     The portal passes its own `commit`, which adds the visitor's grant to each command.
     """
 
-    def __init__(self, hubs: Hubs, commit: Commit) -> None:
+    def __init__(self, hubs: Hubs, commit: Commit | None = None) -> None:
         self._node = hubs.node
         self._hubs = hubs
-        self._commit = commit
+        self._commit = commit or self._commit_as_operator
+
+    async def _commit_as_operator(
+        self, command: Command, request_id: str, history: Sequence[Happening]
+    ) -> Outcome:
+        if history and isinstance(command, AddTunnelPeerV4):
+            return await commit_with_history(self._hubs, [command], history, request_id)
+        return await self._hubs.context.commit(command, request_id)
 
     @performs(TunnelAdd)
     async def add(self, request: TunnelAdd) -> PeerResult:
@@ -152,7 +162,7 @@ class PeerAdmin:
             changed=False,
             in_effect=True,
             may_reach=directory.registry.may_reach(command.service, peer.group),
-            regroupings=await change.effects(trial) or UNSET,
+            regroupings=(await change.findings(trial)).regroupings or UNSET,
         )
 
     async def _add(
@@ -163,16 +173,30 @@ class PeerAdmin:
         command: AddTunnelPeer,
         request_id: str,
     ) -> PeerResult:
-        if asked.public_key in directory.records:
-            await self._hubs.record_files(tunnel, directory, asked.public_key)
-        what: Verb | None = "changed" if asked.public_key in directory.records else "added"
-        if directory.only_in_file(asked.public_key):
-            what = None  # Version 0.1 imports peer by peer, which would fill the history.
+        is_repeat = self._node.machine.remembers(request_id)
         changes_group = bool(asked.group) or "group" in asked.unset
-        is_retry = changes_group and self._node.machine.remembers(request_id)
-        change = self._group_change(command, is_retry=is_retry)
-        result = await self._change(tunnel, directory, command, request_id, what)
-        result.regroupings = await change.announce() or UNSET
+        if old := directory.records.get(asked.public_key):
+            await self._hubs.record_files(tunnel, directory, asked.public_key)
+        change = self._group_change(command, is_retry=is_repeat and changes_group)
+        if old and not is_repeat:
+            trial = change.trial()
+            outcome = trial.add(command, self._hubs.now())
+            regroupings, openings = await change.findings(trial)
+            new = peer_in(trial, directory, command.public_key)
+            event = self._event(command, "changed", directory.of_record(old), new)
+            is_change = isinstance(outcome, TunnelOutcome) and outcome.changed
+            history = [event, *openings] if is_change else []
+            result = await self._change(tunnel, directory, command, request_id, None, history)
+        else:
+            # Only the state knows a new peer's address and person, so its events follow it.
+            what: Verb | None = "added"
+            if directory.only_in_file(asked.public_key):
+                what = None  # Version 0.1 imports peer by peer, which would fill the history.
+            result = await self._change(tunnel, directory, command, request_id, what)
+            regroupings, openings = await change.findings(self._node.machine.tunnels)
+            for each in openings:
+                await self._hubs.record(each)
+        result.regroupings = regroupings or UNSET
         if asked.allowed_ips:
             former = await self._hubs.in_thread(
                 lambda: former_holders(directory, asked.public_key, result.peer.allowed_ips)
@@ -215,7 +239,7 @@ class PeerAdmin:
             hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory))
             command = peer_settings.defaults_command(directory, hub, request)
             await self._hubs.record_files(tunnel, directory)
-            await self._commit(command, request.request_id)
+            await self._commit(command, request.request_id, ())
             after = evolve(directory, registry=tunnel.store.registry()).defaults
             if changed := after != directory.defaults:
                 await self._hubs.record(TunnelDefaultsChanged(directory.service))
@@ -266,7 +290,7 @@ class PeerAdmin:
             owner = peer.identity and self._node.machine.tunnels.person(peer.identity)
             if owner and not is_disabled and rule.standing(owner, self._hubs.now()) != "active":
                 raise refusal("suspended")  # Enabling the key would not admit it.
-            await self._commit(SetKeyDisabled(key, is_disabled), request.request_id)
+            await self._commit(SetKeyDisabled(key, is_disabled), request.request_id, ())
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
             after = evolve(directory, registry=tunnel.store.registry())
             changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
@@ -285,14 +309,15 @@ class PeerAdmin:
         command: AddTunnelPeer | RemoveTunnelPeer | RotateTunnelKey,
         request_id: str,
         what: Verb | None,
+        history: Sequence[Happening] = (),
     ) -> PeerResult:
-        """Commit and apply a command. `what` is the verb for the history, if it gets an event."""
+        """Commit a command with `history`, and apply it. `what` is the verb of a later event."""
         if directory.dns and isinstance(command, AddTunnelPeer):
             await self._hubs.in_thread(
                 partial(directory.require_free_dns_name, command.name, command.public_key)
             )
         before = tunnel.store.registry()
-        outcome = await self._commit(command, request_id)
+        outcome = await self._commit(command, request_id, history)
         assert isinstance(outcome, TunnelOutcome)
         peer = outcome.peer
         after = tunnel.store.registry()
@@ -302,28 +327,35 @@ class PeerAdmin:
         was = old_record, before.profiles.get(place)
         now = after.peers.get(place), after.profiles.get(place)
         known = evolve(directory, registry=after).of_record(peer)
-        old = old_record if what == "changed" else None
+        former = directory.of_record(old_record) if old_record else None
         if what and was != now:  # A retry adds no event.
-            if isinstance(command, RotateTunnelKey):
-                await self._hubs.record(PeerRotated(peer.service, peer.name))
-            elif old and old.name != peer.name:
-                await self._hubs.record(PeerRenamed(peer.service, peer.name, old.name))
-            else:
-                networks = command.allowed_ips or peer.allowed_ips
-                settings = self._new_settings(directory.of_record(old), known) if old else ()
-                event = PeerChanged(peer.service, peer.name, what, networks, settings)
-                await self._hubs.record(event)
+            old = former if what == "changed" else None
+            await self._hubs.record(self._event(command, what, old, known))
         if not peer.is_removed:
             with suppress(NefiaError):  # The change is made, and its answer must not be lost.
                 is_new = old_record is None
                 await self._hubs.record_files(tunnel, directory, peer.public_key, is_new=is_new)
         view = self._hubs.view(tunnel, known)
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
-        former = directory.of_record(old_record) if old_record else None
         if in_file := directory.only_in_file(peer.public_key):
             former = KnownPeer.of_file(in_file)
         warnings = lost_upstreams(directory.dns, former, known) or UNSET
         return PeerResult(view, outcome.changed, in_effect, may_reach=rules, warnings=warnings)
+
+    def _event(
+        self,
+        command: AddTunnelPeer | RemoveTunnelPeer | RotateTunnelKey,
+        what: Verb,
+        old: KnownPeer | None,
+        new: KnownPeer,
+    ) -> Happening:
+        if isinstance(command, RotateTunnelKey):
+            return PeerRotated(command.service, new.name)
+        if old and old.name != new.name:
+            return PeerRenamed(command.service, new.name, old.name)
+        settings = self._new_settings(old, new) if old else ()
+        networks = command.allowed_ips or new.allowed_ips
+        return PeerChanged(command.service, new.name, what, networks, settings)
 
     def _new_settings(self, old: KnownPeer, new: KnownPeer) -> tuple[str, ...]:
         unheard = Traffic(name="", public_key="")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import (
@@ -25,7 +25,8 @@ from nefia.base.errors import (
 )
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.actions.regrouping import GroupChange
+from nefia.hub.actions.regrouping import Findings, GroupChange
+from nefia.hub.actions.together import commit_with_history
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
@@ -35,7 +36,6 @@ from nefia.hub.peers.peer_directory import (
 from nefia.hub.peers.peer_settings import client_settings
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
-    AddTunnelPeer,
     AddTunnelPeerV4,
     SetKeyDisabled,
 )
@@ -56,42 +56,47 @@ class PeerImport:
     async def add_many(self, request: TunnelImport) -> Imported:
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
-            commands, refused = await self._prepare_import(tunnel, directory, request.peers)
-            places = [(each.service, each.public_key) for each in commands]
-            change = GroupChange(self._hubs, devices=places)
+            asked, refused = await self._prepare_import(tunnel, directory, request.peers)
+            trial, commands, by_state = await self._hubs.in_thread(lambda: _try(asked, directory))
+            refused |= by_state
+            regroupings = (await self._findings(commands, trial)).regroupings
             if request.dry_run:
-                trial, by_state = await self._hubs.in_thread(lambda: _try(commands, directory))
-                count = len(commands) - len(by_state)
-                effects = await change.effects(trial)
-                return Imported(count, refused | by_state, in_effect=False, regroupings=effects)
-            names: list[str] = []
+                return Imported(len(commands), refused, in_effect=False, regroupings=regroupings)
             barred = {each.public_key for each in request.peers if self._is_barred(each)}
-            try:
-                for first in range(0, len(commands), IMPORTED_AT_ONCE):
-                    part = commands[first : first + IMPORTED_AT_ONCE]
-                    await self._disable([c.public_key for c in part if c.public_key in barred])
-                    await self._commit_all(part, names, refused)
-            except NefiaError as error:
-                if names or barred:
-                    await change.announce()
-                    raise error.with_unknown_outcome() from None
-                raise
-            if names:
-                await self._hubs.record(PeersImported(directory.service, len(names), listed(names)))
-                keys = [each.public_key for each in commands]
+            for first in range(0, len(commands), IMPORTED_AT_ONCE):
+                try:
+                    await self._commit(commands[first : first + IMPORTED_AT_ONCE], barred, trial)
+                except NefiaError as error:
+                    has_begun = self._node.machine.tunnels.knows(commands[0].public_key)
+                    if has_begun or barred:
+                        raise error.with_unknown_outcome() from None
+                    raise
+            if keys := [each.public_key for each in commands]:
                 with suppress(NefiaError):  # The change is made, and its answer must not be lost.
                     await self._hubs.record_files(tunnel, directory, *keys, is_new=True)
             in_effect = await tunnel.sync_peers() if request.wait else False
-            return Imported(len(names), refused, in_effect, await change.announce())
+            return Imported(len(commands), refused, in_effect, regroupings)
+
+    async def _findings(self, commands: Sequence[AddTunnelPeerV4], trial: Tunnels) -> Findings:
+        places = [(each.service, each.public_key) for each in commands]
+        return await GroupChange(self._hubs, devices=places).findings(trial)
+
+    async def _commit(
+        self, part: Sequence[AddTunnelPeerV4], barred: Container[str], trial: Tunnels
+    ) -> None:
+        await self._disable([each.public_key for each in part if each.public_key in barred])
+        imported = PeersImported(part[0].service, len(part), listed([each.name for each in part]))
+        openings = (await self._findings(part, trial)).openings
+        await commit_with_history(self._hubs, part, [imported, *openings])
 
     async def _prepare_import(
         self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[ImportedPeer]
-    ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
+    ) -> tuple[list[AddTunnelPeerV4], dict[str, str]]:
         """Return the commands for the new peers, and the leader's reasons for refusing others."""
         members = self._hubs.member_ips()
         asked = [(self._command(directory, peer), peer.preshared_key) for peer in peers]
 
-        def complete() -> tuple[list[AddTunnelPeer], dict[str, str]]:
+        def complete() -> tuple[list[AddTunnelPeerV4], dict[str, str]]:
             protected = protected_networks(tunnel.config.interface, members)
             commands = []
             refused = {}
@@ -107,14 +112,12 @@ class PeerImport:
 
         return await self._hubs.in_thread(complete)
 
-    def _command(self, directory: PeerDirectory, peer: ImportedPeer) -> AddTunnelPeer:
+    def _command(self, directory: PeerDirectory, peer: ImportedPeer) -> AddTunnelPeerV4:
         plain = command_for(directory.service, peer)
-        if not (peer.expires_at or peer.disabled or peer.group or peer.client):
-            return plain
         if peer.expires_at:
             plain = replace(plain, lifetime_ms=min(max(self._left_ms(peer), 1), MAX_LIFETIME_MS))
         client = client_settings(peer.client)
-        return AddTunnelPeerV4(**asdict(plain), group=as_stored(peer.group), client=client)
+        return replace(plain, group=as_stored(peer.group), client=client)
 
     def _left_ms(self, peer: ImportedPeer) -> int:
         return peer.expires_at * 1000 - self._hubs.now() - self._node.wall_offset_ms()
@@ -138,29 +141,22 @@ class PeerImport:
             if isinstance(result, Refusal):
                 raise TooLarge(result.message)
 
-    async def _commit_all(
-        self, commands: Sequence[AddTunnelPeer], names: list[str], refused: dict[str, str]
-    ) -> None:
-        """Commit the commands together, and add each peer to `names` or `refused`, or raise."""
-        results = await self._node.replica.change_all(commands, caller_key())
-        errors = []
-        for command, result in zip(commands, results, strict=True):
-            if isinstance(result, NefiaError):
-                errors.append(result)
-            elif isinstance(result, Refusal):
-                refused[command.public_key] = result.message
-            else:
-                names.append(command.name)
-        if errors:
-            raise next((error for error in errors if error.changed), errors[0])
-
 
 def _try(
-    commands: Sequence[AddTunnelPeer], directory: PeerDirectory
-) -> tuple[Tunnels, dict[str, str]]:
-    """Apply the commands to a copy of the state. Return it, and the refusals by public key."""
-    copy = Tunnels(directory.registry.peers.values())
-    now = directory.registry.time_ms
-    outcomes = ((each.public_key, copy.add(each, now)) for each in commands)
-    refusals = {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
-    return copy, refusals
+    commands: Sequence[AddTunnelPeerV4], directory: PeerDirectory
+) -> tuple[Tunnels, list[AddTunnelPeerV4], dict[str, str]]:
+    """Apply the commands to a copy of the state.
+
+    Return the copy, the commands that it has accepted, and its refusals by public key.
+    """
+    registry = directory.registry
+    copy = Tunnels([*registry.peers.values(), *registry.profiles.values()])
+    accepted = []
+    refusals = {}
+    for command in commands:
+        outcome = copy.add(command, registry.time_ms)
+        if isinstance(outcome, Refusal):
+            refusals[command.public_key] = outcome.message
+        else:
+            accepted.append(command)
+    return copy, accepted, refusals

@@ -7,13 +7,14 @@ from typing import Literal
 
 import structlog
 
-from nefia.api.history import PersonChanged
+from nefia.api.history import Happening, PersonChanged
 from nefia.api.hub.rechecks import ProviderAnswer
 from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.regrouping import GroupChange
+from nefia.hub.actions.together import commit_with_history
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
 from nefia.hub.people import claim_mapping
@@ -179,13 +180,15 @@ class Provider:
         # Right after a push that ends the mapping, an empty group must not count as a missing one.
         await claim_mapping.record(self._node, self._hubs.tunnels())
         change = GroupChange(self._hubs, people=[command.identity])
-        await self._grants.commit(command)
+        trial = change.trial(command.identity)
+        People(trial).vouch(command, self._hubs.now())
+        history: list[Happening] = [*(await change.findings(trial)).openings]
         what: Literal["refused", "readmitted", "changed"] = "changed"
         if new.is_refused != old.is_refused:
             what = "refused" if new.is_refused else "readmitted"
         if what != "changed" or any(group != new.claimed_group for group in old_groups):
-            await self._hubs.record(PersonChanged(new.name, new.id, what))
-        await change.announce()
+            history.insert(0, PersonChanged(new.name, new.id, what))
+        await commit_with_history(self._hubs, [command], history)
 
 
 def _shown(values: Collection[str]) -> str:

@@ -23,6 +23,7 @@ from nefia.hub.actions import lifetimes
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.regrouping import GroupChange
+from nefia.hub.actions.together import commit_with_history
 from nefia.hub.people import left_behind
 from nefia.state.commands import MovePerson
 from nefia.state.records import Identity, unless_refused
@@ -123,15 +124,17 @@ class ProviderChange:
                 (it.service, it.public_key) for who in (old, new) for it in people.devices(who)
             ]
             change = GroupChange(self._hubs, devices=devices, in_same_hands=devices)
-            if request.dry_run:
-                trial = change.trial(old, new)
-                unless_refused(move_person(trial, command, self._hubs.now()))
-                return api.Moved(new.id, in_effect=True, regroupings=await change.effects(trial))
-            await self._gate.grants.commit(command, request.request_id)
+            trial = change.trial(old, new)
+            outcome = move_person(trial, command, self._hubs.now())
             if not is_retry:
-                settings = (f"id: {new.id}", f"issuer: {new.issuer}")
-                await self._hubs.record(PersonChanged(name, old.id, "changed", settings))
-            regroupings = await change.announce()
+                unless_refused(outcome)
+            regroupings, openings = await change.findings(trial)
+            if request.dry_run:
+                return api.Moved(new.id, in_effect=True, regroupings=regroupings)
+            moved = PersonChanged(
+                name, old.id, "changed", (f"id: {new.id}", f"issuer: {new.issuer}")
+            )
+            await commit_with_history(self._hubs, [command], [moved, *openings], request.request_id)
             return api.Moved(new.id, await self._hubs.sync_all(), regroupings)
 
     def _remarks(self) -> Iterator[Remark]:

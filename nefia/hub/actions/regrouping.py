@@ -2,8 +2,7 @@
 
 Ann moves to finance, and so her laptop gains the payroll server. No rule has changed, and her
 command does not mention payroll. So each action that can change a device's group or holder begins a
-`GroupChange` before its commit, and asks it for the effects afterwards. A dry run applies the same
-command to a `trial` copy of the state instead.
+`GroupChange`, applies its command to a `trial` copy of the state, and commits the gains with it.
 """
 
 from __future__ import annotations
@@ -85,9 +84,9 @@ class GroupChange:
         A device `in_same_hands` may get another identity, which stands for the same human.
         `new_keys` leads from the place of a device to the one that it has with its next key.
 
-        `is_retry` says that an earlier attempt has changed a group or a holder already. Its leader
-        may have died before the announcement, and the former groups are gone. So all devices count
-        as newcomers: a gain that is told twice does less harm than one that is never told.
+        `is_retry` says that an earlier attempt has changed a group or a holder already. Its answer
+        was lost, and the former groups are gone. So all devices count as newcomers: a gain that is
+        told twice does less harm than one that is never told.
         """
         self._hubs = hubs
         self._in_same_hands = set(in_same_hands)
@@ -110,16 +109,9 @@ class GroupChange:
         """Return a copy of the records that the change is about, with all of `more_people`'s."""
         return excerpt(self._present, [*more_people, *self._without_devices], self._places)
 
-    async def effects(self, after: Tunnels) -> answers.Regroupings:
+    async def findings(self, after: Tunnels) -> Findings:
         """Return who gains and loses what if the state becomes `after`."""
-        return await effects_of(self._hubs, [*self.moves(after)])
-
-    async def announce(self) -> answers.Regroupings:
-        """Return the effects of the committed change, and record its guarded gains."""
-        found = await findings_of(self._hubs, [*self.moves(self._present)])
-        for event in found.openings:
-            await self._hubs.record(event)
-        return found.regroupings
+        return await findings_of(self._hubs, [*self.moves(after)])
 
     def moves(self, after: Tunnels) -> Iterator[Move]:
         for place, new in self._members(after).items():

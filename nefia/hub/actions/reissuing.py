@@ -46,7 +46,7 @@ class Reissuing:
                 hint=f"run nefia tunnel rotate {peer.name}",
                 reason=lock,
             )
-        changer = PeerAdmin(hubs, hubs.context.commit)
+        changer = PeerAdmin(hubs)
         return await self._reissue(request, peer, changer, new_secret(), by="")
 
     @performs(PortalReissue)

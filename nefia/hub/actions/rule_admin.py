@@ -20,7 +20,6 @@ from nefia.api.history import AccessEnded
 from nefia.api.hub import access as api
 from nefia.api.hub.access_answers import Effect, Openings, Reachers
 from nefia.api.hub.access_entries import RuleEntry
-from nefia.api.hub.portal import refusal
 from nefia.api.hub.tunnels import ClientParams
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, ServiceFailed
@@ -32,6 +31,7 @@ from nefia.hub.access.guarded import require_unmoved
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.actions.name_servers import survey_of
+from nefia.hub.actions.together import commit_with_history
 from nefia.hub.dns.resolvers import resolver_of
 from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import Hubs
@@ -39,8 +39,8 @@ from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.survey import Survey
 from nefia.hub.people import claim_mapping
 from nefia.services.interface import ServiceState
-from nefia.state.commands import Command, SetAccess
-from nefia.state.records import AccessPolicy, Denial, TunnelAccess
+from nefia.state.commands import SetAccess
+from nefia.state.records import AccessPolicy, TunnelAccess
 
 PROBE_SECONDS = 3.0
 FOLLOW_SECONDS = 2.0
@@ -72,11 +72,15 @@ class RuleAdmin:
         async with self._reading:
             survey = await survey_of(self._hubs, request.service)
             policy = self._stored(survey.hub.service)
+            is_new = self._is_new_hub(survey.directory)
 
             def work() -> api.AccessRules:
                 advice = tuple(survey.advice(policy))
                 return replace(
-                    survey.rules(policy), warnings=tuple(map(str, advice)), advice=advice
+                    survey.rules(policy),
+                    warnings=tuple(map(str, advice)),
+                    advice=advice,
+                    is_new_hub=is_new,
                 )
 
             return await self._hubs.in_thread(work)
@@ -176,15 +180,15 @@ class RuleAdmin:
 
         return await self._change(request, edit)
 
-    async def restrict_new_hub(self, directory: PeerDirectory, own: ClientParams | None) -> None:
-        """Give a hub its first rules before its first peer, whose file has the settings `own`.
-
-        A hub that has had a peer, or whose rules somebody has decided on, stays as it is.
-        """
+    def _is_new_hub(self, directory: PeerDirectory) -> bool:
         service = directory.service
         has_had_peers = directory.records or directory.file.by_key
         is_decided = service in self._node.machine.tunnels.access.bases.records
-        if has_had_peers or is_decided or self._stored(service) != AccessPolicy():
+        return not (has_had_peers or is_decided) and self._stored(service) == AccessPolicy()
+
+    async def restrict_new_hub(self, directory: PeerDirectory, own: ClientParams | None) -> None:
+        """Give a hub its first rules before its first peer, whose file has the settings `own`."""
+        if not self._is_new_hub(directory):
             return
         usual = directory.defaults.client
         own = own or ClientParams()
@@ -197,7 +201,7 @@ class RuleAdmin:
         if policy is None:
             return
         try:
-            await self.apply(api.AccessApply(policy, service))
+            await self.apply(api.AccessApply(policy, directory.service))
         except ServiceFailed as error:
             error.message = f"a new hub cannot get its first access rules: {error.message}"
             error.hint = "correct that; for a hub without rules, run nefia tunnel access off"
@@ -271,21 +275,18 @@ class RuleAdmin:
             await self._require_ready(survey, lacks_default)
         return plan
 
-    async def commit(self, plan: Plan, command: Command, request_id: str = "") -> bool:
+    async def commit(self, plan: Plan, command: SetAccess, request_id: str = "") -> bool:
         """Return whether the change is in effect."""
         tunnel = self._hubs.tunnel(plan.service)
         # The first devices of a new hub may come before the leader's next look.
         await claim_mapping.record(self._node, self._hubs.tunnels())
-        outcome = await self._hubs.context.commit(command, request_id)
-        if isinstance(outcome, Denial):
-            raise refusal(outcome.reason)
+        history = events_of(plan.service, plan.before, plan.after)
+        if opened := opened_by_policy(plan.service, plan.effect):
+            history.append(opened)
+        await commit_with_history(self._hubs, [command], history, request_id)
         in_effect = await tunnel.sync_peers()
         if plan.before.names != plan.after.names:
             await self._await_dns(plan.service)
-        for event in events_of(plan.service, plan.before, plan.after):
-            await self._hubs.record(event)
-        if opened := opened_by_policy(plan.service, plan.effect):
-            await self._hubs.record(opened)
         return in_effect
 
     async def _await_dns(self, service: str) -> None:
@@ -319,7 +320,7 @@ class RuleAdmin:
 
     def _command(
         self, request: api.PolicyChange, service: str, before: AccessPolicy, after: AccessPolicy
-    ) -> Command:
+    ) -> SetAccess:
         command = SetAccess(service, after, replaces=before.digest, asked=_digest_of(request))
         return self.with_source(command, request if isinstance(request, api.AccessApply) else None)
 
@@ -329,11 +330,11 @@ class RuleAdmin:
             return command
         if file is None:
             return replace(command, source="edit")
-        return replace(command, source="file", file_id=file.file_id)
+        return replace(command, source="file", file_id=file.file_id, saved_at=file.saved_at)
 
 
 def _digest_of(request: api.PolicyChange) -> str:
-    conditions = ("keep_guarded_names", "based_on", "file_id", "overwrite")
+    conditions = ("keep_guarded_names", "based_on", "file_id", "saved_at", "overwrite")
     ignored = {"seq", "service", *conditions, *request.options.__struct_fields__}
     if isinstance(request, api.AccessAllow) and not request.comment:
         ignored.add("comment")  # A retry may have begun at a leader that does not know it.

@@ -13,29 +13,34 @@ from hashlib import sha256
 from typing import Any, TypeVar
 
 import msgspec
-import structlog
 from attrs import frozen
 
 from nefia.api.action import Request
-from nefia.api.history import Happening
+from nefia.api.history import AccessOpened, Happening
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.caller import describe_caller
+from nefia.base.caller import caller_key
 from nefia.base.errors import NefiaError
 from nefia.hub.actions.regrouping import GroupChange, Move, findings_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.people.comparison import group_of
 from nefia.hub.people.events import events_of
-from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, ChangeTogether, Step
+from nefia.state.commands import (
+    AddGrant,
+    AssignDevice,
+    ChangeOfAccess,
+    ChangePerson,
+    ChangeTogether,
+    ChangeWithHistory,
+    Step,
+)
 from nefia.state.limits import MAX_EVENTS
-from nefia.state.records import AnswerOutcome, Denial, Grant, Refusal, unless_refused
+from nefia.state.records import AnswerOutcome, Denial, Grant, Outcome, Refusal, unless_refused
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.together import rehearse
 
 T = TypeVar("T")
-
-_log = structlog.get_logger()
 
 
 @frozen
@@ -152,7 +157,7 @@ class Attempt:
         first = _answer_in(outcome, type(answer))
         if not is_repeat:
             for each in happenings:
-                _log.info("tunnel_changed", what=str(each), by=describe_caller("this node"))
+                self.hubs.log(each)
         return first
 
     async def _commit_step_by_step(self, plan: Plan) -> None:
@@ -175,6 +180,47 @@ class Attempt:
         if not is_repeat:
             for each in plan.events:
                 await self.hubs.record(each)
+
+
+async def commit_with_history(
+    hubs: Hubs,
+    changes: Sequence[ChangeOfAccess],
+    history: Sequence[Happening],
+    request_id: str = "",
+) -> Outcome:
+    """Commit changes that are no steps of a `Plan`, and return the outcome of the last one.
+
+    A refusal is raised. A repeat records nothing.
+    """
+    if hubs.node.machine.remembers(request_id):
+        history = ()
+    if hubs.node.replica.feature_level < ChangeWithHistory.level:
+        return await _commit_gains_first(hubs, changes, history, request_id)
+    events = tuple(map(hubs.node.history.command_for, history[-MAX_EVENTS:]))
+    outcome = await hubs.context.commit(ChangeWithHistory(tuple(changes), events), request_id)
+    _unless_denied(outcome)
+    for each in history:
+        hubs.log(each)
+    return outcome
+
+
+async def _commit_gains_first(
+    hubs: Hubs, changes: Sequence[ChangeOfAccess], history: Sequence[Happening], request_id: str
+) -> Outcome:
+    """A member of 0.9 knows no `ChangeWithHistory`."""
+    for each in history:
+        if isinstance(each, AccessOpened):
+            await hubs.record(each)
+    for result in await hubs.node.replica.change_all(changes[:-1], caller_key()):
+        if isinstance(result, NefiaError):
+            raise result
+        _unless_denied(result)
+    outcome = await hubs.context.commit(changes[-1], request_id)
+    _unless_denied(outcome)
+    for each in history:
+        if not isinstance(each, AccessOpened):
+            await hubs.record(each)
+    return outcome
 
 
 def _unless_denied(result: T | Refusal | Denial) -> T:

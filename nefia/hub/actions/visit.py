@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import hmac
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from attrs import frozen
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from nefia.api.history import Happening
 from nefia.api.hub.portal import Changed, Device, Handout, Reason, refusal
 from nefia.api.hub.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
 from nefia.base.errors import InvalidArgument
@@ -23,7 +24,7 @@ from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.grants import GrantActions, is_admin
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
-from nefia.hub.actions.together import Attempt
+from nefia.hub.actions.together import Attempt, commit_with_history
 from nefia.hub.hubs import Hubs, hub_of, is_connected
 from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer, person_name
@@ -186,7 +187,7 @@ class Visit:
         if await self.hubs.in_thread(lambda: self.directory.has_name(name)):
             raise refusal("name_taken")
 
-        async def commit(command: commands.Command, _: str) -> Outcome:
+        async def commit(command: commands.Command, *_: object) -> Outcome:
             assert isinstance(command, commands.AddTunnelPeerV4)
             if receipts:
                 await self.grants.commit(receipts.first(key))
@@ -300,7 +301,9 @@ class Visit:
             raise refusal(reason)
         record = self.directory.registry.peers.get((self.directory.service, peer.public_key))
 
-        async def commit(command: commands.Command, _: str) -> Outcome:
+        async def commit(
+            command: commands.Command, _: str, history: Sequence[Happening]
+        ) -> Outcome:
             assert isinstance(command, commands.PeerChange)
             if self.grant.kind is GrantKind.USED_INVITATION:
                 # The state lets only sign-ins change peers. This fails if the old key is gone.
@@ -314,7 +317,9 @@ class Visit:
                 is_staff=self.is_staff,
                 names_people=not is_own_device,
             )
-            return await self.grants.commit(by_grant, self.attempt.request_id)
+            return await commit_with_history(
+                self.hubs, [by_grant], history, self.attempt.request_id
+            )
 
         return PeerAdmin(self.hubs, commit)
 

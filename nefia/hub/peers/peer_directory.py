@@ -32,7 +32,7 @@ from nefia.hub.peers.peer_search import PeerSearch
 from nefia.linux.netlink import named_addresses
 from nefia.state.commands import (
     AddTunnelPeer,
-    AddTunnelPeerV3,
+    AddTunnelPeerV4,
     RemoveTunnelPeer,
     RemoveTunnelPeerV4,
     RotateTunnelKey,
@@ -55,8 +55,8 @@ _BY_PRECEDENCE = (
 )
 
 
-def command_for(service: str, peer: NewPeer) -> AddTunnelPeer:
-    return AddTunnelPeerV3(
+def command_for(service: str, peer: NewPeer) -> AddTunnelPeerV4:
+    return AddTunnelPeerV4(
         service=service,
         name=peer.name,
         public_key=peer.public_key,
@@ -408,8 +408,8 @@ class PeerDirectory:
         return record
 
     def addition(
-        self, asked: AddTunnelPeer, preshared_key: str, protected: Mapping[str, str]
-    ) -> AddTunnelPeer:
+        self, asked: AddTunnelPeerV4, preshared_key: str, protected: Mapping[str, str]
+    ) -> AddTunnelPeerV4:
         """Check `asked` against the file, and add the sealed key and the pool of addresses.
 
         `protected` is the result of `protected_networks`. Raises InvalidArgument and Conflict.

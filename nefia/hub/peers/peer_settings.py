@@ -127,12 +127,12 @@ def addition_command(
     Raises InvalidArgument.
     """
     lifetime_ms = duration_ms("expires", request.expires)
-    plain = replace(command_for(directory.service, request), lifetime_ms=lifetime_ms)
     key = request.public_key
     is_new = key not in directory.records and key not in directory.file.by_key
-    command = AddTunnelPeerV4(
-        **asdict(plain),
+    command = replace(
+        command_for(directory.service, request),
         **plain_settings(request),
+        lifetime_ms=lifetime_ms,
         client=client_settings(request.client),
         unset=tuple(sorted(set(request.unset))),
         default_lifetime_ms=directory.defaults.lifetime_ms if is_new else 0,

@@ -1,17 +1,22 @@
-"""The command that changes people and records that in the history, all or nothing."""
+"""The commands that change the hub and record that in the history, in one log entry."""
 
 from __future__ import annotations
 
 from typing import TypeAlias
 
 from nefia.state import limits
+from nefia.state.commands.approvals import MovePerson
 from nefia.state.commands.cluster import RecordEvent
 from nefia.state.commands.command import Command
-from nefia.state.commands.grants import AddGrant
-from nefia.state.commands.people import AssignDevice, ChangePerson
+from nefia.state.commands.grants import AddGrant, ChangePeerByGrant
+from nefia.state.commands.people import AssignDevice, ChangePerson, VouchForPerson
+from nefia.state.commands.tunnels import AddTunnelPeerV4, SetAccess
 from nefia.state.validation import between, printable
 
 Step: TypeAlias = ChangePerson | AssignDevice | AddGrant
+ChangeOfAccess: TypeAlias = (
+    AddTunnelPeerV4 | ChangePeerByGrant | MovePerson | SetAccess | VouchForPerson
+)
 
 MAX_STEPS = 400
 """A list has up to 200 rows, and each may add a person too."""
@@ -49,3 +54,29 @@ class ChangeTogether(Command, frozen=True, tag=103):
     def weight(self) -> int:
         heaviest = max([each.weight for each in self.steps], default=0)
         return heaviest + 2 * len(self.steps) + len(self.events)
+
+
+class ChangeWithHistory(Command, frozen=True, tag=105):
+    """Make the `changes` until one is refused, and record the `events` if any was made.
+
+    It is for changes that a rehearsal cannot judge, such as a peer's, whose address may conflict
+    with that of any other. Its outcome is that of the last change that was tried.
+    """
+
+    action = "change_with_history"
+    level = 11
+    may_take_rights = True
+    may_differ = frozenset({"events"})
+
+    changes: tuple[ChangeOfAccess, ...]
+    events: tuple[RecordEvent, ...]
+
+    def check(self) -> None:
+        between("changes", len(self.changes), 1, MAX_STEPS)
+        between("events", len(self.events), 0, limits.MAX_EVENTS)
+        for each in (*self.changes, *self.events):
+            each.check()
+
+    @property
+    def weight(self) -> int:
+        return sum([each.weight for each in self.changes]) + len(self.events)

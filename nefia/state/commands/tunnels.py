@@ -424,7 +424,7 @@ class SetAccess(Command, frozen=True, tag=83):
     action = "tunnel_access_set"
     level = 8
     may_take_rights = True
-    may_differ = frozenset({"policy", "replaces", "source", "file_id"})
+    may_differ = frozenset({"policy", "replaces", "source", "file_id", "saved_at"})
 
     service: str
     policy: AccessPolicy
@@ -437,10 +437,12 @@ class SetAccess(Command, frozen=True, tag=83):
     source: Annotated[Literal["", "file", "edit"], Since(11)] = ""
     """Whether `policy` is a whole file, or an edit of the one before. See `PolicyBase`."""
     file_id: Annotated[str, Since(11)] = ""
+    saved_at: Annotated[int, Since(11)] = 0
 
     def check(self) -> None:
         not_empty("service", self.service)
         printable("file_id", self.file_id)
+        between("saved_at", self.saved_at, 0, 2**40)
         for digest in filter(None, (self.replaces, self.asked, self.by)):
             not_empty("a digest", digest)
         self.policy.check()

@@ -344,6 +344,8 @@ class PolicyBase(TunnelRecord, frozen=True):
     file_id: str | None = None
     """The id in that file, or "" if it has none. None if no file is known to have been applied:
     `policy` is then the one that the first recorded change has found."""
+    saved_at: int = 0
+    """When the file that first had `policy` was saved, in Unix seconds. 0 if that is unknown."""
 
     def check(self) -> None:
         validation.not_empty("service", self.service)

@@ -56,13 +56,17 @@ class Access:
         return TimeOutcome()
 
     def _store_base(self, command: SetAccess, before: AccessPolicy) -> None:
-        is_new = command.service not in self.bases.records
-        if is_new and len(self.bases.records) >= MAX_RESTRICTED_TUNNELS:
+        service = command.service
+        old = self.bases.records.get(service)
+        if old is None and len(self.bases.records) >= MAX_RESTRICTED_TUNNELS:
             return
         if command.source == "file":
-            self.bases.store(PolicyBase(command.service, command.policy, command.file_id))
-        elif command.source == "edit" and is_new:
-            self.bases.store(PolicyBase(command.service, before))
+            saved_at = command.saved_at
+            if old and old.saved_at and old.policy == command.policy:
+                saved_at = old.saved_at  # A fresh checkout must not outdate somebody's edit.
+            self.bases.store(PolicyBase(service, command.policy, command.file_id, saved_at))
+        elif command.source == "edit" and old is None:
+            self.bases.store(PolicyBase(service, before))
 
     def _store(self, service: str, policy: AccessPolicy) -> None:
         """Raises TooLarge."""

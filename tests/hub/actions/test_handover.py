@@ -266,14 +266,9 @@ async def test_the_first_policy_is_described_by_what_it_has_written(office, monk
         ("tunnel_set", {**ON_LAPTOP, "group": "finance"}),
     ],
 )
-async def test_a_retry_announces_what_its_first_attempt_could_not(office, action, params):
-    async def dies_before_it(_):
-        return ()
-
+async def test_a_retry_tells_the_gain_of_its_first_attempt(office, action, params):
     await with_laptop(office, "staff")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(regrouping.GroupChange, "announce", dies_before_it)
-        await office.ask(action, **params, request_id="once")
+    await office.ask(action, **params, request_id="once")
 
     again = await office.ask(action, **params, request_id="once")
 

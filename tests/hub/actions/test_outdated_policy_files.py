@@ -89,6 +89,22 @@ async def test_a_file_in_git_needs_no_flag(three, is_exported):
         await three.fail_over()
 
 
+async def test_an_older_copy_of_a_file_is_refused_and_a_revert_is_not(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    file = await export(office)
+    await office.tunnel("access_apply", **file | {"policy": MOVED}, saved_at=200)
+
+    with pytest.raises(Conflict, match="older than the one that was applied last"):
+        await office.tunnel("access_apply", **file, saved_at=100)
+    assert (await office.tunnel("access_apply", **file, saved_at=300))["changed"]
+
+
+async def test_a_nightly_checkout_does_not_outdate_the_afternoons_edit(office):
+    await office.tunnel("access_apply", policy=POLICY, saved_at=100)
+    await office.tunnel("access_apply", policy=POLICY, saved_at=300)
+    assert (await office.tunnel("access_apply", policy=MOVED, saved_at=200))["changed"]
+
+
 async def test_a_file_that_has_taken_a_command_over_needs_no_flag(office):
     await office.tunnel("access_apply", policy=POLICY)
     await office.tunnel("access_allow", group="staff", to=[LAB["to"]])

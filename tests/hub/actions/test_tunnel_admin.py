@@ -3,45 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-import trio
 
-from nefia.api.hub import tunnels
-from nefia.base.errors import Conflict, NoLeader
-from nefia.hub.actions.peer_import import PeerImport
-from nefia.state.commands import AddTunnelPeer
-from nefia.state.records import TimeOutcome
-from nefia.state.tunnels.peers import Tunnels
+from nefia.base.errors import Conflict
 from tests.lab.cluster import Cluster
 from tests.lab.daemon import Daemon
 from tests.lab.hosts import Host
 from tests.lab.tunnels import needs_wireguard
 from tests.state.peers import key
 from tests.waiting import until
-
-
-@pytest.mark.parametrize(("added", "changed"), [(0, False), (1, "unknown")])
-async def test_an_import_that_fails_says_whether_it_has_added_peers(
-    monkeypatch: pytest.MonkeyPatch, added: int, changed: object
-) -> None:
-    peers = [AddTunnelPeer("wg0", name, key(name), ("10.0.0.2/32",)) for name in "AE"]
-    shared = NoLeader("all clients get this error")
-
-    async def prepared(*_):
-        return peers, {}
-
-    async def change_all(commands, client):
-        return [TimeOutcome()] * added + [shared] * (len(commands) - added)
-
-    monkeypatch.setattr(PeerImport, "_prepare_import", prepared)
-    replica = SimpleNamespace(change_all=change_all)
-    node = SimpleNamespace(replica=replica, machine=SimpleNamespace(tunnels=Tunnels()))
-    admin = PeerImport(SimpleNamespace(node=node, adding=trio.Lock(), find_as_leader=prepared))
-    with pytest.raises(NoLeader) as failed:
-        await admin.add_many(tunnels.TunnelImport(()))
-    assert (failed.value.changed, shared.changed) == (changed, False)
 
 
 @pytest.mark.end_to_end

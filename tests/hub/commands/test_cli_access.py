@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from nefia.api.hub.access import case_advice
@@ -93,11 +95,25 @@ def test_a_mistake_in_a_file_names_its_line_and_is_not_sent(tmp_path, text, line
     assert not fake.requests
 
 
+OF_0_9 = {"service": "wg0", "default": None, "ungrouped_peers": 0, "groups": []}
+
+
+@pytest.mark.parametrize(("version", "saved_at"), [("", None), ("5e", 1_000)])
+def test_only_a_leader_that_knows_it_gets_the_time_of_a_file(tmp_path, version, saved_at):
+    file = tmp_path / "access.yaml"
+    file.write_text(RULE)
+    os.utime(file, (1_000, 1_000))
+    shown = OF_0_9 | {"version": version}
+    with FakeDaemon(tmp_path, tunnel_access=shown, tunnel_access_apply=Conflict("no")) as fake:
+        run("tunnel", "access", "apply", str(file))
+    assert fake.requests[-1].params.get("saved_at") == saved_at
+
+
 def test_an_expectation_that_the_daemon_finds_broken_gets_its_line(tmp_path):
     file = tmp_path / "access.yaml"
     file.write_text(RULE + "expectations:\n- {group: staff, does_not_reach: hub}")
     broken = Conflict("this would break it", entry="staff must not reach hub")
-    with FakeDaemon(tmp_path, tunnel_access_apply=broken):
+    with FakeDaemon(tmp_path, tunnel_access=OF_0_9, tunnel_access_apply=broken):
         assert "access.yaml:6: this would" in run("tunnel", "access", "apply", str(file)).stderr
 
 
@@ -172,7 +188,9 @@ def test_a_guarded_gain_is_printed_above_the_tables(tmp_path, monkeypatch):
     result = {"access": rules, "changed": True, "in_effect": True}
     (tmp_path / "access.yaml").write_text(RULE)
     with FakeDaemon(
-        tmp_path, tunnel_access_apply=result | {"effect": effect | {"guarded": GUARDED}}
+        tmp_path,
+        tunnel_access=OF_0_9,
+        tunnel_access_apply=result | {"effect": effect | {"guarded": GUARDED}},
     ):
         said = run("tunnel", "access", "apply", str(tmp_path / "access.yaml")).stderr
     assert said.startswith("warning: this opens 10.1.0.21 (payroll) to staff, although other")

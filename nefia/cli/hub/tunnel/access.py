@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from nefia.admin.client import Answer
 from nefia.api.hub import access as api
 from nefia.api.values import MAX_PAGE_RECORDS
-from nefia.base.errors import NefiaError, NewerFormat
+from nefia.base.errors import NefiaError
 from nefia.base.text import listed
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
@@ -217,8 +217,6 @@ def export(setup: Setup, service: str) -> None:
     from nefia.cli.hub.tunnel.policy_file import document
 
     rules = setup.call(api.AccessShow(service=service))
-    if rules.policy is None:
-        raise NewerFormat("the leader runs nefia 0.6 or older", hint="upgrade all members first")
     values = document(rules.policy)
     if rules.version:
         values = {"based_on": rules.version, "file_id": secrets.token_hex(FILE_ID_BYTES), **values}
@@ -248,6 +246,8 @@ def apply(setup: Setup, /, file: Path, **options: Any) -> None:
 
     source = PolicyFile(file)
     request = replace(source.read(), **options)
+    if not setup.call(api.AccessShow(service=request.service)).version:
+        request = replace(request, saved_at=0)  # A leader of 0.9 refuses the parameter.
     try:
         _change(setup, request)
     except NefiaError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import product
 from pathlib import Path
@@ -123,8 +124,14 @@ class PolicyFile:
         except NefiaError as error:
             self._report.add(self._key_of(error), _in_one_line(error))
         self._require_no_mistake()
-        based_on = values.get("based_on", "")
-        return api.AccessApply(policy, based_on=based_on, file_id=values.get("file_id", ""))
+        # A time in the future would outdate every later edit.
+        saved_at = min(self._report.path.stat().st_mtime, time.time())
+        return api.AccessApply(
+            policy,
+            based_on=values.get("based_on", ""),
+            file_id=values.get("file_id", ""),
+            saved_at=max(int(saved_at), 0),
+        )
 
     def place_of(self, error: NefiaError) -> str:
         """Return the file and line of the entry that the daemon has refused, or ""."""
