@@ -208,6 +208,8 @@ def give_access(run, machine: ManualMachine) -> None:
     run("tunnel log erase Ann --yes")
     for verb in ("show", "suspend", "resume", "remove"):
         run(f"person {verb} Ann")
+    run("person rename Ann Anne")
+    run("person delete Anne --yes")
     old_key = run("tunnel replace-key --dry-run")["public_key"]
     new_key = run("tunnel replace-key --yes")["public_key"]
     assert run("tunnel replace-key --dry-run")["public_key"] == new_key != old_key

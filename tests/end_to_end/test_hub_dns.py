@@ -325,7 +325,7 @@ def test_a_node_without_dnsmasq_is_the_last_choice_but_takes_a_failing_tunnel(si
     lacking, third = site.others(first)
 
     with dnsmasq_replaced(lacking, None):
-        at_leisure(lambda: "wg0:dns" in str(first.status()["notices"]), "the leader knows")
+        at_leisure(lambda: "wg0:dns" in str(first.status().get("notices")), "the leader knows")
         with faults.switchover(first):
             assert site.serving(but=first) is third
         third.ok("cluster", "drain", first.node_id)
@@ -350,7 +350,7 @@ def test_a_failing_resolver_avoids_and_leaves_a_node_without_dnsmasq(site: Site)
         hub.await_names()
 
     with dnsmasq_replaced(lacking, None):
-        at_leisure(lambda: "wg0:dns" in str(first.status()["notices"]), "the leader knows")
+        at_leisure(lambda: "wg0:dns" in str(first.status().get("notices")), "the leader knows")
         for _ in range(AUTO_FAILURES):
             kill_resolver()
         assert "wg0:dns has failed on it" in str(first.call("members"))
