@@ -98,7 +98,7 @@ def test_a_mistake_in_a_file_names_its_line_and_is_not_sent(tmp_path, text, line
 OF_0_9 = {"service": "wg0", "default": None, "ungrouped_peers": 0, "groups": []}
 
 
-@pytest.mark.parametrize(("version", "saved_at"), [("", None), ("5e", 1_000)])
+@pytest.mark.parametrize(("version", "saved_at"), [("", 0), ("5e", 1_000)])
 def test_only_a_leader_that_knows_it_gets_the_time_of_a_file(tmp_path, version, saved_at):
     file = tmp_path / "access.yaml"
     file.write_text(RULE)
@@ -106,7 +106,7 @@ def test_only_a_leader_that_knows_it_gets_the_time_of_a_file(tmp_path, version, 
     shown = OF_0_9 | {"version": version}
     with FakeDaemon(tmp_path, tunnel_access=shown, tunnel_access_apply=Conflict("no")) as fake:
         run("tunnel", "access", "apply", str(file))
-    assert fake.requests[-1].params.get("saved_at") == saved_at
+    assert fake.requests[-1].params.saved_at == saved_at
 
 
 def test_an_expectation_that_the_daemon_finds_broken_gets_its_line(tmp_path):
