@@ -61,6 +61,11 @@ def abandoned_when(condition: Callable[[], bool]) -> Iterator[None]:
         _is_abandoned.reset(token)
 
 
+def raise_if_abandoned() -> None:
+    if (is_abandoned := _is_abandoned.get()) and is_abandoned():
+        raise Abandoned
+
+
 class CallOptions(TypedDict, total=False):
     """The keywords of a call besides its request. None, "" and False mean the default."""
 
@@ -94,8 +99,6 @@ def encode_request(action: str, seq: int, params: dict[str, Any]) -> bytes:
 
 def connect(path: str) -> socket.socket:
     """Connect to the admin socket at `path`. Raises NoDaemon and Permission."""
-    if (is_abandoned := _is_abandoned.get()) and is_abandoned():
-        raise Abandoned
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.settimeout(CONNECT_TIMEOUT_SECONDS)

@@ -63,7 +63,7 @@ from nefia.base.fairness import YieldBudget, acquire_at_once, turn
 from nefia.base.open_files import is_in_reserve
 from nefia.base.streams import peer_uid, receive, send_now
 
-CLAIM = "queue_claim"
+CLAIMS = frozenset({"queue_claim", "queue_exchange"})
 MAX_CONNECTIONS = 512
 MAX_IN_FLIGHT_PER_CONNECTION = 4096
 """The most requests that were read but whose answers are not yet in the socket. At this limit the
@@ -437,7 +437,7 @@ class _Connection:
             self._clients.lines.charge(BAD_LINE_COST_BYTES)
             self._add_lines(encode_error(request.seq, request.error), 1)
             return
-        if request.action == CLAIM:
+        if request.action in CLAIMS:
             request = with_delivery(request)
         elif request.action == KvConnect.action:
             self._clients.note_use(self)
@@ -524,7 +524,7 @@ class _Connection:
             answers.append(answer)
             answered_bytes += len(request.line)
         # A claim is answered by itself, since its tasks return if its answer is not read.
-        if len(answers) > 1 and CLAIM not in [request.action for request, _ in answers]:
+        if len(answers) > 1 and CLAIMS.isdisjoint([request.action for request, _ in answers]):
             self._count(-answered_bytes)
             self._add_lines(encode_answers(answers), len(answers))
         else:
@@ -616,7 +616,7 @@ class _Connection:
 
 def is_one_command(request: AdminRequest) -> bool:
     """Return True if a leader needs no task for `request`: it is one command, and never waits."""
-    return request.action in COMMANDS and not (request.action == CLAIM and request.wait_ms)
+    return request.action in COMMANDS and not (request.action in CLAIMS and request.wait_ms)
 
 
 def _user_of(stream: trio.abc.Stream) -> str:

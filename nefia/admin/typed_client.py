@@ -11,7 +11,12 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts, StoreAttempts, pauses
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, new_request_id
+from nefia.admin.client import (
+    DEFAULT_TIMEOUT_SECONDS,
+    AdminClient,
+    new_request_id,
+    raise_if_abandoned,
+)
 from nefia.admin.kept_connections import KeptConnection
 from nefia.admin.kv_client import KvClient, socket_of_service
 from nefia.admin.pushing import push_all, tasks_of
@@ -153,7 +158,7 @@ class Client:
         one.
         """
         claim = api.QueueClaim(
-            worker=worker or f"{os.uname().nodename}:{os.getpid()}",
+            worker=worker or default_worker_name(),
             queue=queue or "",
             host=host or "",
             or_no_host=or_no_host or False,
@@ -309,6 +314,10 @@ class Client:
         return _repeated(os.fspath(self.socket), request, attempts, self.timeout + wait)
 
 
+def default_worker_name() -> str:
+    return f"{os.uname().nodename}:{os.getpid()}"
+
+
 def _ask(
     path: str,
     request: Request[R],
@@ -317,6 +326,7 @@ def _ask(
     consistency: Consistency | None = None,
 ) -> R:
     """Make one attempt, on a kept connection."""
+    raise_if_abandoned()
     deadline = time.monotonic() + seconds
     with KeptConnection(path) as connection:
         connection.declare(seconds, request_id)

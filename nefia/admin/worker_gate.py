@@ -25,6 +25,7 @@ SERVED = frozenset(
     for each in (
         api.QueuePush,
         api.QueueClaim,
+        api.QueueExchange,
         api.QueueExtend,
         api.QueueAck,
         api.QueueFail,
@@ -83,11 +84,11 @@ class WorkerGate:
             case api.QueuePushMany(tasks=tasks):
                 for task in tasks:
                     self._require_push(task.queue, task.key)
-            case api.QueueClaim(queue=""):
+            case api.Claim(queue=""):
                 raise Permission(
                     "a claim on the workers' socket must name its queue", hint=_granted(self.claim)
                 )
-            case api.QueueClaim(queue=queue):
+            case api.Claim(queue=queue):  # The state holds an exchange's reports to it too.
                 _require(queue, self.claim, "claim")
             case api.QueueGet(id=task_id):  # Whoever has pushed a task may wait for its result.
                 await self._require_task(task_id, {*self.claim, *self.push})

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from nefia.api.action import Change, Done, Params, Read, ReadResult
+from nefia.api.action import Change, Done, Params, R, Read, ReadResult
 from nefia.api.values import (
     DEFAULT_PAGE_RECORDS,
     MAX_CLAIM_TASKS,
@@ -146,6 +146,20 @@ class Claimed(Struct, gc=False):
     """The claimed task, or null if none was ready. Absent if the claim has a `limit`."""
     tasks: list[Task] | UnsetType = UNSET
     """The claimed tasks. Absent unless the claim has a `limit`."""
+
+
+class RefusedReport(Struct):
+    id: str
+    """The id of the task."""
+    error: dict[str, Any]
+    """Why, in the form of an answer's `error`."""
+
+
+class Exchanged(Struct, gc=False):
+    tasks: list[Task]
+    """The claimed tasks, in the order in which to run them."""
+    refused: list[RefusedReport]
+    """The reports that have changed nothing. If one is `overloaded`, no task is claimed."""
 
 
 class Released(Struct):
@@ -299,10 +313,7 @@ class QueuePushMany(Change[PushedMany]):
         return self
 
 
-class QueueClaim(Change[Claimed]):
-    """Lease the next ready task to a worker."""
-
-    action = "queue_claim"
+class Claim(Change[R]):
     worker: Name
     """The name of the worker."""
     queue: str = ""
@@ -318,8 +329,6 @@ class QueueClaim(Change[Claimed]):
     wait: Duration = AT_ONCE
     """How long to wait for a task. If this node stops leading, the wait ends with `not_leader` or
     `no_leader`. With `forward` it continues on the next leader."""
-    limit: Annotated[int, Meta(ge=1, le=MAX_CLAIM_TASKS)] | None = None
-    """The maximum number of tasks to claim."""
     delivery: Delivery = ""
 
     @property
@@ -331,6 +340,14 @@ class QueueClaim(Change[Claimed]):
             raise _refuse_own_queue()
         self.wait.at_most("wait", MAX_CLAIM_WAIT_MS)
         return self
+
+
+class QueueClaim(Claim[Claimed]):
+    """Lease the next ready task to a worker."""
+
+    action = "queue_claim"
+    limit: Annotated[int, Meta(ge=1, le=MAX_CLAIM_TASKS)] | None = None
+    """The maximum number of tasks to claim."""
 
 
 class QueueRelease(Change[Released]):
@@ -376,6 +393,48 @@ class QueueFail(Change[OneTask]):
     """Why the task failed."""
     retry_after: Duration | None = None
     """The delay before the next attempt. By default it grows from seconds to minutes."""
+
+
+class Report(Params):
+    """What has become of a claimed task."""
+
+    id: TaskId
+    token: Token
+    outcome: Literal["done", "failed", "returned"] = "done"
+    """`done` also counts after the lease's end, if nobody has claimed the task since. `returned`
+    requeues a task that was not begun, and its attempt does not count."""
+    result: Json = NO_RESULT
+    """For `done`, as in `queue_ack`."""
+    error: str = ""
+    """For `failed`, as in `queue_fail`."""
+    retry_after: Duration | None = None
+    """For `failed`, as in `queue_fail`."""
+
+
+class QueueExchange(Claim[Exchanged]):
+    """Report on tasks of `queue` and claim the next ones, in one commit (feature level 11).
+
+    A repeated report changes nothing. A task that has only one attempt, was claimed before, or is
+    the run of a schedule is claimed alone.
+    """
+
+    action = "queue_exchange"
+    reports: Annotated[tuple[Report, ...], Meta(max_length=MAX_CLAIM_TASKS)] = ()
+    """The reports, which exclude `wait`."""
+    limit: Annotated[int, Meta(ge=0, le=MAX_CLAIM_TASKS)] = 0
+    """The maximum number of tasks to claim. Above 0, it needs `slot` and a `request_id`."""
+    slot: str = ""
+    """A random name of up to 64 bytes, under which a worker makes one claim after the other. The
+    state keeps only the last `request_id` of the slot."""
+    slot_counter: Integer = 0
+    """The number of this claim within `slot`, from 1. It must be higher than the slot's last."""
+
+    def check(self) -> Self:
+        if self.limit and not (self.slot and self.slot_counter and self.request_id):
+            raise InvalidArgument('"limit" needs "slot", "slot_counter" and a "request_id"')
+        if self.wait_ms and (self.reports or not self.limit):
+            raise InvalidArgument('"wait" needs a "limit", and excludes "reports"')
+        return super().check()
 
 
 class QueueCancel(Change[OneTask]):

@@ -32,7 +32,6 @@ from nefia.state.commands import (
     PushTasks,
     ReleaseClaim,
     ReleaseDelivery,
-    WriteInSlot,
 )
 from nefia.state.limits import (
     MAX_EXPIRIES_PER_APPLY,
@@ -47,6 +46,7 @@ from nefia.state.records import (
     UNNAMED,
     Denial,
     KvRefusal,
+    LeasesOutcome,
     Outcome,
     Refusal,
     Request,
@@ -55,7 +55,7 @@ from nefia.state.records import (
     TasksOutcome,
     TaskState,
 )
-from nefia.state.slots import Slots
+from nefia.state.slots import InSlot, Slots
 from nefia.state.tables import NumberedTable, canonical_plain
 
 FINGERPRINT_BYTES = 16
@@ -122,7 +122,7 @@ class RequestCache:
 
     def replaces_one(self, command: Command) -> bool:
         """Return whether the command's request id would take the place of its slot's last one."""
-        return isinstance(command, WriteInSlot) and command.slot in self.slots.table.records
+        return isinstance(command, InSlot) and command.slot in self.slots.table.records
 
     def refusal(self) -> Refusal | None:
         """Return the refusal of a new request id if the fixed bounds leave no room, else None."""
@@ -143,12 +143,15 @@ class RequestCache:
         if first is None or first.expires_ms <= now:
             first = self.slots.request(request_id)
         if first is None or first.expires_ms <= now:
-            return self.slots.refusal(command, now) if isinstance(command, WriteInSlot) else None
+            return self.slots.refusal(command, now) if isinstance(command, InSlot) else None
         is_same = first.fingerprint == fingerprint(command)
         if is_same or first.fingerprint == fingerprint(command, as_format3=True):
             if isinstance(command, ClaimTasks) and not self.format3 and _is_shared(first, command):
-                assert number is not None
-                self.table.put(number, replace(first, delivery=SEVERAL), first)
+                if isinstance(command, InSlot):
+                    self.slots.amend(replace(first, delivery=SEVERAL))
+                else:
+                    assert number is not None
+                    self.table.put(number, replace(first, delivery=SEVERAL), first)
             if type(command) is PushTasks:
                 return _with_payloads(first.outcome, command)
             return first.outcome
@@ -164,8 +167,10 @@ class RequestCache:
             self._forget(expired)
         asked = fingerprint(command, as_format3=self.format3)
         delivery = command.delivery if isinstance(command, ClaimTasksV4) else UNNAMED
+        if isinstance(command, InSlot) and isinstance(outcome, TasksOutcome):
+            outcome = LeasesOutcome.of(outcome)
         request = Request(request_id, asked, now + REQUEST_MEMORY_MS, outcome, delivery)
-        if isinstance(command, WriteInSlot):
+        if isinstance(command, InSlot):
             self.slots.store(Slot(command.slot, command.counter, request))
             return
         number = self._next
@@ -184,19 +189,21 @@ class RequestCache:
             self._orphans.add(task.number)
             self._footprint_bytes += footprint.of_orphan(task)
 
-    def withdraw(self, release: ReleaseClaim) -> tuple[Task, ...]:
-        """Forget a claim whose answer no client can have received, and return its tasks."""
+    def withdraw(self, release: ReleaseClaim) -> tuple[tuple[int, int], ...]:
+        """Forget a claim whose answer no client can have received, and return its leases."""
         number = self._numbers.get(release.claim)
-        claim = None if number is None else self.table[number]
-        if number is None or claim is None or claim.delivery is SEVERAL:
+        claim = self.slots.request(release.claim) if number is None else self.table[number]
+        if claim is None or claim.delivery is SEVERAL:
             return ()
         if isinstance(release, ReleaseDelivery) and claim.delivery != release.delivery:
             return ()  # Another delivery has leased the tasks, and its client may be at work.
+        if number is None:  # A slot stays, to refuse late copies. Its leases end with the release.
+            return claim.outcome.leases if isinstance(claim.outcome, LeasesOutcome) else ()
         tasks = claim.outcome.tasks if isinstance(claim.outcome, TasksOutcome) else ()
         if not tasks or any(task.state is not TaskState.LEASED for task in tasks):
             return ()  # The request was not a claim, or it leased nothing.
         self._forget(number)
-        return tasks
+        return tuple((task.number, task.token) for task in tasks)
 
     def expire(self, now: int) -> bool:
         """Remove a bounded number of expired requests. Returns True if none are left overdue."""

@@ -20,6 +20,7 @@ from nefia.state.records import (
     Identity,
     KeyValue,
     KvOutcome,
+    LeasesOutcome,
     LoggedConnection,
     Outcome,
     PeerProfile,
@@ -60,6 +61,8 @@ LOGGED_CONNECTION_BYTES = 1536
 REQUEST_BYTES = 768
 SLOT_BYTES = 768
 """A writer's slot, without its last request."""
+LEASE_BYTES = 256
+"""Each task of the claim that a slot remembers."""
 ANSWERED_TASK_BYTES = 512
 """Each task in the remembered outcome of a request."""
 
@@ -163,6 +166,8 @@ def of_outcome(outcome: Outcome) -> int:
     if type(outcome) is KvOutcome:  # It is frequent too, and `match` is slow.
         return REQUEST_BYTES
     match outcome:
+        case LeasesOutcome(leases):
+            return REQUEST_BYTES + LEASE_BYTES * len(leases)
         case SessionOutcome(session):
             return REQUEST_BYTES + of_session(session)
         case TunnelOutcome(peer):

@@ -34,6 +34,7 @@ from nefia.state.cluster.statements import StatementTable
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
+from nefia.state.exchange import apply_reports, still_leased
 from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
 from nefia.state.queue.index import timer_ms
@@ -49,7 +50,9 @@ from nefia.state.records import (
     DeadTaskKeeping,
     Denial,
     Event,
+    ExchangeOutcome,
     KeyValue,
+    LeasesOutcome,
     Memory,
     Outcome,
     Period,
@@ -64,6 +67,7 @@ from nefia.state.records import (
     StateLimit,
     Statement,
     Task,
+    TasksOutcome,
     TaskState,
     TimeOutcome,
     TunnelRecord,
@@ -277,6 +281,7 @@ class Machine:
             commands.ClaimOldestTasks: queue.claim,
             commands.ClaimTasksV4: queue.claim,
             commands.ClaimOldestTasksV4: queue.claim,
+            commands.ClaimInSlot: queue.claim,
             commands.ExtendTask: queue.extend,
             commands.AckTask: queue.ack,
             commands.AckAction: queue.ack_action,
@@ -364,6 +369,8 @@ class Machine:
         if type(command) is not PushTasks:
             self._queue.flush()
             self._nothing_overdue = self._nothing_overdue and command.ends_later
+            if type(command) is commands.Exchange:
+                return self._exchange(command, request_id, now)
         if not request_id:
             refusal = self.budget.refusal(command, False, now)
             return refusal or self._handlers[type(command)](command, now)
@@ -374,6 +381,21 @@ class Machine:
             outcome = self._handlers[type(command)](command, now)
             self.budget.remember(request_id, command, outcome, now)
         return outcome
+
+    def _exchange(self, exchange: commands.Exchange, request_id: str, now: int) -> Outcome:
+        """Apply the reports, and then the claim, as a change of its own."""
+        refused = apply_reports(exchange, self._queue, self.budget, now)
+        # The next task could crash the worker before it has repeated a report.
+        must_report_again = any(refusal.code == "overloaded" for _, refusal in refused)
+        if exchange.claim is None or must_report_again:
+            return ExchangeOutcome((), (), refused)
+        claimed = self._perform(Change(now, request_id, exchange.claim))
+        if isinstance(claimed, LeasesOutcome):
+            claimed = still_leased(claimed, self._queue, now)
+        if isinstance(claimed, TasksOutcome):
+            return ExchangeOutcome(claimed.tasks, claimed.changed, refused)
+        # A refusal of the whole would say that the reports have changed nothing.
+        return ExchangeOutcome((), (), refused) if exchange.reports else claimed
 
     def _perform_format3(self, change: Change) -> Outcome:
         parts = self._sessions, self._queue, self._requests

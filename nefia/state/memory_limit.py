@@ -75,6 +75,7 @@ _ONGOING_WORK = frozenset(
         commands.ClaimOldestTasks,
         commands.ClaimTasksV4,
         commands.ClaimOldestTasksV4,
+        commands.ClaimInSlot,
         commands.ExtendTask,
         commands.AckTask,
         commands.AckAction,

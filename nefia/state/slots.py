@@ -1,4 +1,4 @@
-"""The slots of the store's writers, each of which keeps only its last answer.
+"""The slots of the store's writers and of workers, each of which keeps only its last answer.
 
 An importer stores its cursor a thousand times a second. Its request ids would fill the state long
 before the first one expired. But a writer that begins a write has seen the answer to the one
@@ -7,20 +7,25 @@ forgets each answer when the slot's next write arrives. A delayed copy of an ear
 recognized by its lower counter. These are the sessions of Ongaro's dissertation, section 6.3.
 
 A slot's last answer is found by its request id, as any other is (`deduplication`). `admin.attempts`
-has the writer's side.
+has the writer's side. A worker numbers its claims in the same way.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable
+from typing import TypeAlias
+
+from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, NefiaError
 from nefia.state import footprint
-from nefia.state.commands import WriteInSlot
+from nefia.state.commands import ClaimInSlot, DeleteValueInSlot, PutValueInSlot
 from nefia.state.limits import MAX_EXPIRIES_PER_APPLY
 from nefia.state.records import Refusal, Request, Slot
 from nefia.state.tables import SortedTable
+
+InSlot: TypeAlias = PutValueInSlot | DeleteValueInSlot | ClaimInSlot
 
 
 class LateWrite(Refusal, frozen=True, tag=22):
@@ -52,7 +57,7 @@ class Slots:
         slot = self._by_request_id.get(request_id)
         return slot.last if slot else None
 
-    def refusal(self, write: WriteInSlot, now: int) -> Refusal | None:
+    def refusal(self, write: InSlot, now: int) -> Refusal | None:
         """Return the refusal of a write whose slot has gone on since, else None."""
         slot = self.table.records.get(write.slot)
         if slot is None or slot.last.expires_ms <= now or write.counter > slot.counter:
@@ -73,6 +78,12 @@ class Slots:
         self.table.put(slot.name, slot)
         self._by_request_id[slot.last.id] = slot
         self.footprint_bytes += footprint.of_slot(slot)
+
+    def amend(self, request: Request) -> None:
+        """Replace a slot's last request by one that differs only in its `delivery`."""
+        slot = replace(self._by_request_id[request.id], last=request)
+        self.table.put(slot.name, slot)
+        self._by_request_id[request.id] = slot
 
     def expire(self, now: int) -> bool:
         """Remove a bounded number of expired slots. Returns True if none are left overdue."""

@@ -15,6 +15,8 @@ _TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
     (PENDING, LEASED): "claimed",
     (LEASED, LEASED): "extended",
     (LEASED, DONE): "done",
+    (PENDING, DONE): "done",
+    (DEAD, DONE): "done",
     (LEASED, PENDING): "failed",
     (LEASED, DEAD): "dead",
     (PENDING, CANCELLED): "cancelled",

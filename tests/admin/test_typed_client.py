@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import nefia
-from nefia.admin import typed_client, worker
+from nefia.admin import courier, reports, typed_client
 from tests.cli.fake_daemon import FakeDaemon, sent
 from tests.waiting import until
 
@@ -18,7 +18,7 @@ ANSWER = {"task": TASK, "changed": True}
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(worker, "PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(courier, "PAUSE_SECONDS", 0.01)
 
 
 @pytest.fixture
@@ -161,7 +161,7 @@ def test_work_learns_that_its_lease_was_not_extended(client, tmp_path, error):
 
     client.timeout = 0.5
     gone = nefia.Conflict("another's")
-    requests = work_once(client, tmp_path, do, queue_extend=in_turn(ANSWER, error), queue_fail=gone)
+    requests = work_once(client, tmp_path, do, queue_extend=error, queue_fail=gone)
     [failure] = [each for each in requests if each.action == "queue_fail"]
     assert failure.params.error.startswith("LeaseLost(")
 
@@ -193,7 +193,7 @@ def test_a_worker_drops_a_result_for_which_there_is_no_room(client, tmp_path):
     requests = work_once(client, tmp_path, lambda *_: "r" * 20_000, queue_ack=ack)
     results = [each.params.result.text for each in requests if each.action == "queue_ack"]
     assert len(results) > 2, "it has waited for room first"
-    assert results[-1] == f'"{worker.DROPPED}"'.encode()
+    assert results[-1] == f'"{reports.DROPPED}"'.encode()
 
 
 def test_a_worker_raises_permanent_errors(client, tmp_path):
@@ -202,7 +202,7 @@ def test_a_worker_raises_permanent_errors(client, tmp_path):
 
 
 def test_a_worker_without_a_daemon_waits_until_it_is_stopped(client, caplog, monkeypatch):
-    monkeypatch.setattr(worker, "WAIT_SECONDS", 0)
+    monkeypatch.setattr(courier, "WAIT_SECONDS", 0)
     client.timeout = 0.01
     waiting = nefia.Worker(client, "mail", print)
     thread = threading.Thread(target=waiting.run, daemon=True)

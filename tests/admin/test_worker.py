@@ -12,7 +12,7 @@ from concurrent.futures import Future
 import pytest
 
 import nefia
-from nefia.admin import task_text, worker
+from nefia.admin import courier, reports, task_text
 from nefia.state import limits
 from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.manual.pages import program
@@ -111,7 +111,7 @@ def work_once(client, tmp_path, do, answers=(), **options):
 
 
 def test_an_idle_worker_stops_without_waiting_for_its_claim(client, tmp_path, monkeypatch):
-    monkeypatch.setattr(worker, "WAIT_SECONDS", 3600)
+    monkeypatch.setattr(courier, "WAIT_SECONDS", 3600)
     one = nefia.Worker(client, "mail", print)
     thread = threading.Thread(target=one.run, daemon=True)
     with FakeDaemon(tmp_path, queue_claim=None) as daemon:
@@ -195,7 +195,7 @@ class TestNothingIsLostSilently:
             raise ValueError("e" * 1000)
 
         daemon = work_once(client, tmp_path, do, {"queue_fail": fail}, lease=0.5)
-        assert sent(daemon, "queue_fail")[-1].error == worker.ERROR_DROPPED
+        assert sent(daemon, "queue_fail")[-1].error == reports.ERROR_DROPPED
 
     def test_a_result_that_is_not_json_is_stored_whole(self, client, tmp_path, caplog):
         result = {"rows": list(range(100)), "a": 1, "b": 2, "c": 3, "d": [[[[[[[{4}]]]]]]]}

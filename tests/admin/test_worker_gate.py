@@ -98,6 +98,9 @@ async def test_a_task_of_an_unknown_queue_is_not_served():
     [
         ("queue_claim", {"worker": "w", "queue": "build"}, True),
         ("queue_claim", {"worker": "w", "queue": "reports"}, False),
+        ("queue_exchange", {"worker": "w", "queue": "build"}, True),
+        ("queue_exchange", {"worker": "w", "queue": "reports"}, False),
+        ("queue_exchange", {"worker": "w"}, False),
         ("queue_claim", {"worker": "w"}, False),
         ("queue_push", to("reports"), True),
         ("queue_push", to("build"), False),

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from nefia.admin.worker import DROPPED
+from nefia.admin.reports import DROPPED
 from nefia.api.queue import lease_expiry
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.cli.fake_daemon import TASK, FakeDaemon, run

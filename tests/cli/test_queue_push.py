@@ -6,7 +6,7 @@ import time
 import pytest
 
 import nefia
-from nefia.admin.worker import DROPPED
+from nefia.admin.reports import DROPPED
 from nefia.cli import framework
 from nefia.cli.tasks import outcomes, unclaimed
 from tests.cli.fake_daemon import TASK, FakeDaemon, run

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 import nefia
-from nefia.admin.worker import AttemptFailed
+from nefia.admin.reports import AttemptFailed
 from nefia.cli.tasks import task_command
 from nefia.cli.tasks.pool import Pool
 from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets

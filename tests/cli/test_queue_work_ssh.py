@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from nefia.admin.worker import AttemptFailed
+from nefia.admin.reports import AttemptFailed
 from nefia.api.queue import lease_expiry
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.cli.jobs import AWKWARD, HELD, SHELLS, command, task

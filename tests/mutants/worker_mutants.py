@@ -25,14 +25,14 @@ WORKER_MUTANTS = (
     _mutant(
         "an awaitable is acknowledged",
         WORKER,
-        "self._refuse_deferred_work(task, result, lease)",
-        "pass",
+        "if mistake := _deferred_work(result):",
+        "if False:",
         "tests/admin/test_worker.py::test_work_that_a_wrapper_has_deferred_is_not_acknowledged",
     ),
     _mutant(
         "work is acknowledged after its time limit",
-        WORKER,
-        "if lease._is_timed_out:",
+        "nefia/admin/held_tasks.py",
+        "if now >= held.lease._time_limit_at:",
         "if False:",
         "tests/admin/test_worker.py::TestTheTimeLimit"
         "::test_fails_the_attempt_while_the_work_still_hangs",
@@ -40,8 +40,8 @@ WORKER_MUTANTS = (
     _mutant(
         "SIGTERM ends it in the middle of a task",
         WORKER,
-        ", sigterm_deferred(self.stop):",
-        ":",
+        " sigterm_deferred(self.stop),",
+        "",
         "tests/admin/test_worker.py::TestSigterm"
         "::test_the_task_is_finished_and_the_signal_then_ends_even_a_loop",
     ),

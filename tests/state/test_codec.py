@@ -183,6 +183,12 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.DeleteValue("a/b", 7, 3),
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
+    c.ClaimInSlot("w", "q", "h", 1000, 8, True, True, 3, "d", True, "5e", 2),
+    c.Exchange(
+        "q",
+        (c.AckTask("1", 4, b"1"), c.FailTask("2", 5, "no", 7), c.ReturnTask("3", 6)),
+        c.ClaimInSlot("w", "q", "", 1000, 8, delivery="d", slot="5e", counter=2),
+    ),
     c.AssignDevice("wg0", "k=", None, "", True, False, True, "n=", b"s"),
     c.ChangePerson(wire_records.IDENTITY, "Anna", new_name="Anne", deletes=True),
     c.ChangeTogether(

@@ -312,6 +312,8 @@ STRANGE: list[Command] = [
     commands.DeleteValue(NO_TEXT, HUGE, HUGE),
     commands.PutValueInSlot(NO_TEXT, NO_TEXT, slot=NO_TEXT, counter=HUGE),
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
+    commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
+    commands.Exchange(NO_TEXT, (commands.ReturnTask(NO_TEXT, HUGE),), None),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.ChangeTogether(NO_TEXT, (commands.AssignDevice(NO_TEXT, NO_TEXT, None),) * 2),

@@ -29,6 +29,7 @@ from nefia.state.records import (
     KeyValue,
     KvOutcome,
     KvRefusal,
+    LeasesOutcome,
     LoggedConnection,
     LogRetention,
     Memory,
@@ -140,6 +141,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     KvOutcome(7),
     KvRefusal("not_found", 'There is no key "a/b".'),
     AnswerOutcome(b"{}"),
+    LeasesOutcome(((7, 41), (9, 42))),
 )
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)

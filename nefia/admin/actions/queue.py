@@ -10,12 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import count, islice
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import trio
-from msgspec.structs import replace
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.action import Action, performs, proposes
@@ -33,11 +32,13 @@ from nefia.state.commands import (
     AckTask,
     AckWithLongResult,
     CancelTask,
+    ClaimInSlot,
     ClaimOldestTasks,
     ClaimOldestTasksV4,
     ClaimTasks,
     ClaimTasksV4,
     Command,
+    Exchange,
     ExtendTask,
     FailTask,
     FailWithLongError,
@@ -48,12 +49,14 @@ from nefia.state.commands import (
     ReleaseDelivery,
     RemoveMatchingTasks,
     RemoveTasks,
+    Report,
     RetryTask,
+    ReturnTask,
     SweepTasks,
 )
 from nefia.state.limits import SHORT_TEXT_BYTES
 from nefia.state.machine import Machine
-from nefia.state.records import SweepOutcome, TasksOutcome, TaskState
+from nefia.state.records import ExchangeOutcome, SweepOutcome, TasksOutcome, TaskState
 
 CLAIM_SECONDS = 15.0
 """How long a forwarded claim may take in addition to its wait."""
@@ -87,12 +90,42 @@ def _pushed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> JsonO
     return api.PushedMany(views.pushed(outcome.tasks), any(outcome.changed))
 
 
+def _takes_oldest(claim: api.Claim[Any]) -> bool:
+    return claim.order == "oldest" and not claim.queue  # Within one queue, both orders agree.
+
+
 def _claimed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> api.Claimed:
     claim: api.QueueClaim = request.params
     tasks = views.tasks(outcome.tasks)
     if claim.limit is None:
         return api.Claimed(task=tasks[0] if tasks else None)
     return api.Claimed(tasks=tasks)
+
+
+def _exchanged(views: Views, _: object, outcome: ExchangeOutcome) -> api.Exchanged:
+    refused = [api.RefusedReport(task, why.to_error().to_json()) for task, why in outcome.refused]
+    return api.Exchanged(views.tasks(outcome.tasks), refused)
+
+
+def _ack(ack: api.QueueAck | api.Report) -> AckTask:
+    kind = AckWithLongResult if len(ack.result.text) > SHORT_TEXT_BYTES else AckTask
+    return kind(ack.id, ack.token, ack.result.text)
+
+
+def _fail(fail: api.QueueFail | api.Report) -> FailTask:
+    pause_ms = fail.retry_after.ms if fail.retry_after else None
+    kind = FailWithLongError if footprint.of_text(fail.error) > SHORT_TEXT_BYTES else FailTask
+    return kind(fail.id, fail.token, fail.error, pause_ms)
+
+
+def _report(report: api.Report) -> Report:
+    match report.outcome:
+        case "done":
+            return _ack(report)
+        case "failed":
+            return _fail(report)
+        case "returned":
+            return ReturnTask(report.id, report.token)
 
 
 def _changed_task(views: Views, _: object, outcome: TasksOutcome) -> api.OneTask:
@@ -133,26 +166,44 @@ class QueueActions:
             return PushTasks(tasks)
         return PushPeriod(tasks, period.schedule, period.ends_in.ms, period.only_newest)
 
-    def _claim_command(self, request: AdminRequest) -> ClaimTasks:
+    def _claim_command(self, request: AdminRequest, wait: bool = False) -> ClaimTasks:
         params: api.QueueClaim = request.params
-        # Within one queue both orders are the same.
-        oldest = params.order == "oldest" and not params.queue
+        oldest = _takes_oldest(params)
         kind: Callable[..., ClaimTasks] = ClaimOldestTasks if oldest else ClaimTasks
         if delivery := self.delivery_of(request):
             kind = ClaimOldestTasksV4 if oldest else ClaimTasksV4
-        return kind(
-            worker=params.worker,
-            queue=params.queue,
-            host=params.host,
-            lease_ms=params.lease.ms,
-            limit=params.limit or 1,
-            or_no_host=params.or_no_host,
-            rotation=0 if params.queue else next(self._rotations(params.host, params.or_no_host)),
-            **delivery,
-        )
+        return kind(**self._wanted(params), limit=params.limit or 1, wait=wait, **delivery)
+
+    def _exchange_command(self, request: AdminRequest, wait: bool = False) -> Exchange:
+        params: api.QueueExchange = request.params
+        claim = None
+        if params.limit:
+            claim = ClaimInSlot(
+                **self._wanted(params),
+                limit=params.limit,
+                wait=wait,
+                # An embedding program asks without the admin server.
+                delivery=request.delivery or params.delivery or with_delivery(request).delivery,
+                oldest=_takes_oldest(params),
+                slot=params.slot,
+                counter=params.slot_counter,
+            )
+        return Exchange(params.queue, tuple(map(_report, params.reports)), claim)
+
+    def _wanted(self, claim: api.Claim[Any]) -> dict[str, Any]:
+        """Return the fields that all commands of claims take from their request."""
+        return {
+            "worker": claim.worker,
+            "queue": claim.queue,
+            "host": claim.host,
+            "lease_ms": claim.lease.ms,
+            "or_no_host": claim.or_no_host,
+            "rotation": 0 if claim.queue else next(self._rotations(claim.host, claim.or_no_host)),
+        }
 
     push = Action(api.QueuePush, command=_push_command, view=_pushed)
     claim = Action(api.QueueClaim, command=_claim_command, view=_claimed)
+    exchange = Action(api.QueueExchange, command=_exchange_command, view=_exchanged)
 
     def delivery_of(self, request: AdminRequest) -> dict[str, str]:
         """Return the field that names a claim's delivery, if it has one."""
@@ -191,17 +242,22 @@ class QueueActions:
                         raise
                 await trio.sleep(min(NEXT_LEADER_SECONDS, remaining))
 
-    async def _claim_here(self, request: AdminRequest, deadline: float) -> api.Claimed:
+    async def _claim_here(self, request: AdminRequest, deadline: float) -> JsonObject:
+        action = self.exchange if request.action == self.exchange.name else self.claim
+        make_command: Callable[..., Any] = partial(action.command, self)
+        view = action.view
+        assert view is not None
         while True:
             # A follower cancels a claim before it releases it, and no claim may follow its release.
             await trio.lowlevel.checkpoint_if_cancelled()
             remaining = max(deadline - trio.current_time(), 0.0)
-            claim = replace(self._claim_command(request), wait=remaining > 0)
+            command = make_command(request, wait=remaining > 0)
             with self._requeued_if_cancelled(request):
-                outcome = await self._context.commit(claim, request.request_id)
+                outcome = await self._context.commit(command, request.request_id)
             assert isinstance(outcome, TasksOutcome)
-            if outcome.tasks or not claim.wait:
-                return _claimed(self._context.views(), request, outcome)
+            if outcome.tasks or not remaining:
+                return view(self._context.views(), request, outcome)
+            claim: Any = command.claim if isinstance(command, Exchange) else command
             await self._node.waiters.wait(claim.queue, claim.hosts, remaining)
 
     @contextmanager
@@ -226,15 +282,11 @@ class QueueActions:
 
     @proposes(api.QueueAck, _changed_task)
     def ack(self, request: api.QueueAck) -> Command:
-        kind = AckWithLongResult if len(request.result.text) > SHORT_TEXT_BYTES else AckTask
-        return kind(request.id, request.token, request.result.text)
+        return _ack(request)
 
     @proposes(api.QueueFail, _changed_task)
     def fail(self, request: api.QueueFail) -> Command:
-        pause_ms = request.retry_after.ms if request.retry_after else None
-        is_long = footprint.of_text(request.error) > SHORT_TEXT_BYTES
-        kind = FailWithLongError if is_long else FailTask
-        return kind(request.id, request.token, request.error, pause_ms)
+        return _fail(request)
 
     @proposes(api.QueueCancel, _changed_task)
     def cancel(self, request: api.QueueCancel) -> Command:

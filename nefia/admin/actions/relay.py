@@ -29,9 +29,9 @@ from nefia.admin.protocol import (
     Result,
     encode_answers,
 )
-from nefia.admin.server import is_one_command
+from nefia.admin.server import CLAIMS, is_one_command
 from nefia.api.kv import KvDelete, KvPut
-from nefia.api.queue import QueueClaim, QueuePush
+from nefia.api.queue import QueuePush
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, Permission
 from nefia.net.call import Reply
@@ -73,7 +73,7 @@ def forward_all(
     for number, request in enumerate(requests, 1):
         line = request.line
         added = new_request_id(request)
-        if request.action == QueueClaim.action:
+        if request.action in CLAIMS:
             if not request.delivery:  # A delivery needs the request id that was just made.
                 request = with_delivery(replace(request, **added))
             added |= queue.delivery_of(request)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nefia.admin.worker import DROPPED
+from nefia.admin.reports import DROPPED
 from nefia.api.queue import Task, is_lease_expiry
 
 OUTCOME_UNKNOWN = "[The outcome is unknown: the host has not reported the command's end.]\n"

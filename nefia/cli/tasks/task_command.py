@@ -24,7 +24,8 @@ from weakref import WeakValueDictionary
 import msgspec
 from msgspec.structs import replace
 
-from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableResult
+from nefia.admin.held_tasks import CERTAIN_SHARE, Lease
+from nefia.admin.reports import AttemptFailed, ShortenableResult
 from nefia.api.queue import Task, is_lease_expiry
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument

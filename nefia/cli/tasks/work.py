@@ -151,6 +151,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
             host=options["host"],
             or_no_host=options["or_no_host"],
             lease=options["lease"],
+            # After a crash, nobody could tell that such a task has not begun on its host.
+            claim_ahead=not options["is_ssh"],
         )
         for _ in range(options["concurrency"])
     ]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from nefia.state import limits, validation
 from nefia.state.commands.command import Command
 from nefia.state.validation import between
@@ -79,9 +77,6 @@ class DeleteValueInSlot(DeleteValue, frozen=True, tag=213):
     def check(self) -> None:
         super().check()
         validation.slot(self.slot, self.counter)
-
-
-WriteInSlot: TypeAlias = PutValueInSlot | DeleteValueInSlot
 
 
 def _check_write(write: PutValue | DeleteValue) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
 from msgspec.structs import astuple
 
 from nefia.api.queue import DEFAULT_MAX_ATTEMPTS as DEFAULT_MAX_ATTEMPTS
@@ -18,6 +20,7 @@ from nefia.state.validation import (
     lasts,
     not_empty,
     printable,
+    slot,
     task_id,
     task_options,
     text_bytes,
@@ -163,6 +166,11 @@ class ClaimTasks(Command, frozen=True, tag=6):
         return (self.host, NO_HOST) if self.host else (NO_HOST,)
 
     @property
+    def takes_oldest(self) -> bool:
+        """True if the queues do not take turns."""
+        return self.action == ClaimOldestTasks.action
+
+    @property
     def weight(self) -> int:
         return self.limit
 
@@ -208,6 +216,30 @@ class ClaimOldestTasksV4(ClaimTasksV4, frozen=True, tag=52):
     """`ClaimOldestTasks` that names its delivery."""
 
     action = ClaimOldestTasks.action
+
+
+class ClaimInSlot(ClaimTasksV4, frozen=True, tag=54):
+    """A claim whose answer is kept only until the next claim of its slot (`state.slots`).
+
+    The worker runs the tasks one after the other, so all but the first are *claimed ahead*. Some
+    tasks are therefore only claimed alone (`Queue.is_claimed_alone`).
+    """
+
+    action = "claim_in_slot"
+    level = 11
+    may_differ = ClaimTasksV4.may_differ | {"slot", "counter"}
+
+    oldest: bool = False
+    slot: str = ""
+    counter: int = 0
+
+    @property
+    def takes_oldest(self) -> bool:
+        return self.oldest
+
+    def check(self) -> None:
+        super().check()
+        slot(self.slot, self.counter)
 
 
 class ExtendTask(Command, frozen=True, tag=7):
@@ -277,6 +309,54 @@ class FailWithLongError(FailTask, frozen=True, tag=242):
     """Like `AckWithLongResult`, for an error."""
 
     level = 7
+
+
+class ReturnTask(CommandPart, frozen=True, tag=55):
+    """Requeues a leased task that its worker has not begun. The attempt does not count."""
+
+    id: str
+    token: int
+
+    def check(self) -> None:
+        task_id(self.id)
+        between("token", self.token, 1, limits.MAX_COUNTED)
+
+
+Report: TypeAlias = AckTask | AckWithLongResult | FailTask | FailWithLongError | ReturnTask
+
+
+class Exchange(Command, frozen=True, tag=56):
+    """Applies a worker's reports, and then its next claim (`state.exchange`).
+
+    The request id of the change is that of the claim.
+    """
+
+    action = "queue_exchange"
+    level = 11
+    ends_later = True
+
+    queue: str
+    """The queue that the reported tasks must be in; "" means any."""
+    reports: tuple[Report, ...]
+    claim: ClaimInSlot | None
+
+    def check(self) -> None:
+        printable("queue", self.queue)
+        between("reports", len(self.reports), 0, limits.MAX_CLAIM_TASKS)
+        size_bytes = 0
+        for report in self.reports:
+            report.check()
+            if isinstance(report, AckTask):
+                size_bytes += len(report.result)
+            elif isinstance(report, FailTask):
+                size_bytes += len(report.error.encode())
+        at_most("reports", size_bytes, limits.MAX_PUSH_BYTES)
+        if self.claim:
+            self.claim.check()
+
+    @property
+    def weight(self) -> int:
+        return len(self.reports) + (self.claim.weight if self.claim else 1)
 
 
 class CancelTask(Command, frozen=True, tag=10):

@@ -7,7 +7,8 @@
 | leased             | extend                           | leased                        |
 | leased             | ack                              | done                          |
 | leased             | fail, or the lease runs out      | pending; dead at max_attempts |
-| leased             | release of an undelivered claim  | pending, with an attempt less |
+| leased             | release of a task never begun    | pending, with an attempt less |
+| pending, dead      | a late ack in an exchange        | done                          |
 | pending, leased    | cancel                           | cancelled                     |
 | dead, cancelled    | retry                            | pending, with attempt 0       |
 | done, dead, canc.  | the end of its retention         | removed                       |
@@ -57,6 +58,7 @@ from nefia.state.queue.index import (
     KEY_MEMORY_MS,
     READY,
     TaskIndex,
+    is_scheduled,
     next_to_claim,
     oldest_to_claim,
     timer_ms,
@@ -388,14 +390,19 @@ class Queue:
         worker = intern(command.worker)
         claimed: list[Task] = []
         claimed_bytes = 0
+        is_ahead = type(command) is commands.ClaimInSlot
+        takes_oldest = self.format3 or command.takes_oldest
         for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
-            if self.format3 or command.action == commands.ClaimOldestTasks.action:
+            if takes_oldest:
                 number = oldest_to_claim(among)
             else:
                 number = next_to_claim(among, command.rotation + taken)
             if number is None:
                 break
             task = self.table[number]
+            is_alone = is_ahead and self.is_claimed_alone(task)
+            if is_alone and claimed:
+                break
             leased = replace(
                 task,
                 state=LEASED,
@@ -411,20 +418,49 @@ class Queue:
             self.last_token += 1
             self._replace(task, leased)
             claimed.append(leased)
+            if is_alone:
+                break
         return TasksOutcome(tuple(claimed), (True,) * len(claimed))
+
+    def is_claimed_alone(self, task: Task) -> bool:
+        """Tell whether a worker must hold no other task together with this one.
+
+        A crash costs each task of the worker an attempt, even one that has not begun.
+        """
+        if task.max_attempts == 1:
+            return True
+        # It may have crashed its worker, or have waited behind a slow task. Neither happens twice.
+        if task.token:
+            return True
+        # A newer period replaces a task only if it was never claimed.
+        has_period = self.index.periods.records.get(task.number) is not None
+        return has_period or is_scheduled(task)
 
     def extend(self, command: commands.ExtendTask, now: int) -> Outcome:
         """Extend the lease to `lease_ms` from now. A lease is never shortened."""
-        task = self._leased(command.id, command.token, now)
+        task = self.leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
         end_ms = max(task.lease_expires_ms, now + command.lease_ms)
         return self._change(task, replace(task, lease_expires_ms=end_ms, updated_ms=now))
 
     def ack(self, command: commands.AckTask, now: int) -> Outcome:
-        task = self._leased(command.id, command.token, now)
-        if isinstance(task, Refusal):
+        task = self.leased(command.id, command.token, now)
+        return task if isinstance(task, Refusal) else self._done(task, command, now)
+
+    def ack_even_if_late(self, command: commands.AckTask, now: int) -> Outcome:
+        """Like `ack`, but also after the lease's end, if nobody has claimed the task since."""
+        task = self.leased(command.id, command.token, now)
+        if isinstance(task, Task):
+            return self._done(task, command, now)
+        if task.code != "lease_lost":
             return task
+        late = self.table[int(command.id)]
+        if late.key and self._holder(late.queue, late.key, now) is not late:
+            return task  # It has been dead for so long that its key may be another task's.
+        return self._done(late, command, now)
+
+    def _done(self, task: Task, command: commands.AckTask, now: int) -> Outcome:
         if self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
         outcome = self._finish(task, DONE, now, result=command.result, error="")
@@ -452,7 +488,7 @@ class Queue:
         The payload stays if a remembered answer holds it, such as that to `queue retry`. Snapshots
         store it once for both, so the two must be equal (see `deduplication.without_texts`).
         """
-        task = self._leased(command.id, command.token, now)
+        task = self.leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
         if self.is_payload_remembered(task.number):
@@ -461,7 +497,7 @@ class Queue:
         return self._change(task, done)
 
     def fail(self, command: commands.FailTask, now: int) -> Outcome:
-        task = self._leased(command.id, command.token, now)
+        task = self.leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
         if self._has_grown_too_much and command.error:
@@ -486,11 +522,11 @@ class Queue:
     def _has_grown_too_much(self) -> bool:
         return self.index.size_bytes > MAX_GROWN_TASKS_BYTES and not self.format3
 
-    def release(self, claimed: Sequence[Task], now: int) -> TasksOutcome:
-        """Requeue the tasks of an undelivered claim. The claim does not count as an attempt."""
+    def release(self, leases: Sequence[tuple[int, int]], now: int) -> TasksOutcome:
+        """Requeue tasks that were not begun, by number and token. Their attempt does not count."""
         released: list[Task] = []
-        for was in claimed:
-            task = self._leased(was.id, was.token, now)
+        for number, token in leases:
+            task = self.leased(str(number), token, now)
             if isinstance(task, Task):
                 waiting = replace(
                     task,
@@ -716,7 +752,7 @@ class Queue:
 
     # Keeping the index in step with the table.
 
-    def _leased(self, task_id: str, token: int, now: int) -> Task | Refusal:
+    def leased(self, task_id: str, token: int, now: int) -> Task | Refusal:
         """Return the task if `token` is that of its newest claim and the lease has not run out."""
         task = self.find(task_id)
         if isinstance(task, Refusal):

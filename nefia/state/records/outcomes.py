@@ -42,6 +42,22 @@ class TasksOutcome(Value, frozen=True, tag=2):
     changed: tuple[bool, ...]
 
 
+class LeasesOutcome(Value, frozen=True, tag=13):
+    """What a slot remembers of a claim: the number and the token of each task."""
+
+    leases: tuple[tuple[int, int], ...]
+
+    @classmethod
+    def of(cls, claimed: TasksOutcome) -> LeasesOutcome:
+        return cls(tuple([(task.number, task.token) for task in claimed.tasks]))
+
+
+class ExchangeOutcome(TasksOutcome, frozen=True, tag=14):
+    """The claimed tasks, and the task id and refusal of each refused report. It is never stored."""
+
+    refused: tuple[tuple[str, Refusal], ...]
+
+
 class TimeOutcome(Value, frozen=True, tag=3):
     """The outcome of a change that has no result, such as advancing the time."""
 
@@ -140,6 +156,7 @@ Outcome: TypeAlias = (
     | AnswerOutcome
     | KvOutcome
     | KvRefusal
+    | LeasesOutcome
 )
 
 
@@ -183,7 +200,7 @@ class Request(Value, Record, frozen=True):
             return self.outcome.peer.level_of_values()
         if isinstance(self.outcome, KvOutcome | KvRefusal):
             return KeyValue.stored.level
-        if isinstance(self.outcome, AnswerOutcome):
+        if isinstance(self.outcome, AnswerOutcome | LeasesOutcome):
             return SAFE_DEFAULTS_LEVEL
         return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
 
@@ -209,17 +226,20 @@ class Request(Value, Record, frozen=True):
 
 
 class Slot(Value, Record, frozen=True):
-    """A slot of a writer of the key-value store, with its last write (`state.slots`)."""
+    """A slot of a worker or of a writer of the store, with its last request (`state.slots`)."""
 
     stored = Stored("slot", type_byte=211, level=10, key=("name",), restore=Restore.VOID)
 
     name: str
     counter: int
-    """The number of the last write within the slot."""
+    """The number of the last request within the slot."""
     last: Request
 
     def check(self) -> None:
         validation.slot(self.name, self.counter)
         self.last.check()
-        if not isinstance(self.last.outcome, KvOutcome | Refusal):
-            raise InvalidArgument(f'The slot "{self.name}" has no answer of the store.')
+        if not isinstance(self.last.outcome, KvOutcome | LeasesOutcome | Refusal):
+            raise InvalidArgument(f'The slot "{self.name}" has no answer of the store or a claim.')
+
+    def level_of_values(self) -> int:
+        return self.last.level_of_values()

@@ -1,0 +1,101 @@
+"""What a worker reports about a task, and what it sends instead if the daemon refuses that.
+
+Finished work is acknowledged in any case. A result that is not JSON or is too large is sent as
+text. A result or an error that does not fit into the state is replaced by its short form.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from nefia.admin.task_text import result_text, shortened_error
+from nefia.admin.typed_client import _duration
+from nefia.api.queue import Report, Task
+from nefia.api.values import Json
+from nefia.base.errors import InvalidArgument, NefiaError
+
+SHORTEN_AFTER_SECONDS = 0.5
+"""Allows a few retries before a short form is stored, in case the leader was only busy."""
+DROPPED = "the result was dropped, since the state was full"
+ERROR_DROPPED = "the error was dropped, since the state was full"
+
+_log = logging.getLogger("nefia.worker")
+
+
+class AttemptFailed(Exception):
+    """Fails an attempt with exactly this error. `retry_after` is that of `Client.fail`.
+
+    `short_error` is stored instead if the state has no room for the error.
+    """
+
+    def __init__(self, error: str, retry_after: float | None = None, short_error: str = "") -> None:
+        super().__init__(error)
+        self.error = error
+        self.retry_after = retry_after
+        self.short_error = short_error
+
+
+@dataclass(frozen=True)
+class ShortenableResult:
+    """A result of `do`, with a short form that is stored if the state has no room for it."""
+
+    whole: object
+    short: object
+
+
+@dataclass
+class Outcome:
+    """The report on a task, with its short form if the worker's function has given one."""
+
+    report: Report
+    short: Report | None = None
+
+    @classmethod
+    def done(cls, task: Task, result: object) -> Outcome:
+        if isinstance(result, ShortenableResult):
+            return cls(_done(task, result.whole), _done(task, result.short))
+        return cls(_done(task, result))
+
+    @classmethod
+    def failed(cls, task: Task, failure: AttemptFailed) -> Outcome:
+        report = Report(task.id, task.token, "failed", error=shortened_error(failure.error))
+        if failure.retry_after is not None:
+            report.retry_after = _duration("retry_after", failure.retry_after)
+        short = replace(report, error=failure.short_error) if failure.short_error else None
+        return cls(report, short)
+
+    @classmethod
+    def returned(cls, task: Task) -> Outcome:
+        return cls(Report(task.id, task.token, "returned"))
+
+    def shortened(self) -> Outcome:
+        """Return what is sent if the state has no room for this report."""
+        report = self.report
+        if report.outcome == "done":
+            _log.warning("the result of task %s is cut, since the state is full", report.id)
+            return Outcome(self.short or replace(report, result=Json.of(DROPPED)))
+        _log.warning(
+            "the error of task %s is dropped, since the state is full: %s", report.id, report.error
+        )
+        return Outcome(self.short or replace(report, error=ERROR_DROPPED))
+
+    def as_text(self, refusal: NefiaError) -> Outcome:
+        """Return what is sent if the daemon takes this result for invalid or too large."""
+        text = _text(self.report.id, json.loads(self.report.result.text), refusal)
+        return Outcome(replace(self.report, result=text), self.short)
+
+
+def _done(task: Task, result: object) -> Report:
+    try:
+        return Report(task.id, task.token, result=Json.of(result))
+    except InvalidArgument as refusal:
+        return Report(task.id, task.token, result=_text(task.id, result, refusal))
+
+
+def _text(task_id: str, result: object, refusal: NefiaError) -> Json:
+    _log.warning("the result of task %s is stored as text: %s", task_id, refusal)
+    return Json.of(result_text(result))
