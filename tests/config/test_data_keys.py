@@ -7,6 +7,7 @@ import pytest
 from nefia.config.diff import differing
 from nefia.config.schema.data import DATA_KEYS
 from nefia.node.settings import config_digests
+from tests.config.workspace import workspace as workspace
 
 SHOP = {"name": "shop", "kind": "hook", "on_promote": ["/bin/true"]}
 

@@ -156,7 +156,7 @@ def restart_during_job(site: Site) -> None:
 
 
 def patch_in_turn(site: Site) -> None:
-    before, after = (block.text for block in blocks("docs/operate/patching.md"))
+    before, after, _ = (block.text for block in blocks("docs/operate/patching.md"))
     upgrade, last_command = before.rsplit("&&", 1)
     assert last_command.strip() == "systemctl reboot"
     leader = site.healthy()
