@@ -96,6 +96,7 @@ def backup(
     """
     from attrs import evolve
 
+    from nefia.config.files.named import with_named_files
     from nefia.config.files.reading import collect
     from nefia.storage.backup.archive import Backup
     from nefia.storage.backup.keys import mismatched_keys
@@ -134,7 +135,8 @@ def backup(
     for path in paths:
         say(f"  {path}")
     say(f"SHA-256: {digest}")
-    if missing := [path for path in is_present if not is_present[path]]:
+    optional = [path for it in config.services for path in with_named_files(it).optional_files]
+    if missing := [path for path in is_present if not is_present[path] and path not in optional]:
         note(f"warning: files: names paths that this node does not have: {', '.join(missing)}.")
     mismatched = mismatched_keys(manifest, files)
     for why in mismatched.values():

@@ -63,6 +63,9 @@ class ConfigKind:
     compared_files: Callable[[], Iterable[str]] = tuple
     """Yields the absolute paths of further files and directories that the service only reads, such
     as a read-only mount. A push compares those that it does not copy (`push.uncopied`)."""
+    with_named_files: Callable[[Callable[[str], bool]], ServiceBase] | None = None
+    """Returns the service with further `own_files`: those that its files name, and whose paths pass
+    the given test."""
     script_files: Mapping[str, Path] = field(factory=dict)
     """The files that contain commands, by key. Only root may change them, and all nodes must have
     the same."""
@@ -131,9 +134,13 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             return ConfigKind(
                 host_checks=(compose.check_host,),
                 advice=compose.advice,
+                missing_keys=partial(compose.missing_keys, service),
+                with_named_files=partial(compose.with_named_files, service),
+                compared_files=partial(compose.compared_files, service),
                 root_only_files={"file": tuple(map(Path, service.own_files))},
                 obstacles=partial(compose.obstacles, service),
                 images=partial(compose.images, service),
+                data_directory=partial(compose.data_directory, service),
             )
         case ReactorConfig():
             return ConfigKind(

@@ -65,6 +65,19 @@ def load_unchecked(
     return _build(values, path, state_dir, environ, is_root)
 
 
+def services_in_text(config: Config, text: str) -> tuple[ServiceBase, ...]:
+    """Return the services that this node would have with this nefia.yaml. They are not checked.
+
+    Raises InvalidConfiguration if the text is not YAML.
+    """
+    from nefia.config.parsing.reader import parse_text
+
+    assert config.path is not None
+    values = parse_text(text, Report(config.path))
+    services: Values = {"services": tuple(_services(values.get("services", ())))}
+    return _with_origins(evolve(config, **services), values).services
+
+
 def read_state_dir(path: Path) -> Path | None:
     """Return the file's `state_dir`, whatever is wrong with its other keys.
 

@@ -113,11 +113,10 @@ class ProjectFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """What the guard needs of a Compose project. The daemon asks Compose for it."""
 
     name: str
-    files: tuple[str, ...]
-    parts: tuple[str, ...]
-    """The services of the Compose file."""
-    start: str
-    """The label by which the daemon will know the containers of this start."""
+    file: bytes
+    """The one Compose file to start and to stop, compressed with zlib."""
+    variables: dict[str, str]
+    """The variables from which Compose takes secrets and configs."""
     secrets: tuple[tuple[str, str], ...]
     """The variables to mask in the containers' output."""
 

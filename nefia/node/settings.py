@@ -20,6 +20,7 @@ from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
 from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
+from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests as tree_digests
 from nefia.config.kinds import kind_of
 from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
@@ -205,7 +206,7 @@ def file_digests(config: Config) -> dict[str, str]:
     copied = {os.path.abspath(path): digest_of(_content(path)) for path in _copied_files(config)}
     trees = {
         path: digest.hex()
-        for each in config.services
+        for each in (with_named_files(service, config) for service in config.services)
         for path, digest in tree_digests(each.all_files, config.services).items()
     }
     code = {path for each in config.services for path in script_digests(each, CODE_KEYS)}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import socketserver
 import threading
@@ -14,34 +13,38 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config.compose import checks, engine, pushed
+from nefia.config.compose import checks, command, engine, pushed
 from nefia.config.compose import project as projects
 from nefia.config.compose.advice import notes_on
+from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.project import (
+    Build,
     Dependency,
     Mount,
     Part,
     Project,
-    ProjectInvalid,
     Volume,
     read_project,
     recent_project,
 )
 from nefia.config.files import writing
 from nefia.config.files.changes import Change
-from nefia.config.loader import load
+from nefia.config.files.sets import FileSet
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.service_base import Origin
 from nefia.config.schema.services import KINDS
 from nefia.config.validation import compose as validation
+from tests.config.projects import SHOP, node
+from tests.config.projects import compose as compose
+from tests.config.projects import docker as docker
 from tests.config.pushed_files import as_root
 from tests.config.pushed_files import open_directory as open_directory
 from tests.config.workspace import workspace as workspace
 
-SHOP = ComposeConfig(name="shop", file="/srv/shop/compose.yaml")
 NOBODY = 65534
 
 
@@ -71,18 +74,6 @@ def test_nefia_in_a_container_refuses_it(workspace, monkeypatch):
     assert "nefia runs in a container" in workspace.mistake(service)
 
 
-def node(directory, **files):
-    """The project lies in the configuration directory, so that its path differs between nodes."""
-    (directory / "shop").mkdir(parents=True)
-    for name, text in {"compose.yaml": "services: {}", **files}.items():
-        (directory / "shop" / name).write_text(text)
-        (directory / "shop" / name).chmod(0o644)
-    service = {"name": "shop", "kind": "compose", "file": f"{directory}/shop/compose.yaml"}
-    (directory / "nefia.yaml").write_text(json.dumps({"services": [service]}))
-    state_dir = str(directory / "state")
-    return load(directory / "nefia.yaml", state_dir=state_dir, environ={}, is_root=False)
-
-
 @as_root
 def test_a_push_hides_the_files_and_deletes_an_override_that_its_source_lacks(open_directory):
     source = node(open_directory / "one", **{".env": "TAG=2", "compose.yaml": "# hunter2"})
@@ -100,20 +91,6 @@ def test_a_push_hides_the_files_and_deletes_an_override_that_its_source_lacks(op
     assert describe(PushPlan.present(target, plan), plan) == []
 
 
-@pytest.fixture
-def docker(monkeypatch):
-    """Docker's answers, by path."""
-    answers = {
-        "/info": {"CgroupVersion": "2", "CgroupDriver": "systemd"},
-        "/images/app/json": {"Config": {}},
-        "/images/postgres/json": {"Config": {"Volumes": {"/var/lib/postgresql/data/": {}}}},
-    }
-    monkeypatch.setattr(engine, "_request", lambda method, url: answers.get(url))
-    checks._info.cache_clear()
-    yield answers
-    checks._info.cache_clear()
-
-
 def obstacles(part: Part, *accepted: str, **volumes: Volume) -> list[str]:
     service = ComposeConfig(name="shop", file=SHOP.file, accept_local_data=accepted)
     return list(checks.judge(service, Project("shop", (SHOP.file,), {"db": part}, volumes)))
@@ -129,6 +106,8 @@ NFS = Volume("shop_data", driver_opts={"type": "nfs"})
         (Part("app", volumes=(Mount("volume", "/d", "data"),)), "data"),
         (Part("app", volumes=(Mount("volume", "/d"),)), "db:/d"),
         (Part("app", volumes=(Mount("bind", "/d", "/srv/uploads"),)), "/srv/uploads"),
+        (Part("app", volumes=(Mount("volume", "/d", "data", read_only=True),)), "data"),
+        (Part("app", volumes=(Mount("bind", "/d", "/srv/uploads/"),)), "/srv/uploads"),
         (Part("postgres"), f"db:{DATA}"),
         (Part("postgres", volumes=(Mount("volume", DATA, "data"),)), "data"),
     ],
@@ -138,12 +117,14 @@ def test_local_data_is_refused_until_it_is_accepted(docker, part, name):
     assert "That data does not move" in refusal
     assert refusal.endswith(f'accept_local_data: ["{name}"]')
     assert obstacles(part, name, data=Volume("shop_data")) == []
+    assert obstacles(part, f"{name}/", data=Volume("shop_data")) == []
+    assert obstacles(part, f"{name}2", data=Volume("shop_data")) != []
 
 
 @pytest.mark.parametrize(
     "part",
     [
-        Part("app", volumes=(Mount("bind", "/d", "/srv/www", read_only=True),)),
+        Part("app", volumes=(Mount("bind", "/d", "/etc", read_only=True),)),
         Part("postgres", volumes=(Mount("tmpfs", DATA),)),
         Part("postgres", tmpfs=f"{DATA}:size=1m"),
         Part("postgres", volumes=(Mount("volume", DATA, "data"),)),
@@ -154,7 +135,8 @@ def test_what_is_read_only_volatile_or_shared_passes(docker, part):
 
 
 def test_a_path_that_is_only_read_must_exist(docker):
-    project = Project("shop", (), {"web": Part("app")}, {}, paths_read=("/etc", "/srv/no-such"))
+    mounts = [Mount("bind", "/d", path, read_only=True) for path in ("/etc", "/srv/no-such")]
+    project = Project("shop", (), {"web": Part("app", volumes=mounts)}, {})
     [lack] = checks.judge(SHOP, project).lacks
     assert "shop mounts /srv/no-such, which this machine lacks" in lack
 
@@ -171,16 +153,19 @@ def test_grace_periods_add_up_along_the_dependencies():
     assert list(notes_on(evolve(SHOP, stop_timeout=70), project)) == []
 
 
-def test_a_volume_that_exists_counts_as_it_is(docker):
-    docker["/volumes/shop_data"] = {"Driver": "local", "Options": None}
-    assert obstacles(Part("app", volumes=(Mount("volume", "/d", "data"),)), data=NFS)
+def test_an_external_volume_counts_as_it_is(docker):
+    part = Part("app", volumes=(Mount("volume", "/d", "data"),))
+    docker["/volumes/uploads"] = {"Driver": "local", "Options": None}
+    assert obstacles(part, data=Volume("uploads", external=True))
+    docker["/volumes/uploads"]["Options"] = {"type": "nfs"}
+    assert obstacles(part, data=Volume("uploads", external=True)) == []
 
 
 @pytest.mark.parametrize(
     ("part", "said"),
     [
         (Part("shop:2"), "run docker pull shop:2"),
-        (Part(build={"context": "."}), f"run docker compose -f {SHOP.file} build db"),
+        (Part(build=Build(".")), f"run docker compose -f {SHOP.file} build db"),
         (Part("app", cgroup_parent="mine.slice"), "take the key out"),
     ],
 )
@@ -291,35 +276,9 @@ def test_a_docker_that_refuses_or_talks_nonsense(dockerd, status, answer, said):
         engine.image("app")
 
 
-class Compose:
-    """A script in place of `docker compose`, which prints two files beside the project's own."""
-
-    SCRIPT = 'echo "$* $TAG $NEFIA_TERM $STRAY" >>calls; cat warnings >&2; cat model 2>&-'
-    """It fails while there is no model."""
-
-    def __init__(self, directory):
-        self.directory = directory
-        self.file = directory / "compose.yaml"
-        self.file.touch()
-        self.service = ComposeConfig(name="shop", file=str(self.file), env=(("TAG", "Zq7Xw9"),))
-
-    def resolves(self, warnings="", **model):
-        (self.directory / "warnings").write_text(warnings)
-        (self.directory / "model").write_text(json.dumps({"name": "shop", **model}))
-
-    def calls(self):
-        return (self.directory / "calls").read_text().splitlines()
-
-
-@pytest.fixture
-def compose(tmp_path, monkeypatch):
-    monkeypatch.setattr(projects, "COMPOSE", ("sh", "-c", Compose.SCRIPT, "compose"))
-    monkeypatch.setattr(projects, "_kept", {})
-    return Compose(tmp_path)
-
-
 def test_compose_resolves_the_project_with_the_variables_of_a_start(compose, tmp_path, monkeypatch):
     monkeypatch.setenv("STRAY", "of the daemon")
+    monkeypatch.setenv("TZ", "of an operator's shell")
     override = tmp_path / "compose.override.yaml"
     override.touch()
     (tmp_path / ".env").write_text("# A comment\nA='a #1'\nexport B=\"b\"\nC=c # a comment\n")
@@ -339,13 +298,13 @@ def test_compose_resolves_the_project_with_the_variables_of_a_start(compose, tmp
     project = read_project(compose.service)
 
     files = f"--file={compose.file} --file={override}"
-    assert compose.calls() == [f"{files} config --format=json Zq7Xw9 0 "]
+    assert compose.calls() == [f"{files} config --format=json Zq7Xw9 0 {tmp_path} "]
     assert project.name == "shop"
     assert project.files == (str(compose.file), str(override))
     assert project.images == ["app"]
     assert project.volumes == {"cache": Volume("shop_cache")}
-    assert project.dot_env == (("A", "a #1"), ("B", "b"), ("C", "c"))
-    assert project.paths_read == ("/etc/shop", "/etc/key", "/etc/site")
+    assert project.hidden == (("A", "a #1"), ("B", "b"), ("C", "c"))
+    assert project.paths_needed == ["/etc/shop", "/etc/key", "/etc/site"]
     assert project.unset == ("PORT",)
 
 
@@ -355,7 +314,6 @@ def test_compose_resolves_the_project_with_the_variables_of_a_start(compose, tmp
         ("docker: 'compose' is not a docker command.", "docker has no command compose; it needs"),
         ("invalid tag Zq7Xw9", r"refuses \S+compose.yaml: invalid tag \$\{TAG\}$"),
         ("failed to read .env: line 3: bad character in hunter2", "failed to read .env: line 3$"),
-        ("env file /a/b not found", "not found; for a push to copy it, list it"),
     ],
 )
 def test_an_error_of_compose_is_quoted_without_secrets(compose, printed, said):
@@ -375,7 +333,7 @@ def test_an_answer_of_compose_that_has_nothing_to_start(compose, services, said)
 
 
 def test_a_machine_without_docker(compose, tmp_path, monkeypatch):
-    monkeypatch.setattr(projects, "COMPOSE", (tmp_path / "docker",))
+    monkeypatch.setattr(command, "COMPOSE", (tmp_path / "docker",))
     with pytest.raises(ProjectInvalid, match=r"docker cannot be run \(No such file"):
         read_project(compose.service)
 
@@ -398,24 +356,30 @@ def test_a_dot_env_that_chooses_other_files_is_refused(tmp_path):
         read_project(ComposeConfig(name="shop", file=str(tmp_path / "compose.yaml")))
 
 
-def test_the_secrets_are_the_values_as_the_containers_get_them():
-    part = Part("app", environment={"PASSWORD": "a$$bcd", "HOST": "postgres", "UNSET": None})
-    project = Project("shop", (), {"postgres": part}, {}, dot_env=(("TOKEN", "Zq7X"),))
-    assert project.secrets == [("TOKEN", "Zq7X"), ("PASSWORD", "a$bcd")]
+def test_the_secrets_are_the_values_as_the_containers_get_them(compose, tmp_path):
+    (tmp_path / ".env").write_text("TOKEN=Zq7X\n")
+    (tmp_path / "key").write_text("Nj8Rt4\n")
+    environment = {"PASSWORD": "a$$bcd", "HOST": "postgres", "UNSET": None}
+    compose.resolves(
+        services={"postgres": {"image": "app", "environment": environment}},
+        secrets={"key": {"file": str(tmp_path / "key")}},
+    )
+    project = read_project(compose.service)
+    assert project.secrets == [("TOKEN", "Zq7X"), ("key", "Nj8Rt4"), ("PASSWORD", "a$bcd")]
     assert "Zq7X" not in repr(project)
 
 
-SECTION = {"name": "shop", "kind": "compose", "file": SHOP.file, "files": ["/etc/shop/site.conf"]}
+SETS = [FileSet("shop", ("/etc/shop/site.conf",), {})]
 
 
 @pytest.mark.parametrize(
     ("present", "changed", "is_checked"),
     [
         ([], "/etc/other", True),
-        ([SECTION | {"env": {"TAG": "1"}}], "/etc/other", True),
-        ([SECTION], "/etc/other", False),
-        ([SECTION], "/srv/shop/.env", True),
-        ([SECTION], "/etc/shop", True),
+        ([evolve(SHOP, env=(("TAG", "1"),))], "/etc/other", True),
+        ([SHOP], "/etc/other", False),
+        ([SHOP], "/srv/shop/.env", True),
+        ([SHOP], "/etc/shop", True),
     ],
 )
 def test_a_push_is_refused_only_for_a_project_that_it_changes(
@@ -424,20 +388,7 @@ def test_a_push_is_refused_only_for_a_project_that_it_changes(
     monkeypatch.setattr(pushed, "run_in_view", lambda *_, seconds: (pushed.REFUSED, b"no image\n"))
     refusal = pytest.raises(InvalidConfiguration, match=r"^no image$")
     with refusal if is_checked else nullcontext():
-        pushed.check_projects([SECTION], present, [Change(changed, None, None)])
-
-
-def test_a_pushed_project_is_checked_among_the_new_files(monkeypatch):
-    runs = []
-
-    def run_in_view(command, env, changes, *, seconds):
-        runs.append((command[-4:], env, changes))
-        return 0, b""
-
-    monkeypatch.setattr(pushed, "run_in_view", run_in_view)
-    changes = [Change(SHOP.file, None, None)]
-    pushed.check_projects([SECTION | {"env": {"TAG": 2}, "accept_local_data": ["db"]}], [], changes)
-    assert runs == [((pushed.__name__, "shop", SHOP.file, "db"), {"TAG": "2"}, changes)]
+        pushed.check_projects([SHOP], present, SETS, [Change(changed, None, None)])
 
 
 @pytest.mark.parametrize(
@@ -446,15 +397,46 @@ def test_a_pushed_project_is_checked_among_the_new_files(monkeypatch):
 def test_a_check_of_a_push_that_does_not_finish(monkeypatch, output, why):
     monkeypatch.setattr(pushed, "run_in_view", lambda *_, seconds: (1, output))
     with pytest.raises(InvalidConfiguration, match=f"of shop could not be checked: {why}$"):
-        pushed.check_projects([SECTION], [], [])
+        pushed.check_projects([SHOP], [], [], [])
 
 
-def test_the_check_of_a_push_prints_the_obstacles(compose, docker, capsys):
-    compose.resolves(services={"db": {"image": "postgres"}})
-    assert pushed.main("shop", str(compose.file)) == pushed.REFUSED
-    assert "/var/lib/postgresql/data" in capsys.readouterr().out
+@pytest.fixture
+def check_push(compose, docker, monkeypatch, capsys):
+    """Checks a push that brings these parts. The check's process is this one."""
 
-    assert pushed.main("shop", str(compose.file), "db:/var/lib/postgresql/data") == 0
+    def check(service, parts, **options):
+        def run_in_view(_, env, changes, *, seconds):
+            compose.resolves(services=parts)
+            projects._kept.clear()
+            monkeypatch.setenv(pushed.REQUEST, env[pushed.REQUEST])
+            return pushed.main(), capsys.readouterr().out.encode()
+
+        projects._kept.clear()
+        monkeypatch.setattr(pushed, "run_in_view", run_in_view)
+        pushed.check_projects([service], [], [], [], **options)
+
+    return check
+
+
+def test_the_check_of_a_push_has_all_keys_of_the_service(compose, check_push):
+    parts = {"db": {"image": "postgres", "privileged": True}}
+    with pytest.raises(InvalidConfiguration, match=f"accept_unfenced.*\n.*{DATA}"):
+        check_push(compose.service, parts)
+    accepting = evolve(compose.service, accept_unfenced=True, accept_local_data=(f"db:{DATA}",))
+    check_push(accepting, parts)
+    assert "Zq7Xw9" in compose.calls()[-1]
+
+
+def test_a_project_that_is_carried_over_keeps_its_faults_and_gains_none(compose, check_push):
+    service = evolve(compose.service, origin=Origin.CARRIED_OVER)
+    old = {"image": "app", "privileged": True}
+    compose.resolves(services={"db": old})
+    check_push(service, {"db": old | {"command": ["new"]}})
+    with pytest.raises(InvalidConfiguration, match=r"^db of shop has pid: host[^\n]*$"):
+        check_push(service, {"db": old | {"pid": "host"}})
+
+    compose.resolves(services={"db": {"image": "app"}})
+    check_push(service, {"db": old}, is_rollback=True)
 
 
 def test_config_check_tells_mistakes_from_what_only_this_machine_lacks(compose, docker):

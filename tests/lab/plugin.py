@@ -26,6 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     option("--form", choices=FORMS, default="short", help="how many rounds a trial makes")
     option("--seed", type=int, default=0, help="for a trial's random choices")
     option("--debian", default="bookworm", help="the release that a trial's machines run")
+    option("--newest-compose", action="store_true", help="conda-forge's, in place of Debian's")
     option("--patient", action="store_true", help="long timeouts in trials, for a busy machine")
     option("--release", metavar="COMMIT", help="run it in the fixture `site`, not this checkout")
 

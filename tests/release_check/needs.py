@@ -93,6 +93,7 @@ def _has_releases() -> bool:
 
 AS_ROOT = (Need("root", lambda: os.geteuid() == 0),)
 HISTORY = (Need("the releases' commits (git fetch --unshallow)", _has_releases),)
+MICROMAMBA = (Need("micromamba, to install from conda-forge", lambda: shutil.which("micromamba")),)
 FREEZER = (Need("the freezer of cgroup v1", _has_freezer),)
 NETWORK = (
     *AS_ROOT,

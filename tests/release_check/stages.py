@@ -11,6 +11,7 @@ from tests.release_check.needs import (
     HISTORY,
     IMAGES,
     LEMONLDAP,
+    MICROMAMBA,
     NETWORK,
     OIDC_PROVIDER,
     SPIN,
@@ -109,6 +110,18 @@ def trial(
     if sample:
         command += f" {{-k '{sample}'|}}"  # pytest follows only the last -k.
     return Stage(name, [command], needs, alone)
+
+
+def compose_trials(
+    name: str, modules: str, needs: tuple[Need, ...] = (), *, sample: str
+) -> tuple[Stage, Stage]:
+    """Return one stage with Debian 13's Compose, and one with the newest."""
+    tests = " ".join(f"compose/{each}.py" for each in modules.split())
+    needs = CONTAINERS + needs
+    return (
+        trial(name, tests, needs, sample=sample),
+        trial(f"{name}-newest", f"{tests} --newest-compose", needs + MICROMAMBA, sample=sample),
+    )
 
 
 def scenarios(*names: str) -> str:
@@ -256,19 +269,18 @@ DEBIAN = (
         (*CONTAINERS, debian("curl")),
         sample="the_example or burst or rq_shell",
     ),
-    trial(
+    *compose_trials(
         "compose-fence",
-        "compose/test_failovers.py compose/test_quadlet.py",
-        CONTAINERS + FREEZER,
+        "test_failovers test_quadlet",
+        FREEZER,
         sample="docker_frozen and (partition or killed) or without_the",
     ),
-    trial(
+    *compose_trials(
         "compose-life",
-        "compose/test_life.py compose/test_projects.py compose/test_leftovers.py "
-        "compose/test_batches.py",
-        CONTAINERS,
+        "test_life test_projects test_leftovers test_batches",
         sample="first_push or deployment or local_data",
     ),
+    *compose_trials("compose-care", "test_files test_care", sample="what_the_files_say"),
     trial(
         "machines-push",
         scenarios("writer", "push", "files", "secrets"),

@@ -45,6 +45,11 @@ def test_troubles(web, severity, text):
     assert text in trouble.text
 
 
+def test_a_migration_that_was_pruned_is_not_missed():
+    assert worst_trouble(PROJECT, [WEB]) is None
+    assert worst_trouble(PROJECT, []).text == "a container of web does not exist"
+
+
 def test_a_failed_migration_comes_before_what_waits_for_it():
     containers = [evolve(WEB, state="created"), evolve(MIGRATED, exit_code=3)]
     assert worst_trouble(PROJECT, containers).text == "shop-migrate-1 has exited with code 3"

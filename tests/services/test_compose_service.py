@@ -12,15 +12,15 @@ from attrs import evolve
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import ServiceFailed
 from nefia.config.compose import checks, engine
+from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.project import Part, Project, ProjectInvalid
+from nefia.config.compose.project import Part, Project
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import CommandConfig
-from nefia.guard.ipc import ProjectFacts
-from nefia.guard.kinds.compose import START_LABEL
 from nefia.guard.kinds.systemd import GatedSlice
 from nefia.services import systemd_units
 from nefia.services.compose import gates
+from nefia.services.compose.containers import START_LABEL
 from nefia.services.compose.keeper import ProjectKeeper
 from nefia.services.guarded import compose_service
 from nefia.services.guarded.compose_service import ComposeService, why_projects_cannot_run
@@ -35,7 +35,7 @@ SHOP = ComposeConfig(
     check_failures=3,
 )
 PARTS = {"db": Part(image="app"), "web": Part(image="app", environment={"KEY": "Nj8Rt4Ym6Hg3"})}
-PROJECT = Project("shop", (SHOP.file,), PARTS, {})
+PROJECT = Project("shop", (SHOP.file,), PARTS, {}, model={"services": {"db": {}, "web": {}}})
 RUNNING = "running", "Up 1 second"
 STARTING = "running", "Up 1 second (health: starting)"
 UNHEALTHY = "running", "Up 1 second (unhealthy)"
@@ -65,7 +65,7 @@ class Machine:
         self.starts = []
         self.has_asked = trio.Event()
         self.refusal = ""
-        keeper = KeeperWithoutThreads(state_dir, TrioNodeClock(), list, dict)
+        self.keeper = keeper = KeeperWithoutThreads(state_dir, TrioNodeClock(), list, dict)
         guard = SimpleNamespace(
             started={}, services={}, remains={}, ask=self.ask, send=id, projects=lambda: keeper
         )
@@ -84,7 +84,8 @@ class Machine:
         self.has_asked.set()
         return self.refusal
 
-    def read_project(self, service):
+    def read_project(self, service, start=None):
+        self.read_with = start
         if self.project is None:
             raise ProjectInvalid(f"{service.file} does not exist")
         return self.project
@@ -96,7 +97,7 @@ class Machine:
             return {"CgroupVersion": "2", "CgroupDriver": "systemd"}
         if url == "/images/app/json" and self.has_image:
             return {}
-        if self.starts and f"{START_LABEL}%3D{self.starts[-1].project.start}" in url:
+        if self.starts and f"{START_LABEL}%3D{self.keeper.starts['shop']}" in url:
             return [self._listed(part, *shown) for part, shown in self.containers.items()]
         return None
 
@@ -122,19 +123,19 @@ def machine(monkeypatch, tmp_path):
     monkeypatch.setattr(systemd_units, "systemctl", made.systemctl)
     monkeypatch.setattr(compose_service, "read_project", made.read_project)
     monkeypatch.setattr(checks, "recent_project", made.read_project)
+    monkeypatch.setattr(checks, "read_project", made.read_project)
     for module in (systemd_units, gates):
         monkeypatch.setattr(module, "DROP_INS", tmp_path)
-    checks._info.cache_clear()
+    engine._info.cache_clear()
     yield made
-    checks._info.cache_clear()
+    engine._info.cache_clear()
 
 
 async def test_the_guard_gets_the_project_once_its_gate_is_written(machine, tmp_path):
     await machine.start()
     [start] = machine.starts
-    secrets = (("KEY", "Nj8Rt4Ym6Hg3"),)
-    label = start.project.start
-    assert start.project == ProjectFacts("shop", (SHOP.file,), ("db", "web"), label, secrets)
+    assert machine.read_with["NEFIA_NODE_ID"] == "node-1"
+    assert start.project.secrets == (("KEY", "Nj8Rt4Ym6Hg3"),)
     assert start.account is not None
     assert (tmp_path / SHOP.slice).exists()
     assert machine.daemon_reloads == 0
@@ -288,3 +289,15 @@ async def test_a_node_is_ineligible_without_docker_or_a_project_of_its_own(machi
 
     machine.docker_answers = False
     assert await why_projects_cannot_run([SHOP]) == "shop cannot run: it hangs"
+
+
+async def test_a_reload_restarts_a_project_whose_env_file_has_changed(machine, tmp_path):
+    file = tmp_path / "compose.yaml"
+    file.write_text("services: {web: {env_file: web.env}}")
+    (tmp_path / "web.env").write_text("PASSWORD=old")
+    machine.service.config = evolve(SHOP, file=str(file))
+    await machine.start()
+    assert await machine.service.refresh()
+
+    (tmp_path / "web.env").write_text("PASSWORD=new")
+    assert not await machine.service.refresh()

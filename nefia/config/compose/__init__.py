@@ -1,12 +1,11 @@
 """What nefia learns from Docker about a service of `kind: compose`. All of it blocks.
 
-nefia parses no Compose file. It asks `docker compose config`, so that a file means what it means
-for `docker compose up`.
+nefia asks `docker compose config` what a project is, judges that answer, and starts that answer.
 
-* `engine` asks Docker's daemon.
-* `project` reads a project.
-* `local_data` finds the data that a failover would leave behind.
+* `engine` asks Docker's daemon, and `command` runs Compose.
+* `project` reads a project, and `named_files` finds the files that Compose reads for it.
 * `checks` says why a project cannot run here, and `pushed` does so for files that are not here yet.
+  The reasons are in `keys`, `lacks`, `health` and `local_data`.
 
 `guard.kinds.compose` starts and fences a project, and `services.compose` watches its containers.
 """

@@ -2,35 +2,33 @@
 
 A *mistake* is in the project or in how Docker is set up, and `config check` refuses it. A *lack*,
 such as an image that is yet to be pulled, is only noted there. A push is refused for either, and
-either makes the node ineligible.
+either makes the node ineligible. A project that is carried over (`config.carried_over`) may keep
+the mistakes that are its `faults`.
 """
 
 from __future__ import annotations
 
-import json
-import os
-import time
+import base64
+import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
-from pathlib import Path
 
-from attrs import frozen
+import msgspec
+from attrs import evolve, frozen
 
-from nefia.base.text import listed
-from nefia.config.compose import engine
+from nefia.api.remarks.compose import ReadOnlyVolumeUndeclared
+from nefia.api.remarks.remark import KeyMissing
+from nefia.base.text import format_size, listed
+from nefia.config.compose import engine, health, keys, local_data
+from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.local_data import local_data
-from nefia.config.compose.project import Project, ProjectInvalid, read_project, recent_project
+from nefia.config.compose.lacks import lacks_of
+from nefia.config.compose.project import Project, read_project, recent_project
 from nefia.config.schema.compose import SOCKET, ComposeConfig, dot_env
-from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
+from nefia.config.schema.service_base import Origin
 
-INFO_SECONDS = 60
-"""For how long Docker's settings are remembered. To tell them, it starts several programs."""
-WHERE_STATE_BELONGS = (
-    "Keep state in a database or on a network volume outside these machines, and mount what is "
-    "only read with :ro"
-)
+MAX_PROJECT_BYTES = 120 * 1024
+"""The guard gets a project in one message. The rest of that is for what a start adds."""
 
 
 @frozen
@@ -50,18 +48,44 @@ def obstacles_of(service: ComposeConfig, *, is_fresh: bool = True) -> Obstacles:
         project = read_project(service) if is_fresh else recent_project(service)
     except ProjectInvalid as error:
         return Obstacles(mistakes=(f"{service.name} cannot run: {error}",))
-    return judge(service, project)
+    found = judge(service, project)
+    return evolve(found, mistakes=(*found.mistakes, *_too_large(service, project)))
 
 
 def judge(service: ComposeConfig, project: Project) -> Obstacles:
-    mistakes = [*_own_cgroups(service, project), *_unset_variables(service, project)]
+    is_carried_over = service.origin is Origin.CARRIED_OVER
+    mistakes = [
+        *_own_cgroups(service, project),
+        *_unset_variables(service, project),
+        *_external_contents(service, project),
+    ]
+    if not is_carried_over:
+        mistakes += map(str, keys.unsupported(service, project))
+        mistakes += map(str, keys.unfenced(service, project))
     try:
-        lacks = [*_missing_images(service, project), *_missing_paths(service, project)]
+        lacks = [*lacks_of(service, project)]
         mistakes += _unsuitable_docker(service)
-        mistakes += _unaccepted_data(service, project)
+        mistakes += health.late_checks(service, project)
+        mistakes += local_data.changed_volumes(service, project)
+        mistakes += local_data.wrong_names(service, project)
+        data = local_data.undeclared(service, project)
+        if refused := [each for each in data if each.is_written or not is_carried_over]:
+            mistakes.append(local_data.refusal(service, refused))
     except DockerFailed as error:
         lacks = [f"{service.name} cannot run: {error}"]
     return Obstacles(tuple(mistakes), tuple(lacks))
+
+
+def faults(service: ComposeConfig) -> Iterator[KeyMissing]:
+    """Yield the mistakes with which a project goes on if it is carried over."""
+    try:
+        project = recent_project(service)
+    except ProjectInvalid:
+        return
+    yield from keys.unsupported(service, project)
+    yield from keys.unfenced(service, project)
+    for name in local_data.only_read(service, project):
+        yield ReadOnlyVolumeUndeclared(service.name, name)
 
 
 def namesakes(service: ComposeConfig, services: Sequence[object]) -> Iterator[str]:
@@ -95,7 +119,7 @@ def _unset_variables(service: ComposeConfig, project: Project) -> Iterator[str]:
 
 
 def _unsuitable_docker(service: ComposeConfig) -> Iterator[str]:
-    info = _info(period=int(time.monotonic() / INFO_SECONDS))
+    info = engine.info()
     cannot = f"nefia could not fence {service.name}"
     if any("rootless" in each for each in info.security_options or ()):
         yield f"{cannot} under rootless Docker; run Docker as root"
@@ -111,41 +135,23 @@ def _unsuitable_docker(service: ComposeConfig) -> Iterator[str]:
         )
 
 
-@lru_cache(1)
-def _info(period: int) -> engine.Info:
-    return engine.get(engine.Info, "/info") or engine.Info()
-
-
-def _missing_images(service: ComposeConfig, project: Project) -> Iterator[str]:
-    builders = {project.image_of(name): name for name, part in project.parts.items() if part.build}
-    for image in project.images:
-        if engine.image(image) is None:
-            builder = builders.get(image)
-            remedy = project.command("build", builder) if builder else f"docker pull {image}"
-            yield f"{service.name} needs the image {image}, which this machine lacks; run {remedy}"
-
-
-def _missing_paths(service: ComposeConfig, project: Project) -> Iterator[str]:
-    """Docker would mount an empty directory in place of each, and report no error."""
-    for path in project.paths_read:
-        is_hidden = any(map(Path(path).is_relative_to, HIDDEN_FROM_DAEMON))
-        if not is_hidden and not os.path.exists(path):
+def _external_contents(service: ComposeConfig, project: Project) -> Iterator[str]:
+    for content in project.contents:
+        if content.external:
             yield (
-                f"{service.name} mounts {path}, which this machine lacks; put it on each server, "
-                "or list it under the service's files:"
+                f"the secret or config {content.name} in {service.file} is external, which only "
+                "Swarm supports; give it a file:"
             )
 
 
-def _unaccepted_data(service: ComposeConfig, project: Project) -> Iterator[str]:
-    accepted = {os.path.normpath(each) for each in service.accept_local_data}
-    found = [each for each in local_data(project) if each.name not in accepted]
-    if found:
-        names = [*service.accept_local_data, *(each.name for each in found)]
+def _too_large(service: ComposeConfig, project: Project) -> Iterator[str]:
+    compressed = base64.b64encode(zlib.compress(msgspec.json.encode(project.model)))
+    rest = msgspec.json.encode([service, project.secrets, project.variables])
+    if (size := len(compressed) + len(rest)) > MAX_PROJECT_BYTES:
         yield (
-            f"{service.name} writes to {listed([each.description for each in found])}. That data "
-            "does not move: after a failover, it would be old or missing. "
-            f"{WHERE_STATE_BELONGS}. If it may be lost, as a cache may, give the service "
-            f"accept_local_data: {json.dumps(names)}"
+            f"the project of {service.name} takes {format_size(size)} with its variables and "
+            f"secrets, and nefia can start at most {format_size(MAX_PROJECT_BYTES)}; mount long "
+            "values as files, or split the project"
         )
 
 

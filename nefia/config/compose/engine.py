@@ -9,7 +9,9 @@ from __future__ import annotations
 import http.client
 import json
 import socket
+import time
 from contextlib import closing
+from functools import lru_cache
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -20,6 +22,8 @@ from nefia.config.schema.compose import SOCKET
 T = TypeVar("T")
 
 ANSWER_SECONDS = 3.0
+INFO_SECONDS = 60
+"""For how long Docker's settings are remembered. To tell them, it starts several programs."""
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
 
 
@@ -40,10 +44,29 @@ class Info(Struct, rename="pascal"):
     security_options: list[str] | None = None
     buildah_version: str = ""
     """Only Podman has it."""
+    plugins: dict[str, list[str] | None] = field(default_factory=dict)
+    """The names of the drivers by their kind, such as `Log`."""
+    runtimes: dict[str, object] | None = None
+    cpus: int = field(default=0, name="NCPU")
+    root: str = field(default="/var/lib/docker", name="DockerRootDir")
+
+
+class Plugin(Struct, rename="pascal"):
+    enabled: bool = False
+
+
+class ImageHealthCheck(Struct, rename="pascal"):
+    """Its times are in nanoseconds."""
+
+    test: list[str] | None = None
+    interval: int = 0
+    start_period: int = 0
+    start_interval: int = 0
 
 
 class ImageConfig(Struct, rename="pascal"):
     volumes: dict[str, object] | None = None
+    healthcheck: ImageHealthCheck | None = None
 
 
 class Image(Struct, rename="pascal"):
@@ -78,6 +101,26 @@ def get(kind: type[T], path: str, **query: str) -> T | None:
 def image(name: str) -> Image | None:
     """Return None if this machine lacks the image. Raises DockerFailed."""
     return get(Image, f"/images/{name}/json")
+
+
+def volume(name: str) -> ExistingVolume | None:
+    """Return None if this machine lacks the volume. Raises DockerFailed."""
+    return get(ExistingVolume, f"/volumes/{name}")
+
+
+def exists(path: str) -> bool:
+    """Raises DockerFailed."""
+    return _request("GET", quote(path)) is not None
+
+
+def info() -> Info:
+    """Return Docker's settings, which may be `INFO_SECONDS` old. Raises DockerFailed."""
+    return _info(period=int(time.monotonic() / INFO_SECONDS))
+
+
+@lru_cache(1)
+def _info(period: int) -> Info:
+    return get(Info, "/info") or Info()
 
 
 def ping() -> None:

@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 from attrs import frozen
 
+from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import Entry
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import ServiceBase
@@ -67,7 +68,7 @@ class DataRules:
                 for key in DATA_KEYS
                 for name in getattr(each, key, None) or ()
             ],
-            own_files=[path for each in listed for path in each.own_files],
+            own_files=[path for each in listed for path in with_named_files(each).own_files],
         )
 
     @classmethod

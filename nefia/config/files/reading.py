@@ -21,6 +21,7 @@ from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooL
 from nefia.base.text import format_size, is_printable, printable
 from nefia.config.environment import with_usable_env_file
 from nefia.config.files.data import SQLITE_HEADER, DataFinder, DataRules
+from nefia.config.files.named import with_named_files
 from nefia.config.files.places import (
     failing_as,
     is_hidden,
@@ -48,11 +49,12 @@ def collect(
     """Return the files of the services, for another node or a backup. Raises NefiaError."""
     if not config.cluster.may_lead:
         return ()
-    empty = [_empty_set(each) for each in config.services if each.all_files]
-    sets = current(config, empty, without)
-    for each in sets:
+    services = [with_named_files(each, config) for each in config.services if each.all_files]
+    sets = current(config, map(_empty_set, services), without)
+    for service, each in zip(services, sets, strict=True):
         for path in each.paths:
-            if path not in each.entries and not missing_ok:
+            is_optional = path in service.optional_files and path not in service.files
+            if path not in each.entries and not (missing_ok or is_optional):
                 raise _missing(each.service, path)
         for path, entry in each.entries.items():
             _require_named_owners(path, entry)
@@ -61,10 +63,9 @@ def collect(
 
 def _empty_set(service: ServiceBase) -> FileSet:
     user, group = service.account
-    absent = [path for path in service.optional_files if not os.path.lexists(path)]
     return FileSet(
         service=service.name,
-        paths=tuple(path for path in service.all_files if path not in absent),
+        paths=service.all_files,
         entries={},
         validate=service.validate,
         env=with_usable_env_file(service).env if service.validate else service.env,

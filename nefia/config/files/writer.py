@@ -25,8 +25,8 @@ from nefia.config.files import writing
 from nefia.config.files.changes import Change
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
 from nefia.config.files.sparing import spare
+from nefia.config.loader import services_in_text
 from nefia.config.parsing.reader import read_file
-from nefia.config.parsing.services_block import services_in
 from nefia.config.push import DIRECTORY
 from nefia.config.push.bundle import KIND, MAX_BUNDLE_BYTES, Bundle, check_audience, digest_of
 from nefia.config.push.plan import PushPlan
@@ -184,7 +184,8 @@ def _own_settings(path: Path, state_dir: str | None) -> Config:
 def perform(config: Config, request: Request, records: Path) -> list[str]:
     """Verify a request, and carry it out. Returns the changed paths. Raises NefiaError."""
     push = _verified(directory_of(config), request)
-    plan = PushPlan.of(config, Bundle.decode(request.bundle))
+    bundle = Bundle.decode(request.bundle)
+    plan = PushPlan.of(config, bundle)
     with failing_as(records, "written"):
         records.mkdir(mode=0o700, exist_ok=True)
         with opened(resolve(records)) as lock:
@@ -195,18 +196,23 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
             sets = spare(plan.file_sets, rules).sets
             changes = writing.check(config, sets, plan.files, absent, rules)
             if request.is_check:
-                _check_projects(config, plan, changes)
+                _check_projects(config, bundle, plan, changes)
                 return []
             write_file(records / RECORD, msgspec.json.encode(push), 0o600)
             return writing.install(config, sets, absent, rules)
 
 
-def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:
+def _check_projects(
+    config: Config, bundle: Bundle, plan: PushPlan, changes: Sequence[Change]
+) -> None:
     """Only a check does this. A node that catches up without an image becomes ineligible."""
     if any(sections_of_projects(plan.services())):
         from nefia.config.compose.pushed import check_projects
 
-        check_projects(plan.services(), services_in(current_text(config)), changes)
+        pushed = services_in_text(config, plan.text)
+        present = services_in_text(config, current_text(config))
+        is_rollback = bool(bundle.origin and bundle.origin.rollback_of)
+        check_projects(pushed, present, plan.file_sets, changes, is_rollback=is_rollback)
 
 
 def _verified(directory: Path, request: Request) -> Installed:

@@ -26,6 +26,7 @@ from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
 from nefia.config.files.data import DataRules, account_of_unit
+from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import FileSet
 from nefia.config.kinds import problems
 from nefia.config.loader import load
@@ -34,7 +35,7 @@ from nefia.config.parsing.writer import move_paths, with_paths
 from nefia.config.privacy import OWNER_AND_GROUP
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
-from nefia.config.schema.compose import companion_files, sections_of_projects
+from nefia.config.schema.compose import ComposeConfig, companion_files, sections_of_projects
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
@@ -268,15 +269,30 @@ class PushPlan:
 
     def secret_files(self) -> set[str]:
         """Return the paths of the files that are secret whatever their mode."""
-        files = [each["file"] for each in sections_of_projects(self.services())]
-        return self.env_files() | {it for file in files for it in (file, *companion_files(file))}
+        secret = self.env_files()
+        for section in sections_of_projects(self.services()):
+            secret.update(self._own_paths(section))
+            # Those within a directory of `files:` are not among the paths.
+            variables = section.get("env") or {}
+            env = tuple((str(key), str(value)) for key, value in variables.items())
+            project = ComposeConfig(name=str(section["name"]), file=section["file"], env=env)
+            secret.update(with_named_files(project).own_files)
+        return secret
 
     def absent_files(self) -> list[str]:
         """Return the optional files that the source lacks, and that no server may have either."""
-        files = [each["file"] for each in sections_of_projects(self.services())]
         present = {path for each in self.file_sets for path in each.entries}
-        optional = (path for file in files if file in present for path in companion_files(file))
-        return [path for path in optional if path not in present]
+        optional = []
+        for section in sections_of_projects(self.services()):
+            if section["file"] in present:
+                optional += [*companion_files(section["file"]), *self._own_paths(section)]
+        return [path for path in dict.fromkeys(optional) if path not in present]
+
+    def _own_paths(self, section: dict[str, Any]) -> list[str]:
+        """Return the paths that a service brings although its `files:` does not name them."""
+        listed = {os.path.normpath(str(path)) for path in section.get("files") or ()}
+        sets = (each for each in self.file_sets if each.service == str(section["name"]))
+        return [path for each in sets for path in each.paths if path not in listed]
 
 
 def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:

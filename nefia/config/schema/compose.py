@@ -8,11 +8,13 @@ from typing import Any
 
 from attrs import field, frozen
 
-from nefia.config.schema.keys import TEXT, Kind, Texts, described, duration, setting
+from nefia.config.schema.data import MAX_PLACES, data_key, shared_data_key
+from nefia.config.schema.keys import BOOLEAN, TEXT, Kind, Texts, described, duration, setting
 from nefia.config.schema.service_base import (
     COPIED_PATH,
     LONGEST,
     SHORTEST,
+    Declared,
     ServiceBase,
     finishes_jobs_key,
     kind_of,
@@ -27,7 +29,7 @@ OVERRIDE_NAMES = (
     "docker-compose.override.yaml",
 )
 """Beside a file with one of the `DEFAULT_NAMES`, Compose also reads the first of these."""
-MAX_ACCEPTED = 100
+PLACES = Texts(Kind("volume or path", TEXT.convert), MAX_PLACES)
 SLICE_PREFIX = "nefia_"
 SOCKET = "/var/run/docker.sock"
 DOCKER = ("docker", f"--host=unix://{SOCKET}")
@@ -39,6 +41,11 @@ def override_files(file: str) -> list[str]:
     """Return the paths at which Compose looks for the override of a file, in its order."""
     directory, name = os.path.split(file)
     return [os.path.join(directory, each) for each in OVERRIDE_NAMES if name in DEFAULT_NAMES]
+
+
+def project_files(file: str) -> tuple[str, ...]:
+    """Return a file, and its override if the disk has one."""
+    return (file, *[each for each in override_files(file) if os.path.exists(each)][:1])
 
 
 def dot_env(file: str) -> str:
@@ -67,19 +74,30 @@ class ComposeConfig(ServiceBase):
         metadata=described(
             COPIED_PATH,
             None,
-            "The project's Compose file. It counts as one of `files`, and so do the override file "
-            "and `.env` beside it.",
+            "The project's Compose file. It counts as one of `files`, and so does [all that "
+            "Compose reads](../guides/compose.md#files) with it.",
         )
     )
+    named_files: tuple[str, ...] = field(default=(), eq=False)
+    """This and `optional_named_files` are no keys. `config.files.named` finds them on the disk."""
+    optional_named_files: tuple[str, ...] = field(default=(), eq=False)
+    data: tuple[str, ...] | None = data_key(PLACES)
+    shared_data: tuple[str, ...] | None = shared_data_key(PLACES)
     accept_local_data: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            Texts(Kind("volume or path", TEXT.convert), MAX_ACCEPTED),
+            PLACES,
             "",
-            "The writable volumes and bind mounts whose [data may stay behind](../start/compose.md"
-            "#data-does-not-move) in a failover. `nefia config check` refuses any other, and gives "
-            "its name.",
+            "The volumes and writable bind mounts whose [data may stay behind](../start/compose.md"
+            "#data-does-not-move) in a failover. `nefia config check` refuses any that is in none "
+            "of the three keys, and gives its name.",
         ),
+    )
+    accept_unfenced: bool = setting(
+        BOOLEAN,
+        False,
+        "Allow containers that can [start processes outside the fence](../guides/compose.md"
+        "#supported-keys), such as those with Docker's socket.",
     )
     start_timeout: float = setting(
         duration(SHORTEST, LONGEST),
@@ -99,6 +117,10 @@ class ComposeConfig(ServiceBase):
         return self.finishes_jobs
 
     @property
+    def declared(self) -> Declared:
+        return Declared(self.data or (), self.shared_data or (), self.accept_local_data)
+
+    @property
     def slice(self) -> str:
         """The systemd slice of its containers. A plain dash would make it a part of another."""
         return SLICE_PREFIX + self.name.replace("-", r"\x2d") + ".slice"
@@ -109,8 +131,8 @@ class ComposeConfig(ServiceBase):
 
     @property
     def own_files(self) -> tuple[str, ...]:
-        return (self.file, *self.optional_files)
+        return tuple(dict.fromkeys((self.file, *self.optional_files, *self.named_files)))
 
     @property
     def optional_files(self) -> tuple[str, ...]:
-        return companion_files(self.file)
+        return (*companion_files(self.file), *self.optional_named_files)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
+from nefia.api.remarks.remark import KeyMissing
 from nefia.base.container import is_container
 from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.service_base import Origin
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, services_of_kind
 
@@ -35,7 +37,8 @@ def obstacles(service: ComposeConfig, config: Config) -> tuple[tuple[str, ...], 
 
 def advice(config: Config) -> Iterator[str]:
     from nefia.config.compose.advice import notes_on
-    from nefia.config.compose.project import ProjectInvalid, recent_project
+    from nefia.config.compose.command import ProjectInvalid
+    from nefia.config.compose.project import recent_project
 
     for _, service in services_of_kind(config, ComposeConfig) if config.cluster.may_lead else ():
         with suppress(ProjectInvalid):  # That is among its obstacles.
@@ -46,3 +49,35 @@ def images(service: ComposeConfig) -> Iterator[tuple[str, object]]:
     from nefia.config.compose.checks import image_digests
 
     return image_digests(service)
+
+
+def missing_keys(service: ComposeConfig) -> Iterator[KeyMissing]:
+    """For a project that is not carried over, the same faults are `obstacles`."""
+    if service.origin is Origin.CARRIED_OVER:
+        from nefia.config.compose.checks import faults
+
+        yield from faults(service)
+
+
+def with_named_files(service: ComposeConfig, may_copy: Callable[[str], bool]) -> ComposeConfig:
+    from nefia.config.compose import named_files
+
+    return named_files.with_named_files(service, may_copy)
+
+
+def compared_files(service: ComposeConfig) -> Iterator[str]:
+    """Yield the bind mounts that are read-only, and the directories that images are built from."""
+    from nefia.config.compose.command import ProjectInvalid
+    from nefia.config.compose.project import recent_project
+
+    with suppress(ProjectInvalid):
+        project = recent_project(service)
+        yield from (each.source for each in project.binds if each.read_only)
+        contexts = (part.build.context for part in project.parts.values() if part.build)
+        yield from filter(os.path.isabs, contexts)  # The others are URLs.
+
+
+def data_directory(service: ComposeConfig, name: str, creates: bool) -> str | None:
+    from nefia.config.compose.local_data import directory_of
+
+    return directory_of(service, name, creates)

@@ -111,7 +111,7 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
 def _project_plan(config: ComposeConfig, start: Start) -> Plan:
     if start.project is None:
         raise OSError("the daemon has not read its project")
-    plan = compose.plan_of(config, start.project, start.environment | _told_to_worker(config))
+    plan = compose.plan_of(config, start.project)
     return evolve(plan, account=start.account)
 
 

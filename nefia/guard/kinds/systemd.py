@@ -69,12 +69,15 @@ def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Seq
     )
 
 
-def plan_of_slice(gated: GatedSlice, settings: str) -> Plan:
-    """Return the part of a plan that opens and fences a slice. See `GatedSlice.settings_file`."""
+def plan_of_slice(gated: GatedSlice, settings: str, needed: Sequence[str]) -> Plan:
+    """Return the part of a plan that opens and fences a slice. See `GatedSlice.settings_file`.
+
+    At a shutdown, the `needed` units stop only after the service has.
+    """
     return Plan(
         start=(
             Do(f"open the start gate of {gated.name}", lambda: gated.open_with(settings)),
-            _fence_unit(gated),
+            _fence_unit(gated, after=needed),
             _systemctl("start", gated.name),
             Do(f"open {gated.name}", gated.admit_cgroups),
         ),
@@ -169,7 +172,7 @@ def _finish_jobs(unit: _Unit) -> Run:
     return Run(("sh", "-c", script, unit.name), may_fail=True, what=f"let {unit.name} finish")
 
 
-def _fence_unit(unit: _Unit, *, keeps_loaded: bool = False) -> Run:
+def _fence_unit(unit: _Unit, *, keeps_loaded: bool = False, after: Sequence[str] = ()) -> Run:
     """Start the fence unit. Its ExecStopPost= works even if its waiting process is frozen.
 
     systemd forgets how an inactive unit has ended, unless another unit refers to it. With
@@ -190,6 +193,7 @@ def _fence_unit(unit: _Unit, *, keeps_loaded: bool = False) -> Run:
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
     ]
+    properties += [f"After={each}" for each in after]
     if keeps_loaded:
         properties.append(f"PropagatesReloadTo={name}")
     if guard := own_unit():

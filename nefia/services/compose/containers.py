@@ -12,8 +12,10 @@ from attrs import frozen
 from nefia.config.compose import engine
 from nefia.config.compose.engine import ListedContainer
 from nefia.config.compose.project import Project
-from nefia.guard.kinds.compose import SLICE_LABEL, START_LABEL
 
+SLICE_LABEL = "nefia.slice"
+START_LABEL = "nefia.start"
+"""Tells the containers of one start from those that an earlier one has left."""
 PROJECT_LABEL = "com.docker.compose.project"
 MADE_BY_COMPOSE = "com.docker.compose.config-hash"
 """The project's label is not enough, since a plain `docker run` gets that from a built image."""
@@ -145,7 +147,8 @@ def _troubles(project: Project, containers: Sequence[Container]) -> Iterator[Tro
         own = [each for each in containers if each.part == name]
         may_exit = project.may_exit(name)
         yield from filter(None, (_trouble_of(each, may_exit=may_exit) for each in own))
-        if len(own) < part.replicas:
+        # A prune removes one that has completed. If it has not, its dependents have a trouble.
+        if len(own) < part.replicas and not may_exit:
             yield Trouble(Severity.AILING, f"a container of {name} does not exist")
 
 

@@ -16,9 +16,8 @@ from pathlib import Path
 from nefia.base.atomic_files import write_atomically
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.schema.compose import SLICE_PREFIX
-from nefia.guard.kinds.compose import SLICE_LABEL
 from nefia.guard.kinds.systemd import GATES
-from nefia.services.compose.containers import containers_with, forbid_restarts
+from nefia.services.compose.containers import SLICE_LABEL, containers_with, forbid_restarts
 from nefia.services.systemd_units import DROP_INS, OWNER, gated_slices, heading_of, owner_of
 
 

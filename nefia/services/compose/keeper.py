@@ -22,8 +22,9 @@ from nefia.api.remarks.compose import OneOffContainerRuns, StrayContainerRuns
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
+from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.project import ProjectInvalid, recent_project
+from nefia.config.compose.project import recent_project
 from nefia.config.schema.compose import ComposeConfig
 from nefia.services import systemd_units
 from nefia.services.compose import containers, gates

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 import trio
@@ -16,15 +16,18 @@ from nefia.base.mask import Mask
 from nefia.base.program_output import MAX_OUTPUT_BYTES, cause_of_failure
 from nefia.config import ServiceConfig
 from nefia.config.compose import checks, engine
+from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.project import Project, ProjectInvalid, read_project
+from nefia.config.compose.named_files import with_named_files
+from nefia.config.compose.project import Project, read_project
+from nefia.config.files import reading
 from nefia.config.schema.compose import DOCKER, ComposeConfig
 from nefia.guard.commands import find_account
-from nefia.guard.ipc import ProjectFacts, Start
-from nefia.guard.kinds.compose import START_LABEL
+from nefia.guard.ipc import Start
 from nefia.guard.kinds.systemd import GatedSlice
-from nefia.services.compose import leftovers
+from nefia.services.compose import fenced, leftovers
 from nefia.services.compose.containers import (
+    START_LABEL,
     Container,
     Patience,
     Severity,
@@ -61,16 +64,15 @@ class ComposeService(ExternalService[ComposeConfig]):
     async def _start(self, start: Start) -> str:
         keeper = self._keeper
         deadline = keeper.clock.now() + self.config.start_timeout
-        self._project = project = await keeper.in_thread(_runnable_project, self.config)
+        project = await keeper.in_thread(_runnable_project, self.config, start.environment)
+        self._project = project
         await keeper.require_gate(self.config)
         try:
             await keeper.in_thread(leftovers.clear, project, self.config.slice)
         except DockerFailed as cause:
             raise ServiceFailed(f"cannot remove the leftovers of earlier starts: {cause}") from None
         label = keeper.starts[self.config.name] = secrets.token_hex(8)
-        facts = ProjectFacts(
-            project.name, project.files, tuple(project.parts), label, tuple(project.secrets)
-        )
+        facts = fenced.facts_of(self.config, project, label, start.environment)
         account = await self._read(find_account, None, None)
         error = await super()._start(replace(start, project=facts, account=account))
         try:
@@ -166,23 +168,31 @@ class ComposeService(ExternalService[ComposeConfig]):
         if await super().refresh():
             return True
         # A project that could not start again must not be stopped.
-        await self._keeper.in_thread(_runnable_project, self.config)
+        _require_none(await self._keeper.in_thread(checks.obstacles_of, self.config))
         return False
+
+    async def _file_digests(self) -> dict[str, bytes]:
+        service = await self._read(with_named_files, self.config)
+        return await self._read(reading.digests, service.all_files, [service])
 
 
 def _was_killed(trouble: Trouble) -> bool:
     return trouble.container is not None and trouble.container.exit_code == KILLED
 
 
-def _runnable_project(service: ComposeConfig) -> Project:
+def _runnable_project(service: ComposeConfig, start: Mapping[str, str]) -> Project:
     """Read the project, and make sure that it can run here. Blocks. Raises ServiceFailed."""
     try:
-        project = read_project(service)
+        project = read_project(service, start)
     except ProjectInvalid as error:
         raise ServiceFailed(str(error)) from None
-    if obstacle := next(iter(checks.judge(service, project)), None):
-        raise ServiceFailed(obstacle)
+    _require_none(checks.judge(service, project))
     return project
+
+
+def _require_none(obstacles: checks.Obstacles) -> None:
+    if first := next(iter(obstacles), None):
+        raise ServiceFailed(first)
 
 
 async def why_projects_cannot_run(services: Sequence[ServiceConfig]) -> str:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -40,6 +43,8 @@ cp /usr/bin/flock bin && cp --parents -L $(ldd /usr/bin/flock | grep -o '/[^ ]*'
 tar -cf /root/busybox.tar .
 """
 """Overlays cannot be stacked without end, hence the storage driver."""
+PLUGINS = "usr/local/lib/docker/cli-plugins"
+"""Docker prefers a Compose there to Debian's."""
 
 
 class DockerHost(NspawnMachine):
@@ -85,12 +90,25 @@ def make_image(
         machine.run("docker", "load", "--input=/shared/image.tar")
 
 
-def with_docker(image: Path) -> Kind:
+def with_docker(image: Path, *, newest_compose: bool) -> Kind:
     """Return the machines that boot the layers of `image`, and above them one with Docker."""
     base = base_image(DEBIAN)
     package = package_layer(DEBIAN, base)
     docker = cached_layer(package, "docker", INSTALL.encode(), _install, below=base)
-    return partial(DockerHost, image=Path(f"{docker}:{image}"))
+    image = Path(f"{docker}:{image}")
+    if newest_compose:
+        week = time.strftime("%G-%V").encode()
+        image = Path(f"{cached_layer(base, 'compose', week, _install_newest_compose)}:{image}")
+    return partial(DockerHost, image=image)
+
+
+def _install_newest_compose(root: Path) -> None:
+    (root / PLUGINS).mkdir(parents=True)
+    with scratch() as directory:
+        prefix = directory / "compose"
+        create = ("micromamba", "create", "--yes", "--quiet", f"--prefix={prefix}")
+        subprocess.run((*create, "--channel=conda-forge", "docker-compose"), check=True)
+        shutil.copy(prefix / "bin/docker-compose", root / PLUGINS)
 
 
 def _install(root: Path) -> None:
@@ -100,12 +118,13 @@ def _install(root: Path) -> None:
 
 
 @contextmanager
-def docker_cluster(timeouts: dict[str, str]) -> Iterator[Site]:
+def docker_cluster(timeouts: dict[str, str], *, newest_compose: bool = False) -> Iterator[Site]:
     """Yield three such machines that run this checkout, as a cluster with mTLS and no services."""
     with scratch() as layers, scratch() as directory:
-        kind = with_docker(image_of_checkout(DEBIAN, layers))
+        kind = with_docker(image_of_checkout(DEBIAN, layers), newest_compose=newest_compose)
         with Site(directory, kind) as site:
             first = site.machines[0]
+            first.type("docker compose version")
             first.write(YAML, own_config(first, timeouts))
             form_cluster(*site.machines)
             site.healthy()

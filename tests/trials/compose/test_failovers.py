@@ -120,7 +120,7 @@ def test_a_boot_starts_no_container_before_nefia_runs(judges):
 
 def test_without_the_fence_a_frozen_docker_leaves_two_copies(site, judges):
     no_kill = Patch("nefia/linux/cgroups.py", '_write(group / "cgroup.kill", b"1")', "pass")
-    no_fence_unit = Patch(SYSTEMD, "            _fence_unit(gated),\n", "")
+    no_fence_unit = Patch(SYSTEMD, "            _fence_unit(gated, after=needed),\n", "")
     with without(site, no_kill, no_fence_unit, NO_WATCHDOG):
         assert judges.overlaps(with_docker_frozen(frozen)) == ALL_JUDGES
 

@@ -1,0 +1,66 @@
+"""Turns the project that a start has resolved and judged into the file that the guard starts."""
+
+from __future__ import annotations
+
+import math
+import os
+import zlib
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from nefia.base.text import format_duration
+from nefia.config.compose.project import Project
+from nefia.config.queue_worker import planned_stop_seconds
+from nefia.config.schema.compose import ComposeConfig
+from nefia.guard import CLUSTER_ID, NODE_ID, OWN_WORKER_SOCKET, STOP_TIMEOUT, TERM
+from nefia.guard.ipc import ProjectFacts
+from nefia.services.compose.containers import SLICE_LABEL, START_LABEL
+
+GRANTED_SOCKET = "NEFIA_SOCKET"
+"""A start has this variable if the service has `queues` or `keys`."""
+FOR_CONTAINERS = (TERM, NODE_ID, CLUSTER_ID, OWN_WORKER_SOCKET, GRANTED_SOCKET)
+ALREADY_APPLIED = ("profiles", "env_file", "label_file")
+"""Compose would apply these keys again, with other variables or with files that have changed."""
+
+_ESCAPES = {code: f"\\u{code:04x}" for code in (*range(0x7F, 0xA0), 0x2028, 0x2029, 0xFEFF)}
+
+
+def facts_of(
+    service: ComposeConfig, project: Project, start: str, environment: Mapping[str, str]
+) -> ProjectFacts:
+    """`start` is the label by which the daemon will know the containers of this start."""
+    variables = {name: environment[name] for name in FOR_CONTAINERS if name in environment}
+    if service.is_worker:
+        variables[STOP_TIMEOUT] = format_duration(planned_stop_seconds(service))
+    escaped = {name: value.replace("$", "$$") for name, value in variables.items()}
+    parts = {}
+    for name, written in project.model["services"].items():
+        part = {key: value for key, value in written.items() if key not in ALREADY_APPLIED}
+        _merge(part, "labels", {SLICE_LABEL: service.slice, START_LABEL: start})
+        _merge(part, "environment", escaped)
+        if GRANTED_SOCKET in escaped:
+            # The directory, since each start of the daemon makes a new socket.
+            directory = os.path.dirname(escaped[GRANTED_SOCKET])
+            mount = {"type": "bind", "source": directory, "target": directory, "read_only": True}
+            part["volumes"] = [*part.get("volumes", ()), mount]
+        part["cgroup_parent"] = service.slice
+        # An optional dependency may be on a part whose profile is not active.
+        dependencies = part.get("depends_on", {}).items()
+        part["depends_on"] = {other: how for other, how in dependencies if other in project.parts}
+        if service.is_worker:  # When Docker itself stops, it gives a container only this long.
+            part["stop_grace_period"] = f"{math.ceil(service.stop_timeout)}s"
+        parts[name] = part
+    file = zlib.compress(_as_yaml(project.model | {"services": parts}))
+    return ProjectFacts(project.name, file, project.variables, tuple(project.secrets))
+
+
+def _merge(part: dict[str, Any], key: str, added: Mapping[str, str]) -> None:
+    part[key] = {**(part.get(key) or {}), **added}
+
+
+def _as_yaml(model: object) -> bytes:
+    """JSON is YAML, except that YAML refuses or folds some characters unless they are escaped."""
+    text = msgspec.json.encode(model).decode()
+    return text.translate(_ESCAPES).encode()
