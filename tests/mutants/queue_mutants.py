@@ -9,10 +9,20 @@ DEDUPLICATION = ("tests/state/test_deduplication.py",)
 CLAIMS = "nefia/admin/actions/queue.py"
 GATE = "nefia/admin/worker_gate.py"
 WORKERS = "tests/admin/test_worker_gate.py"
+TASKS = "nefia/state/queue/tasks.py"
+HELD = "nefia/admin/held_tasks.py"
+COURIER = "nefia/admin/courier.py"
+STATE_TESTS = "tests/state/test_exchange.py"
+HELD_TESTS = "tests/admin/test_held_tasks.py"
+AHEAD_TESTS = "tests/admin/test_claiming_ahead.py"
 
 
 def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:
     return Mutant(23, name, file, old, new, tests, simulated=False)
+
+
+def _ahead(name: str, file: str, old: str, new: str, test: str, simulated: bool = False) -> Mutant:
+    return Mutant(30, f"claiming ahead: {name}", file, old, new, (test,), simulated, "workers")
 
 
 QUEUE_MUTANTS = (
@@ -57,5 +67,121 @@ QUEUE_MUTANTS = (
         "extend_ack_or_fail.id, self.claim)",
         "extend_ack_or_fail.id, {*self.claim, *self.push})",
         (f"{WORKERS}::test_a_task_is_served_by_its_queue",),
+    ),
+    _ahead(
+        "slow tasks too",
+        HELD,
+        "min(fitting, 2 * self._limit, self._most)",
+        "min(2 * self._limit, self._most)",
+        f"{HELD_TESTS}::test_one_slow_task_ends_the_claiming_ahead",
+    ),
+    _ahead(
+        "a task waits behind a slow one",
+        HELD,
+        "now + RETURN_SECONDS if position else math.inf",
+        "math.inf",
+        f"{HELD_TESTS}::test_a_slow_task_holds_up_neither_a_result_nor_another_task",
+        simulated=True,
+    ),
+    _ahead(
+        "a stop keeps the tasks",
+        COURIER,
+        "self._tasks.return_waiting(boot_time())",
+        "pass",
+        f"{AHEAD_TESTS}::test_a_stop_returns_the_tasks_that_have_not_begun",
+    ),
+    _ahead(
+        "a return uses up an attempt",
+        TASKS,
+        "attempt=task.attempt - 1,",
+        "",
+        f"{STATE_TESTS}::test_reports_apply_before_the_claim_and_only_once",
+    ),
+    _ahead(
+        "a task with one attempt",
+        TASKS,
+        "if task.max_attempts == 1:",
+        "if False:",
+        f"{STATE_TESTS}::TestWhatIsClaimedAlone::test_a_task_with_one_attempt",
+        simulated=True,
+    ),
+    _ahead(
+        "a task that has failed before",
+        TASKS,
+        "        if task.token:",
+        "        if False:",
+        f"{STATE_TESTS}::TestWhatIsClaimedAlone"
+        "::test_a_task_that_crashes_its_workers_takes_no_neighbour_with_it",
+        simulated=True,
+    ),
+    _ahead(
+        "behind a task that must be alone",
+        TASKS,
+        "            if is_alone:",
+        "            if False:",
+        f"{STATE_TESTS}::TestWhatIsClaimedAlone::test_a_task_with_one_attempt",
+    ),
+    _ahead(
+        "the run of a schedule",
+        TASKS,
+        "return has_period or is_scheduled(task)",
+        "return False",
+        f"{STATE_TESTS}::TestWhatIsClaimedAlone::test_the_run_of_a_schedule",
+    ),
+    _ahead(
+        "a result waits for the next task",
+        HELD,
+        "held.due = now + REPORT_SECONDS",
+        "held.due = math.inf",
+        f"{HELD_TESTS}::test_a_slow_task_holds_up_neither_a_result_nor_another_task",
+    ),
+    _ahead(
+        "beside a result that has found no room",
+        "nefia/state/machine.py",
+        " or must_report_again:",
+        ":",
+        f"{STATE_TESTS}::test_nothing_is_claimed_while_a_result_has_no_room",
+    ),
+    _ahead(
+        "the queues take no turns",
+        TASKS,
+        "command.rotation + taken",
+        "command.rotation",
+        f"{STATE_TESTS}::test_priorities_come_first_and_queues_take_turns",
+    ),
+    _ahead(
+        "over ssh",
+        "nefia/cli/tasks/work.py",
+        'claim_ahead=not options["is_ssh"]',
+        "claim_ahead=True",
+        f"{AHEAD_TESTS}::test_queue_work_claims_ahead_unless_it_uses_ssh",
+    ),
+    _ahead(
+        "an old claim's lease is not confirmed",
+        HELD,
+        "return now < held.extend_at",
+        "return True",
+        f"{AHEAD_TESTS}::test_a_lease_is_confirmed_only_if_the_claim_is_old",
+    ),
+    _ahead(
+        "a repeated claim is released",
+        "nefia/state/deduplication.py",
+        "self.slots.amend(replace(first, delivery=SEVERAL))",
+        "pass",
+        f"{STATE_TESTS}::TestTheSlot::test_only_an_unread_claim_is_released",
+    ),
+    _ahead(
+        "a report reaches another queue",
+        "nefia/state/exchange.py",
+        "elif exchange.queue and task.queue != exchange.queue:",
+        "elif False:",
+        f"{STATE_TESTS}::test_a_refused_report_spoils_no_other",
+    ),
+    _ahead(
+        "a late result overwrites another worker's claim",
+        TASKS,
+        'if task.code != "lease_lost":',
+        "if False:",
+        f"{STATE_TESTS}::TestALateResult::test_is_refused_once_another_worker_has_the_task",
     ),
 )

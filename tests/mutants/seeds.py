@@ -40,6 +40,7 @@ SIMULATORS = {
     "corruptions": Simulator("tests.simulation.corruptions", 150),
     "provisioning": Simulator("tests.simulation.provisioning", 40, _timed),
     "kv": Simulator("tests.simulation.kv", 40, _timed),
+    "workers": Simulator("tests.simulation.claiming_ahead", 20, _timed),
     "guard": Simulator("tests.guard.guard_world", 2000, lambda run, seed, _: run(seed, 200) and ""),
 }
 

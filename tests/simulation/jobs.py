@@ -9,7 +9,14 @@ from pathlib import Path
 from attrs import frozen
 
 from tests.hash_seeds import printed_under_hash_seeds
-from tests.simulation import core_simulator, daemon_simulator, hostile, kv, provisioning
+from tests.simulation import (
+    claiming_ahead,
+    core_simulator,
+    daemon_simulator,
+    hostile,
+    kv,
+    provisioning,
+)
 from tests.simulation.availability.schedule import Availability
 from tests.simulation.history import to_lines
 from tests.simulation.hostile_client import HostileSimulation
@@ -24,6 +31,7 @@ SIMULATORS: dict[str, Callable[..., Report]] = {
     "availability": partial(daemon_simulator.simulate, of=Availability),
     "jobs": partial(daemon_simulator.simulate, of=LongJobs),
     "kv": kv.simulate,
+    "workers": claiming_ahead.simulate,
     "provisioning": provisioning.simulate,
     "hostile-clients": partial(daemon_simulator.simulate, of=HostileSimulation),
     "hostile-member": partial(daemon_simulator.simulate, of=LyingMember),
