@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack
 
-from nefia.admin import MAX_LINE_BYTES, WORKER_SOCKET_NAME
+from nefia.admin import GRANT_HINT, MAX_LINE_BYTES, SERVICE_SOCKET_NAME, WORKER_SOCKET_NAME
 from nefia.api.action import Request, declarations
 from nefia.api.legacy.requests import needing_upgrade
 from nefia.api.values import from_json
@@ -30,6 +30,7 @@ from nefia.base.errors import (
     TooLarge,
     UnknownAction,
 )
+from nefia.guard import OWN_SOCKET
 
 DEFAULT_TIMEOUT_SECONDS = 30.0
 CONNECT_TIMEOUT_SECONDS = 5.0
@@ -265,10 +266,17 @@ def _not_connected(path: str, error: OSError) -> NefiaError:
             hint="run the command as the socket's owner, or in the group of worker_socket.group",
             socket=path,
         )
+    if isinstance(error, PermissionError) and os.path.basename(path) == SERVICE_SOCKET_NAME:
+        return Permission(
+            f"you may not use the service's socket {path}",
+            hint="it is for the user: of that service, or the User= of its unit",
+            socket=path,
+        )
     if isinstance(error, PermissionError):
+        hint = "run the command as the daemon's user, or set admin_group: in nefia.yaml"
         return Permission(
             f"you may not use the admin socket {path}",
-            hint="run the command as the daemon's user, or set admin_group: in nefia.yaml",
+            hint=GRANT_HINT if OWN_SOCKET in os.environ else hint,
             socket=path,
         )
     reason = error.strerror or str(error)

@@ -11,7 +11,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from nefia.admin import SOCKET_VARIABLE
+from nefia.admin import GRANT_HINT, SOCKET_VARIABLE
+from nefia.admin.state_dir import is_denied
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
 from nefia.api.kv import KeyValue as KeyValue
@@ -151,21 +152,8 @@ def socket_of_service(environ: Mapping[str, str]) -> Path | None:
     state_dir = environ.get(STATE_DIR)
     if state_dir and _path(state_dir) != _path(os.path.dirname(admin)):
         return None
-    if not _is_denied(admin):
+    if not is_denied(admin):
         return _path(admin)
     if workers := environ.get(OWN_WORKER_SOCKET):
         return _path(workers)
-    raise Permission(
-        f"this service's user may not use the admin socket {admin}, and worker_socket.kv "
-        "granted no keys on the workers' socket when the service started",
-        hint="set worker_socket.kv and worker_socket.group in nefia.yaml, reload the daemon, and "
-        "restart the service",
-    )
-
-
-def _is_denied(socket: str) -> bool:
-    try:
-        os.stat(socket)
-    except OSError as error:  # A missing socket is that of a daemon which is restarting.
-        return isinstance(error, PermissionError)
-    return not os.access(socket, os.W_OK, effective_ids=True)
+    raise Permission(f"this service's user may not use the admin socket {admin}", hint=GRANT_HINT)

@@ -15,6 +15,7 @@ from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.base import places
 from nefia.base.encodings import NotText, decode_text
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR
 
 MAX_SEARCHED_BYTES = 64 * 1024
 _MENTION = re.compile(r"state_dir|\\[xuU]|\\ *$", re.MULTILINE)
@@ -28,6 +29,7 @@ _PLAIN = re.compile(
 def socket_for_client(*, state_dir: str | None = None, config: str | None = None) -> Path:
     """Return the socket of `--state-dir` or `--config`, or else `$NEFIA_SOCKET` or the default.
 
+    A service that cannot use its daemon's admin socket gets the workers' socket, if there is one.
     Raises what `state_dir_for_client` does.
     """
     if not (state_dir or config) and (named := os.environ.get(SOCKET_VARIABLE)):
@@ -35,7 +37,23 @@ def socket_for_client(*, state_dir: str | None = None, config: str | None = None
     directory = state_dir_for_client(
         state_dir=state_dir, config=config, environ=os.environ, is_root=os.geteuid() == 0
     )
-    return directory / SOCKET_NAME
+    admin = directory / SOCKET_NAME
+    workers = os.environ.get(OWN_WORKER_SOCKET)
+    own = os.environ.get(OWN_SOCKET)  # A container has none.
+    if not workers or state_dir or config or (own and not is_denied(own)):
+        return admin
+    is_named = os.environ.get(STATE_DIR) or os.environ.get("NEFIA_CONFIG")
+    is_in_use = os.path.isdir(directory) and not is_denied(str(admin))
+    means_another_daemon = str(admin) != own and (is_named or is_in_use)
+    return admin if means_another_daemon else Path(workers)
+
+
+def is_denied(socket: str) -> bool:
+    try:
+        os.stat(socket)
+    except OSError as error:  # A missing socket is that of a daemon which is restarting.
+        return isinstance(error, PermissionError)
+    return not os.access(socket, os.W_OK, effective_ids=True)
 
 
 def state_dir_for_client(

@@ -1,8 +1,8 @@
-"""Decides what the workers' socket serves (docs/guides/worker-socket.md).
+"""Decides what the workers' socket and the services' sockets serve (docs/guides/worker-socket.md).
 
-Its clients run on other machines and in containers, and are not trusted. Only the actions in
-`SERVED` pass, and only for the granted queues and keys, so a new action is refused until it is
-added here.
+Their clients run on other machines and in containers, and are not trusted. Only the actions in
+`SERVED` pass, and only for the granted queues and keys. A new action is refused until it has a case
+in `_require_grant`.
 """
 
 from __future__ import annotations
@@ -57,6 +57,10 @@ class WorkerGate:
     push: Collection[str]
     prefixes: tuple[str, ...] = ()
     """The beginnings of the granted keys."""
+    service: str = ""
+    """The service whose socket this is, or "" for the workers' socket."""
+    runs_here: Callable[[], bool] = lambda: True
+    """A service has its grants only while it runs."""
 
     def __call__(self, request: AdminRequest, reply: Reply) -> Callable[[], Awaitable[None]]:
         return partial(self._perform, request, reply)
@@ -74,10 +78,12 @@ class WorkerGate:
     async def _authorize(self, request: AdminRequest) -> None:
         """Raise Permission unless the request is granted, or the error of looking up its task."""
         if request.action not in SERVED:
-            raise Permission(
-                f"the workers' socket does not serve {request.action}",
-                hint="use the admin socket, on a member of the cluster",
-            )
+            raise self._not_served(request)
+        if not self.runs_here():
+            raise Permission(f"{self._socket} serves nothing, since that service does not run here")
+        await self._require_grant(request)
+
+    async def _require_grant(self, request: AdminRequest) -> None:
         match request.params:
             case api.QueuePush(queue=queue, key=key):
                 self._require_push(queue, key)
@@ -86,10 +92,10 @@ class WorkerGate:
                     self._require_push(task.queue, task.key)
             case api.Claim(queue=""):
                 raise Permission(
-                    "a claim on the workers' socket must name its queue", hint=_granted(self.claim)
+                    f"a claim on {self._socket} must name its queue", hint=_granted(self.claim)
                 )
             case api.Claim(queue=queue):  # The state holds an exchange's reports to it too.
-                _require(queue, self.claim, "claim")
+                self._require(queue, self.claim, "claim")
             case api.QueueGet(id=task_id):  # Whoever has pushed a task may wait for its result.
                 await self._require_task(task_id, {*self.claim, *self.push})
             case kv.KvGet(key=key) | kv.KvPut(key=key) | kv.KvDelete(key=key):
@@ -98,11 +104,36 @@ class WorkerGate:
                 self._require_prefix(prefix, f"all keys that begin with {shown(prefix)}")
             case kv.KvConnect():
                 pass
-            case extend_ack_or_fail:
+            case api.QueueExtend() | api.QueueAck() | api.QueueFail() as extend_ack_or_fail:
                 await self._require_task(extend_ack_or_fail.id, self.claim)
+            case _:
+                raise self._not_served(request)
+
+    @property
+    def _socket(self) -> str:
+        return f"the socket of {self.service}" if self.service else "the workers' socket"
+
+    def _setting(self, right: str) -> str:
+        """Name the setting that grants `right`, which is a key of `worker_socket:`."""
+        if not self.service:
+            return f"worker_socket.{right} in nefia.yaml"
+        return f"{'keys' if right == 'kv' else 'queues'}: of {self.service} in nefia.yaml"
+
+    def _not_served(self, request: AdminRequest) -> Permission:
+        return Permission(
+            f"{self._socket} does not serve {request.action}",
+            hint="use the admin socket, on a member of the cluster",
+        )
+
+    def _require(self, queue: str, granted: Collection[str], right: str) -> None:
+        if queue not in granted:
+            raise Permission(
+                f"{self._socket} does not grant {right} for the queue {shown(queue)}",
+                hint=f"{_granted(granted)}; see {self._setting(right)}",
+            )
 
     def _require_push(self, queue: str, key: str) -> None:
-        _require(queue, self.push, "push")
+        self._require(queue, self.push, "push")
         if is_key_of_a_sender(key):  # The task would use up that sender's share of the state.
             raise Permission(
                 f"the key {shown(key)} has a form that is reserved for the Reactor",
@@ -113,15 +144,15 @@ class WorkerGate:
         if not text.startswith(self.prefixes):
             granted = ", ".join(sorted(self.prefixes)) or "none"
             raise Permission(
-                f"the workers' socket does not grant {what}",
-                hint=f"its prefixes are: {granted}; see worker_socket.kv in nefia.yaml",
+                f"{self._socket} does not grant {what}",
+                hint=f"its prefixes are: {granted}; see {self._setting('kv')}",
             )
 
     async def _require_task(self, task_id: str, granted: Collection[str]) -> None:
         queue = self.local_queue_of(task_id) or await self._queue_on_leader(task_id)
         if queue not in granted:
             raise Permission(
-                f"the workers' socket does not grant this for the queue of task {task_id}",
+                f"{self._socket} does not grant this for the queue of task {task_id}",
                 hint=_granted(granted),
             )
 
@@ -132,14 +163,6 @@ class WorkerGate:
         if not answer["ok"]:
             raise NefiaError.from_json(answer["error"])
         return str(answer["result"]["task"]["queue"])
-
-
-def _require(queue: str, granted: Collection[str], right: str) -> None:
-    if queue not in granted:
-        raise Permission(
-            f"the workers' socket does not grant {right} for the queue {shown(queue)}",
-            hint=f"{_granted(granted)}; see worker_socket.{right} in nefia.yaml",
-        )
 
 
 def _granted(queues: Collection[str]) -> str:

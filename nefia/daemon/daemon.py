@@ -15,7 +15,7 @@ import os
 import secrets
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
@@ -73,6 +73,7 @@ from nefia.base.threads import in_thread
 from nefia.config import ClusterConfig, Config, carried_over
 from nefia.config.privacy import keep_private
 from nefia.config.queue_worker import planned_stop_seconds
+from nefia.config.schema.grants import Grants
 from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.config.service_files import channels_file
 from nefia.config.validation.cluster import is_open_without_tls
@@ -91,8 +92,9 @@ from nefia.daemon.runtime import (
     make_state_dir,
     tune_interpreter,
 )
+from nefia.daemon.service_sockets import ServiceSockets
 from nefia.daemon.startup import take_deferred_reload
-from nefia.daemon.worker_socket import WorkerSocket, variables_for_services
+from nefia.daemon.worker_socket import WorkerSocket
 from nefia.net.congestion import why_no_bbr
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
@@ -426,9 +428,30 @@ class Daemon:
         gate = WorkerGate(
             self.handle, self.answer, self._queue_of, config.claim, config.push, config.kv
         )
+        await self._serve_through(gate, listener)
+
+    async def _serve_service(
+        self, listener: trio.SocketListener, name: str, grants: Grants
+    ) -> None:
+        gate = WorkerGate(
+            self.handle,
+            self.answer,
+            self._queue_of,
+            claim=grants.queues,
+            push=grants.queues,
+            prefixes=grants.keys,
+            service=name,
+            runs_here=lambda: name in self._started_services(),
+        )
+        await self._serve_through(gate, listener)
+
+    async def _serve_through(self, gate: WorkerGate, listener: trio.SocketListener) -> None:
         await serve_workers(
             listener, gate, unread=self._requeuer.add, state_limit=self._state_limit
         )
+
+    def _started_services(self) -> Collection[str]:
+        return self._guard.started if self._guard else ()
 
     def _queue_of(self, task_id: str) -> str | None:
         """See `worker_gate.LocalQueueOf`."""
@@ -565,7 +588,9 @@ class Daemon:
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
                     raft_addresses=self._addresses,
                     extensions=[each.extension for each in self._features.parts],
-                    sockets=lambda: variables_for_services(self._config),
+                    sockets=ServiceSockets(
+                        lambda: self._config, self._started_services, self._serve_service, nursery
+                    ),
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)

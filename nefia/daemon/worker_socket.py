@@ -15,13 +15,12 @@ from pathlib import Path
 import structlog
 import trio
 
-from nefia.admin import SOCKET_NAME, WORKER_SOCKET_NAME
+from nefia.admin import WORKER_SOCKET_NAME
 from nefia.admin.socket_file import group_id_of, listening
 from nefia.api.remarks.daemon import WorkerSocketFailed
 from nefia.base.errors import NefiaError, Permission
 from nefia.base.threads import in_thread
-from nefia.config.schema.top_level import Config, WorkerSocketConfig
-from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET
+from nefia.config.schema.top_level import WorkerSocketConfig
 
 DIRECTORY_MODE = 0o755
 """The socket's own mode decides who may connect, so a change of its group needs none here."""
@@ -68,7 +67,7 @@ class WorkerSocket:
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         group_id = await in_thread(group_id_of, config.group, "worker_socket.group")
-        await in_thread(_make_directory, config.directory)
+        await in_thread(make_directory, config.directory)
         path = config.directory / WORKER_SOCKET_NAME
         # The lock waits for the previous socket, which may still be closing.
         async with self._serving, listening(path, group_id, name="workers' socket") as listener:
@@ -77,20 +76,11 @@ class WorkerSocket:
                 await self._serve(listener, config)
 
 
-def variables_for_services(config: Config) -> dict[str, str]:
-    """Return the variables by which `kv` in a service finds this daemon (`admin.kv_client`)."""
-    variables = {OWN_SOCKET: str(config.state_dir.absolute() / SOCKET_NAME)}
-    if config.worker_socket.kv:
-        workers = config.worker_socket.directory.absolute() / WORKER_SOCKET_NAME
-        variables[OWN_WORKER_SOCKET] = str(workers)
-    return variables
-
-
-def _make_directory(directory: Path) -> None:
+def make_directory(directory: Path, mode: int = DIRECTORY_MODE) -> None:
     """Create the directory, or check the one that exists. Raises OSError and Permission."""
     with suppress(FileExistsError):
-        directory.mkdir()
-        directory.chmod(DIRECTORY_MODE)  # The unit's umask would lock out the group.
+        directory.mkdir(mode)
+        directory.chmod(mode)  # The unit's umask would lock out the group.
     found = directory.stat()
     if found.st_uid not in (0, os.geteuid()) or found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise Permission(

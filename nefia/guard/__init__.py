@@ -29,13 +29,16 @@ OWN_SOCKET = "NEFIA_OWN_SOCKET"
 """The admin socket of the daemon that has started the service. Only `kv` goes by it, since a
 service's other commands may be meant for another daemon on the machine."""
 OWN_WORKER_SOCKET = "NEFIA_OWN_WORKER_SOCKET"
-"""The same for the workers' socket. It is set only if that socket grants keys."""
+"""The same for the workers' socket, if there is one. A client that may not use the admin socket
+turns to it."""
+SOCKET = "NEFIA_SOCKET"
+"""Only a service with `queues` or `keys` gets this one, which names the socket of its own."""
 STOP_TIMEOUT = "NEFIA_STOP_TIMEOUT"
 """Only workers get this one, both commands and units, so that they can return their jobs before
 they are killed."""
 STATE_DIR = "NEFIA_STATE_DIR"
-"""Only workers get this one, so that they find the daemon that has started them. See
-`config.queue_worker.works_for_own_daemon`."""
+"""Workers get this one, so that they find the daemon that has started them
+(`config.queue_worker.works_for_own_daemon`). So do services that cannot read it in nefia.yaml."""
 FOLLOWER = "follower"
 
 LEFTOVERS_ENVIRONMENT = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}

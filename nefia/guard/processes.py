@@ -30,7 +30,7 @@ from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.search_path import SearchPath
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
-from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, STOP_TIMEOUT
+from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, SOCKET, STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.stop_relay import StopRelay
@@ -41,7 +41,7 @@ from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
 if TYPE_CHECKING:  # The daemon imports this module too, and needs no effects.
     from nefia.guard.effects import Spawn
 
-OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR, OWN_SOCKET, OWN_WORKER_SOCKET})
+OWN_VARIABLES = SET_BY_NEFIA | {STOP_TIMEOUT, STATE_DIR, SOCKET, OWN_SOCKET, OWN_WORKER_SOCKET}
 """The variables that nefia gives to services. They hold no secrets."""
 MARK = "NEFIA_SERVICE_RUN"
 """Every command has this variable, with the value `<guard_mark>/<run>`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Protocol, TypeAlias
 
@@ -26,7 +26,7 @@ from nefia.services.data.disk import Disk
 from nefia.services.data.keeper import DataKeeper
 from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import update_fence_peers
-from nefia.services.interface import Guard, GuardedService, Service
+from nefia.services.interface import NO_SOCKETS, Guard, GuardedService, Service, Sockets
 from nefia.services.kinds import Parts, kind_of
 from nefia.services.tenure import TenureManager
 from nefia.services.virtual_ip.member_macs import MemberMacs
@@ -88,7 +88,7 @@ class ServiceFactory:
         is_installing: Callable[[], bool] = lambda: False,
         raft_addresses: Callable[[], Iterable[str]] = tuple,
         extensions: Iterable[MakeExtension] = (),
-        sockets: Callable[[], Mapping[str, str]] = dict,
+        sockets: Sockets = NO_SOCKETS,
         disk: Disk | None = None,
     ) -> None:
         self._node = node

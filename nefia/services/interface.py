@@ -19,6 +19,7 @@ from nefia.api.remarks import Remark
 from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
+from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 from nefia.guard.ipc import TailPart
 from nefia.node.outages.attendance import Attendance
@@ -53,6 +54,20 @@ class Remains(Enum):
     """The service is gone, but its `on_demote` or `PostDown` may still run."""
 
 
+class Sockets:
+    """The sockets on which the services' programs reach their daemon. A simulated one has none."""
+
+    def variables(self, service: ServiceBase | None) -> Mapping[str, str]:
+        """Return the variables that name them. A reload may change those."""
+        return {}
+
+    async def open_for(self, service: ServiceBase) -> None:
+        """Serve a service's grants during the run that is about to start. Raises ServiceFailed."""
+
+
+NO_SOCKETS = Sockets()
+
+
 @frozen
 class Tenure:
     """One period in which this node may run the services. It ends with the lease at the latest."""
@@ -65,10 +80,9 @@ class Tenure:
     """The reason why this node leads."""
     memory: Mapping[str, str] = field(factory=dict)
     """The values that this service stored in earlier tenures."""
-    sockets: Callable[[], Mapping[str, str]] = field(default=dict, eq=False, repr=False)
-    """Returns the variables that name this daemon's sockets. A reload may change them."""
+    sockets: Sockets = field(default=NO_SOCKETS, eq=False, repr=False)
 
-    def environment(self, role: str) -> dict[str, str]:
+    def environment(self, role: str, service: ServiceBase | None = None) -> dict[str, str]:
         """Return the variables that every command of a service gets."""
         return {
             NODE_ID: self.node_id,
@@ -76,7 +90,7 @@ class Tenure:
             ROLE: role,
             TERM: str(self.term),
             REASON: self.reason,
-            **self.sockets(),
+            **self.sockets.variables(service),
         }
 
 

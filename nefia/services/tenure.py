@@ -33,7 +33,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum
 
 import structlog
@@ -54,6 +54,7 @@ from nefia.node.node import Node
 from nefia.node.outages.attendance import Attendance
 from nefia.services import fencing_status
 from nefia.services.interface import (
+    NO_SOCKETS,
     CallsDevices,
     Guard,
     HealthSource,
@@ -61,6 +62,7 @@ from nefia.services.interface import (
     Service,
     ServiceState,
     SetDeadline,
+    Sockets,
     Tenure,
     TenureTask,
 )
@@ -132,7 +134,7 @@ class TenureManager(LeaderServices):
         set_deadline: SetDeadline = lambda gone_by: None,
         health: HealthSource | None = None,
         before_services: TenureTask | None = None,
-        sockets: Callable[[], Mapping[str, str]] = dict,
+        sockets: Sockets = NO_SOCKETS,
     ) -> None:
         self._sockets = sockets
         self._before_services = before_services

@@ -12,7 +12,7 @@ QUEUES = {"1": "build", "2": "reports", "3": "payroll", "4": "_reactor"}
 """The queue of each task. The gate grants claims for the first, and pushes for the second."""
 
 
-async def through_gate(request, *, local=QUEUES, leader_error=None, prefixes=()):
+async def through_gate(request, *, local=QUEUES, leader_error=None, prefixes=(), **options):
     """Return "passed" if the request reaches the daemon's handler, and else the gate's error."""
     results = []
 
@@ -23,7 +23,13 @@ async def through_gate(request, *, local=QUEUES, leader_error=None, prefixes=())
         return json.dumps({"ok": True, "result": {"task": task}}).encode()
 
     gate = WorkerGate(
-        lambda _, reply: reply("passed"), ask_leader, local.get, ["build"], ["reports"], prefixes
+        lambda _, reply: reply("passed"),
+        ask_leader,
+        local.get,
+        ["build"],
+        ["reports"],
+        prefixes,
+        **options,
     )
     await gate(request, results.append)()
     [result] = results

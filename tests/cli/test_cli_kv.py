@@ -223,13 +223,13 @@ class TestInAService:
             assert run("kv", "get", "k").stdout == "named"
 
     def test_a_user_without_any_socket_is_told_what_to_grant(self, own, monkeypatch):
-        monkeypatch.setattr(kv_client, "_is_denied", lambda socket: True)
+        monkeypatch.setattr(kv_client, "is_denied", lambda socket: True)
         with pytest.raises(Permission) as refused:
             nefia.Client().kv.get("k")
-        assert "worker_socket.kv" in refused.value.hint
+        assert "queues: and keys:" in refused.value.hint
 
     def test_a_worker_with_its_own_user_still_gets_the_workers_socket(self, own, monkeypatch):
-        monkeypatch.setattr(kv_client, "_is_denied", lambda socket: True)
+        monkeypatch.setattr(kv_client, "is_denied", lambda socket: True)
         monkeypatch.setenv("NEFIA_STATE_DIR", str(own))
         monkeypatch.setenv("NEFIA_OWN_WORKER_SOCKET", str(own / "workers.sock"))
         assert kv_client.socket_of_service(os.environ) == own / "workers.sock"

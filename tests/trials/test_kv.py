@@ -22,8 +22,7 @@ from tests.lab.hosts import needs_hosts
 from tests.lab.observer import Check
 from tests.lab.services import command
 from tests.lab.trusted import command_line
-from tests.manual.machines import parse
-from tests.manual.pages import blocks, program
+from tests.manual.pages import program
 from tests.waiting import repeating, until
 
 PAGE = "docs/guides/kv.md"
@@ -174,14 +173,11 @@ def test_a_restored_cursor_is_not_overwritten(site, importer):
 
 
 @needs_hosts
-def test_a_service_with_its_own_user_uses_the_workers_socket(site, importer, public):
-    [grant] = [parse(block.text) for block in blocks(PAGE) if "worker_socket:" in block.text]
+def test_a_service_with_its_own_user_uses_its_own_socket(site, importer):
     for machine in site.machines:
         open_python_to_all(machine.host)
-        directory = str(public / machine.node_id)
-        machine.configure(worker_socket=grant["worker_socket"] | {"directory": directory})
     trespass = ("sh", "-c", '"$@"; exec sleep infinity', "-", *NEFIA, "kv", "put", "payroll", "0")
-    user = {"user": grant["worker_socket"]["group"]}
+    user = {"user": "daemon", "keys": ["importer/"]}
     old = site.form(importer | user, command("trespasser", *trespass, **user))
     await_progress(old)
     until(lambda: "does not grant the key" in old.log_text, "the other key is refused")

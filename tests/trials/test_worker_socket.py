@@ -16,7 +16,7 @@ from tests.manual.pages import blocks, commands
 from tests.trials.fleet_pages import add_outsiders, follow, formed, tasks_of
 from tests.waiting import at_leisure
 
-ACCOUNT, SECTION, RELOAD, _, SSHD, RELOAD_SSHD, KEYS, UNIT, WORK = blocks(
+_, ACCOUNT, SECTION, RELOAD, _, SSHD, RELOAD_SSHD, KEYS, UNIT, WORK = blocks(
     "docs/guides/worker-socket.md"
 )
 SOCKET = "/run/nefia-workers/workers.sock"

@@ -24,6 +24,7 @@ SHARED_KEYS = (
     "task_retention",
     "state_limit",
     "ignore_warnings",
+    "worker_socket",
     "services",
 )
 """The top-level keys that should be equal on all nodes. So should `cluster.raft`."""
@@ -86,7 +87,7 @@ def has_only_comments(content: bytes) -> bool:
 
 
 def shared_part(text: str, directory: Path, *, for_witness: bool = False) -> str:
-    """Return the part of a member's nefia.yaml that a new node needs. A witness needs no services.
+    """Return the part of a member's nefia.yaml that a new node needs. A witness serves nobody.
 
     Relative paths are resolved against `directory`, the directory of the file.
     """
@@ -98,7 +99,7 @@ def shared_part(text: str, directory: Path, *, for_witness: bool = False) -> str
     if raft:
         cluster["raft"] = raft
     for key in [*document]:
-        if key not in SHARED_KEYS or (for_witness and key == "services"):
+        if key not in SHARED_KEYS or (for_witness and key in ("services", "worker_socket")):
             del document[key]
     if cluster:
         document.insert(0, "cluster", cluster)

@@ -30,10 +30,11 @@ from nefia.config.push.source import Source
 from nefia.config.push.store import Version
 from nefia.config.schema import compose
 from nefia.config.schema.data import DATA_KEYS
+from nefia.config.schema.grants import GRANT_KEYS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
-KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS), SAFE_DEFAULTS_LEVEL)
+KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS, *GRANT_KEYS), SAFE_DEFAULTS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 

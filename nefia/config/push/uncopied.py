@@ -81,7 +81,11 @@ def digests(
     `data` has the real paths of the declared data. A member of 0.9.0 knows no marks, and
     compares only what the command lines name.
     """
-    tops = (plan.directory, *plan.files, *(top for each in plan.file_sets for top in each.paths))
+    tops = [
+        plan.directory,
+        *plan.files,
+        *(Path(it) for each in plan.file_sets for it in each.paths),
+    ]
     places = _Places([*(Path(os.path.realpath(top)) for top in tops), *data])
     only_read: list[str] = []
     named: list[str] = []

@@ -9,6 +9,7 @@ from typing import Any
 from attrs import field, frozen
 
 from nefia.config.schema.data import MAX_PLACES, data_key, shared_data_key
+from nefia.config.schema.grants import keys_key, queues_key
 from nefia.config.schema.keys import BOOLEAN, TEXT, Kind, Texts, described, duration, setting
 from nefia.config.schema.service_base import (
     COPIED_PATH,
@@ -111,6 +112,8 @@ class ComposeConfig(ServiceBase):
         "`finishes_jobs`, the default is 10m.",
     )
     finishes_jobs: bool = finishes_jobs_key()
+    queues: tuple[str, ...] = queues_key()
+    keys: tuple[str, ...] = keys_key()
 
     @property
     def is_worker(self) -> bool:

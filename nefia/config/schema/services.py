@@ -14,6 +14,7 @@ from attrs import evolve, field, fields, frozen
 from nefia.base.text import InvalidValue
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.data import WithData
+from nefia.config.schema.grants import keys_key, queues_key
 from nefia.config.schema.keys import (
     BOOLEAN,
     DIAL_ADDRESS,
@@ -399,6 +400,8 @@ class CommandConfig(ProgramBase):
         "is killed stays the same.",
     )
     finishes_jobs: bool = finishes_jobs_key()
+    queues: tuple[str, ...] = queues_key()
+    keys: tuple[str, ...] = keys_key()
 
     def directory_for(self, key: str) -> str | None:
         return self.directory if key in IN_DIRECTORY else None

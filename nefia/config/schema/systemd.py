@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from nefia.base.text import InvalidValue
 from nefia.config.schema.data import WithData
+from nefia.config.schema.grants import keys_key, queues_key
 from nefia.config.schema.keys import Kind, Scalar, described, shown
 from nefia.config.schema.service_base import finishes_jobs_key, kind_of
 
@@ -60,6 +61,8 @@ class SystemdConfig(WithData):
         )
     )
     finishes_jobs: bool = finishes_jobs_key()
+    queues: tuple[str, ...] = queues_key()
+    keys: tuple[str, ...] = keys_key()
 
     @property
     def is_worker(self) -> bool:

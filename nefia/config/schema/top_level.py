@@ -11,7 +11,8 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from nefia.base.text import InvalidValue, is_printable
+from nefia.base.text import InvalidValue
+from nefia.config.schema.grants import PREFIXES, QUEUES
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     BOOLEAN,
@@ -33,7 +34,6 @@ from nefia.config.schema.keys import (
     size,
     whole_number,
 )
-from nefia.config.schema.reactor import queue_name
 from nefia.config.schema.services import KINDS as KINDS
 from nefia.config.schema.services import ServiceConfig as ServiceConfig
 from nefia.raft.priority import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
@@ -42,8 +42,6 @@ from nefia.tls.keystore import TlsFiles
 MAX_SERVICES = 128
 MAX_PEERS = 100
 MAX_HOST_NAMES = 100
-MAX_GRANTED_QUEUES = 100
-MAX_GRANTED_PREFIXES = 100
 SHORTEST = "10ms"
 """With shorter timeouts, an ordinary machine's scheduling delays would cause elections."""
 LONGEST_ELECTION = "1m"
@@ -278,18 +276,6 @@ class HttpConfig:
     )
 
 
-_QUEUES = Texts(Kind("queue name", queue_name), MAX_GRANTED_QUEUES)
-
-
-def _key_prefix(raw: Scalar) -> str:
-    if not isinstance(raw, str) or not raw or not is_printable(raw) or raw.endswith("*"):
-        raise InvalidValue(
-            f"{shown(raw)} cannot be a prefix of keys; write their beginning, such as importer/, "
-            "without a wildcard"
-        )
-    return raw
-
-
 @frozen(kw_only=True)
 class WorkerSocketConfig:
     """The `worker_socket:` section. The socket exists only while it grants a queue or keys."""
@@ -297,19 +283,19 @@ class WorkerSocketConfig:
     claim: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            _QUEUES, "", "The queues whose tasks a client may claim, extend, finish and read."
+            QUEUES, "", "The queues whose tasks a client may claim, extend, finish and read."
         ),
     )
     push: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            _QUEUES, "", "The queues to which a client may push, and whose tasks it may read."
+            QUEUES, "", "The queues to which a client may push, and whose tasks it may read."
         ),
     )
     kv: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            Texts(Kind("key prefix", _key_prefix), MAX_GRANTED_PREFIXES),
+            PREFIXES,
             "",
             "A client may read, write and list the keys that begin with one of these texts.",
         ),

@@ -52,10 +52,10 @@ class Health(HealthSource):
             nursery.start_soon(self._checks.run)
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
-        environment = tenure.environment("leader")
         ready = kind_of(config).ready
         if not isinstance(config, ServiceBase):
             return ""
+        environment = tenure.environment("leader", config)
         error = await self._run(config, "ready", ready, config.start_timeout, environment)
         return error or await self._ask(config, "check", environment)
 
@@ -141,7 +141,7 @@ class Health(HealthSource):
         while True:
             await sleep(self._clock, config.check_interval)
             asked_at = self._clock.now()
-            error = await self._ask(config, "check", tenure.environment("leader"))
+            error = await self._ask(config, "check", tenure.environment("leader", config))
             if not error:
                 failed_at.clear()
                 continue

@@ -107,8 +107,9 @@ class ExternalService(Generic[C]):
             await self._take_name()
             self._scripts = await self._script_digests()
             self._files = await self._file_digests()
-            environment = tenure.environment("leader")
             config = await self._with_env_file()
+            await tenure.sockets.open_for(config)
+            environment = tenure.environment("leader", config)
             if works_for_own_daemon(config):
                 environment[STATE_DIR] = str(self._guard.state_dir.absolute())
             start = Start(0, to_section(config), environment)
