@@ -39,7 +39,6 @@ from nefia.base.errors import (
     OutcomeUnknown,
     RecoveryRefused,
 )
-from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.base.text import format_duration, parse_address
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import (
@@ -261,9 +260,8 @@ def restore(
     question = "Replace all sessions, tasks, kv keys and tunnel peers?"
     confirm(question, yes=yes, refusal=RecoveryRefused)
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
-    level = max(status.feature_level, OLDEST_LEVEL)
     with opened(file) as (_, records):
-        made = steps(restore_id, records, info.place.term, level, kept)
+        made = steps(restore_id, records, info.place.term, kept)
         for number, step in enumerate(made):
             send = partial(setup.call, SnapshotRestore(encode_step(step), old_rights))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))

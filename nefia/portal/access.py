@@ -30,7 +30,6 @@ _STEP_FIELDS = (*gains.OWN_FIELDS, "back")
 
 async def overview(visit: Visit) -> Response:
     access = await visit.site.ask(PortalAccess(visit.secret))
-    assert access.policy is not None
     entries = defaultdict(list)
     for each in entries_of(access.policy.rules):
         entries[each.group].append(each)
@@ -173,7 +172,6 @@ async def _editor(
     access = await visit.site.ask(PortalAccess(visit.secret))
     if not access.is_editable:
         raise refusal("editing_off")
-    assert access.policy is not None
     with words.mistakes() as wrong:
         if visit.submitted and not visit.form["back"]:
             return await _preview_or_change(visit, edit(visit.form, access.policy))

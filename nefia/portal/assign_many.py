@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from nefia.api.hub import assignments as api
 from nefia.api.hub.tunnels import Handover
-from nefia.base.errors import Conflict, InvalidArgument, NewerFormat
+from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel import assignment_list
 from nefia.portal import gains, words
 from nefia.portal.site import Form
@@ -40,16 +40,9 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         for row, asked in enumerate(listed)
     )
     preview = keeping
-    has_options = True
     if with_options != listed:
-        try:
-            asked = api.PortalAssignMany(visit.secret, with_options, dry_run=True)
-            preview = await visit.site.ask(asked)
-            listed = with_options
-        except NewerFormat:
-            if has_answer:  # The administrator has ticked what cannot be done.
-                raise
-            has_options = False
+        listed = with_options
+        preview = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
     is_confirmed = has_answer and not gains.needs_answer(visit, preview.regroupings)
     if is_confirmed or (assigns and await visit.is_repeat()):
         try:
@@ -69,7 +62,6 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         preview=preview,
         listed=listed,
         keeping=keeping.results,
-        has_options=has_options,
         leavers=leavers,
         digest=gains.digest_of(preview.regroupings),
     )

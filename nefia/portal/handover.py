@@ -8,8 +8,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api.hub.people import PortalAssign, PortalPeople, PortalPerson
-from nefia.api.hub.portal import Changed, Device, PortalShow, refusal
-from nefia.base.errors import NewerFormat
+from nefia.api.hub.portal import Device, PortalShow, refusal
 from nefia.portal import gains, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
@@ -32,8 +31,8 @@ async def _give(visit: Visit, device: Device) -> Response:
     request = PortalAssign(visit.secret, visit.query("name"), visit.form["who"], keep_key=True)
     kept = await visit.site.ask(replace(request, dry_run=True))
     assert kept.handover is not None
-    dropped = await _with_group_dropped(visit, request)
-    effects = [*kept.regroupings, *(dropped.regroupings if dropped else ())]
+    dropped = await visit.site.ask(replace(request, drop_group=True, dry_run=True))
+    effects = [*kept.regroupings, *dropped.regroupings]
     had_user = device.person or kept.handover.has_former_user
     needs_answer = had_user or visit.form["confirmed"] or any(it.openings for it in effects)
     leavers = gains.leavers_among([kept.handover])
@@ -62,11 +61,3 @@ async def _give(visit: Visit, device: Device) -> Response:
         in_effect=given.in_effect,
         warnings=gains.warnings(given.regroupings),
     )
-
-
-async def _with_group_dropped(visit: Visit, request: PortalAssign) -> Changed | None:
-    """Return the dry run without the device's own group, or None if a member is too old for it."""
-    try:
-        return await visit.site.ask(replace(request, drop_group=True, dry_run=True))
-    except NewerFormat:
-        return None

@@ -17,7 +17,7 @@ from functools import partial
 import structlog
 import trio
 
-from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
+from nefia.base.errors import NefiaError, NoLeader, NotMember, TLSFailed
 from nefia.base.streams import PeerCertificate
 from nefia.base.text import format_second, printable
 from nefia.net.trust import Trust
@@ -233,7 +233,7 @@ class LateRenewal:
         is_confirmed = await self._is_confirmed(node_id, key)
         configuration = self._require_member(node_id, described.shown)  # It may be revoked by now.
         if not is_confirmed:
-            _require_provisional_is_safe(described, now, found)
+            _require_provisional_is_needed(described, now)
             self._unconfirmed.setdefault(node_id, configuration)
         start = max(now, datetime.fromtimestamp(configuration.not_before(node_id), UTC))
         if start > now + CERTIFICATE_CLOCK_SKEW:
@@ -294,13 +294,7 @@ class LateRenewal:
         return len((agreeing | {self._node_id}) & earlier.voters) >= majority(earlier.voters)
 
 
-def _require_provisional_is_safe(old: Description, now: datetime, found: Poll) -> None:
-    """Raise NefiaError unless a provisional certificate is needed, and understood by all."""
-    if older := [name for name, each in found.items() if isinstance(each, NewerFormat)]:
-        raise NewerFormat(
-            f"there is no leader, and {', '.join(older)} must be upgraded to accept provisional "
-            "certificates"
-        )
+def _require_provisional_is_needed(old: Description, now: datetime) -> None:
     needs_extension = old.is_provisional and own_ca.is_half_over(old, now)
     if old.is_valid_at(now) and not needs_extension:
         raise NoLeader("no leader has confirmed that the node is a member")

@@ -97,15 +97,13 @@ def steps(
     restore_id: str,
     records: Iterable[tuple[str, Record]],
     term: int,
-    level: int = 2,
     rights: Sequence[Rights] = (),
 ) -> Iterator[Step]:
     """Yield the steps that restore the sessions, tasks, keys and peers of a snapshot of `term`.
 
     Its history is left out, because it belongs to another time or cluster. So are its request ids,
-    whose changes may not have happened here. `level` is the cluster's feature level, and `rights`
-    are the cluster's present access rights that the restore keeps (`tunnels.rights`). Raises
-    DataDamaged.
+    whose changes may not have happened here. `rights` are the cluster's present access rights that
+    the restore keeps (`tunnels.rights`). Raises DataDamaged.
     """
     source = checked(records)
     _, counters = next(source)
@@ -131,21 +129,12 @@ def steps(
     settings = [
         each for each in merged if isinstance(each, PeerProfile | TunnelDefaults | TunnelAccess)
     ]
-    needs_level_3 = level >= 3 or bool(disabled) or not _valid_at_level_2(peers)
-    count = max(len(peers), len(disabled))
-    if needs_level_3:
-        count = max(count, 1)  # At least one part, even if it is empty.
-    for first in range(0, count, MAX_PART_PEERS):
-        some = slice(first, first + MAX_PART_PEERS)
-        if needs_level_3:
-            yield RestoreTunnelPeersV3(
-                restore_id, number, tuple(peers[some]), tuple(disabled[some])
-            )
-        else:
-            yield RestoreTunnelPeers(restore_id, number, tuple(peers[some]))
-        number += 1
     # Even an empty part has an effect: it says by which level's rules the restore ends.
-    for part in _by_size(settings) if settings or level >= 4 else ():
+    for first in range(0, max(len(peers), len(disabled), 1), MAX_PART_PEERS):
+        some = slice(first, first + MAX_PART_PEERS)
+        yield RestoreTunnelPeersV3(restore_id, number, tuple(peers[some]), tuple(disabled[some]))
+        number += 1
+    for part in _by_size(settings):
         profiles = tuple([each for each in part if isinstance(each, PeerProfile)])
         defaults = tuple([each for each in part if isinstance(each, TunnelDefaults)])
         access = tuple([each for each in part if isinstance(each, TunnelAccess)])
@@ -171,11 +160,6 @@ def _by_size(records: Iterable[Record]) -> Iterator[list[Record]]:
         part.append(record)
         size_bytes += len(_pack(record))
     yield part
-
-
-def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
-    networks = sum([max(len(peer.allowed_ips), 1) for peer in peers])
-    return networks <= MAX_NETWORKS_TO_REMOVE and not any(map(TunnelPeer.level_of_values, peers))
 
 
 def _parts(

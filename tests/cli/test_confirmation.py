@@ -12,6 +12,7 @@ NO_RULES = {
     "service": "wg0",
     "default": None,
     "ungrouped_peers": 0,
+    "policy": {"default": "unrestricted"},
     "groups": [{"group": "staff", "peers": 9, "rules": []}],
 }
 LOSSES = {

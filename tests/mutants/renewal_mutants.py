@@ -132,11 +132,4 @@ RENEWAL_MUTANTS = (
         "if certificate.is_provisional:",
         "a_provisional_leader_confirms_nobody_without_a_majority",
     ),
-    _mutant(
-        "an older member meets a provisional certificate",
-        LATE,
-        "if isinstance(each, NewerFormat)]:",
-        "if False]:",
-        "an_older_member_is_shown_no_provisional_certificate",
-    ),
 )

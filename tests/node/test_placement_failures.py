@@ -179,13 +179,3 @@ async def test_the_first_offer_does_not_wait_for_a_member_that_has_none():
     node.surveyed("b", offers=FIT)
     node.surveyed("c")
     assert node.offers_of("b") == {"b": FIT}
-
-
-async def test_an_offer_that_relies_on_an_older_voter_goes_to_the_longer_log():
-    node = Judged()
-    node.surveyed("b", offers=FIT, presumed=("c",))
-    assert node.offers_of("b") == {"b": FIT}
-    node.progress["b"].match_index -= 1
-    assert node.offers_of("b") == {"c": FIT}
-    node.silence("c")
-    assert node.offers_of("b") == {}

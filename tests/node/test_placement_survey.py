@@ -7,7 +7,6 @@ import trio
 from structlog.testing import capture_logs
 
 from nefia.base.errors import PeerUnreachable
-from nefia.net.call import UnknownCall
 from nefia.node.placement.results import Symptoms
 from nefia.node.placement.survey_messages import (
     MAX_NAMED,
@@ -28,7 +27,6 @@ SOUND = VoterState(log_end=(TERM, LOG_END))
 STALLED = VoterState(is_stalled=True, log_end=(TERM, LOG_END))
 WITHOUT_LANE = VoterState(counts=False, log_end=(TERM, LOG_END))
 AHEAD = VoterState(log_end=(TERM, LOG_END + 1))
-TOO_OLD = UnknownCall("the member")
 REFUSED = PeerUnreachable("connection refused")
 LOST = None
 
@@ -81,7 +79,6 @@ class Surveyor(StagedNode):
         (WITHOUT_LANE, REFUSED, Reach(can_commit=False)),
         (AHEAD, SOUND, Reach(offers=FIT)),
         (AHEAD, AHEAD, Reach()),
-        (AHEAD, TOO_OLD, Reach(offers=FIT, presumed=("c",))),
         (LOST, SOUND, Reach(offers=FIT)),
     ],
 )

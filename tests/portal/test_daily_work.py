@@ -29,7 +29,7 @@ async def test_ending_a_persons_access_lists_whom_they_let_in(web):
     admin, leaver = await web.admin(), await web.office.sign_in("ida", "it")
     own = (await leaver.add_device("phone"))["name"]
     await leaver("add", name="kiosk", public_key=new_key())
-    await leaver("invite", name="friend")
+    await leaver("invite_person", name="friend", new_person="friend")
 
     page = await end_all_access(admin, await person_page(admin, "Ida"))
     assert "phone" in page.rows[0]

@@ -63,7 +63,6 @@ class Member:
         self.members = members.keys()
         self._others = members
         self.is_connected = True
-        self.is_old = False
         self.may_lead = True
         self.hangs = False
         self.tails = {}
@@ -90,9 +89,6 @@ class Member:
 
     def serve(self, call, answer):
         self.answer = answer
-
-    def knows(self, name, call):
-        return not self._others[name].is_old
 
     async def ask(self, name, call, wanted, seconds):
         wanted = call.request.decode(call.request.encode(wanted))

@@ -29,7 +29,6 @@ from nefia.tls import own_ca
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA_KEY
 from nefia.tls.network import TlsNetwork, prepare
-from nefia.tls.openssl import SSL
 from tests.net.net_memory import NodeNetwork
 from tests.simulation.scripted import ALL, Script, play
 
@@ -323,17 +322,6 @@ def test_a_provisional_leader_confirms_nobody_without_a_majority() -> None:
                 await it.world.up["n5"].node.forwarder.ask("n1", RenewCertificate(expired), 5.0)
 
     play(script, size=5)
-
-
-def test_an_older_member_is_shown_no_provisional_certificate() -> None:
-    async def script(it: Script) -> None:
-        await it.off_for_400_days(["n1", "n2"])
-        with patch("nefia.tls.context.select_protocol", lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS):
-            await it.reboot(["n3"])
-        await stays_out(it, "n2")
-        assert "n3 must be upgraded" in it.why("n2")
-
-    play(script)
 
 
 # Where the operator is needed.

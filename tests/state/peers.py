@@ -15,7 +15,8 @@ from nefia.state.commands import (
     RotateTunnelKey,
 )
 from nefia.state.records import Refusal, TunnelOutcome, TunnelPeer
-from nefia.state.restore import PART_BYTES, decode_step, encode_step, steps
+from nefia.state.restore import PART_BYTES, decode_step, encode_step
+from tests.state.old_restore import steps
 from tests.state.state_driver import Driver
 
 

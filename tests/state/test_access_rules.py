@@ -18,9 +18,9 @@ from nefia.state.records import (
     NamedNetworks,
     TunnelAccess,
 )
-from nefia.state.restore import steps
 from nefia.state.tunnels.rights import TunnelRights
 from nefia.state.tunnels.validation import MAX_RESTRICTED_TUNNELS
+from tests.state.old_restore import steps
 from tests.state.peers import restore
 from tests.state.state_driver import Driver
 from tests.state.wire_records import POLICY

@@ -185,7 +185,7 @@ def test_a_restore_changes_neither_the_entries_nor_the_retention(hub):
     hub.sight(TRAIN)
     hub.do(commands.SetLogRetention(DAY_MS))
     before = hub.entries()
-    for step in steps("restore", saved, 1, level=6):
+    for step in steps("restore", saved, 1):
         hub.do(step)
     assert hub.machine.replaced == 1
     assert hub.entries() == before

@@ -38,7 +38,7 @@ def reported(driver: Driver) -> int:
 
 def restored(driver: Driver) -> Driver:
     other = at_level(driver=Driver(now_ms=driver.now_ms))
-    for step in steps("r", driver.machine.snapshot_records(), 1, SAFE_DEFAULTS_LEVEL):
+    for step in steps("r", driver.machine.snapshot_records(), 1):
         assert not isinstance(other.do(step), Refusal)
     return other
 

@@ -92,7 +92,7 @@ def test_restores_follow_the_declared_rule(declare, rule, restored, is_recovered
     note = declare(restore=rule)
     saved = holding(note("a", "deleted"), note("b", "old"))
     driver = Driver(holding(note("b", "new"), note("c", "added")))
-    for step in steps("r", saved.snapshot_records(), 1, level=5):
+    for step in steps("r", saved.snapshot_records(), 1):
         driver.do(decode_step(encode_step(step)))
     assert (driver.machine.replaced, texts(driver.machine)) == (1, restored)
     saved.tunnels.void_after_recovery()
@@ -103,7 +103,7 @@ def test_a_restore_carries_no_record_twice_or_against_its_rule(declare):
     note, driver = declare(), Driver()
     with pytest.raises(InvalidArgument, match="of this kind"):
         RestoreRecords("r", 0, "grant", msgspec.msgpack.encode([GRANT])).check()
-    begin, *_, part, _ = steps("r", holding(note("a", "1")).snapshot_records(), 1, level=5)
+    begin, *_, part, _ = steps("r", holding(note("a", "1")).snapshot_records(), 1)
     driver.do(begin)
     driver.do(replace(part, number=0))
     assert driver.refused(replace(part, number=1)) == "invalid_argument"

@@ -35,7 +35,7 @@ def contents(machine):
 
 
 def restore_steps(driver, saved):
-    *others, end = steps("r", saved, term=1, level=9)
+    *others, end = steps("r", saved, term=1)
     first = first_of_next_epoch(driver.term, driver.machine.last_token, end.first)
     return [decode_step(encode_step(step)) for step in (*others, replace(end, first=first))]
 

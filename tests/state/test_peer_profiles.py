@@ -17,8 +17,8 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import ClientSettings, PeerProfile, TunnelDefaults, TunnelPeer
-from nefia.state.restore import steps
 from nefia.state.tunnels import peers, profiles
+from tests.state.old_restore import steps
 from tests.state.peers import addition, at_level_3, key, restore, rotation, v4
 from tests.state.state_driver import DAY_MS, Driver
 

@@ -20,7 +20,7 @@ def states(driver):
 
 def restored(driver):
     other = Driver(now_ms=driver.now_ms)
-    for step in steps("r", driver.machine.snapshot_records(), 1, level=7):
+    for step in steps("r", driver.machine.snapshot_records(), 1):
         step = decode_step(encode_step(step))
         step.check()
         assert not isinstance(other.do(step), Refusal)

@@ -31,8 +31,9 @@ from nefia.state.commands import (
 from nefia.state.limits import MAX_RESTORED
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Refusal, TasksOutcome, TimeOutcome
-from nefia.state.restore import IDLE_TIMEOUT_MS, decode_step, encode_step, steps
+from nefia.state.restore import IDLE_TIMEOUT_MS, decode_step, encode_step
 from tests.state.crafted import BEGIN, CRAFTED, SOUND
+from tests.state.old_restore import steps
 
 LATER_MS = 60_000
 

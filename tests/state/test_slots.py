@@ -107,7 +107,7 @@ def test_a_new_slot_counts_against_the_limit():
 def test_a_restore_drops_the_slots():
     driver = Driver()
     write(driver, 1)
-    for step in list(steps("r", driver.machine.snapshot_records(), term=1, level=10)):
+    for step in list(steps("r", driver.machine.snapshot_records(), term=1)):
         driver.do(step)
     assert not driver.machine.remembers("s1")
 

@@ -18,8 +18,9 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import PeerSighting, Refusal, TunnelPeer
-from nefia.state.restore import decode_step, encode_step, steps
+from nefia.state.restore import decode_step, encode_step
 from nefia.state.tunnels import peers as tunnels
+from tests.state.old_restore import steps
 from tests.state.peers import add, addition, at_level_3, key, remove
 from tests.state.state_driver import Driver
 

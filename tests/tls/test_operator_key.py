@@ -109,7 +109,7 @@ def test_versions_only_grow_and_a_snapshot_restore_keeps_them():
     for stale in (first, evolve(second, body=b"other")):
         assert apply(machine, PutStatement.of(stale)).code == "conflict"
     assert apply(machine, PutStatement.of(evolve(first, version=2**60))).code == "invalid_argument"
-    for step in restore.steps("r", saved, 1, level=3):
+    for step in restore.steps("r", saved, 1):
         assert not isinstance(apply(machine, step), Refusal)
     assert machine.replaced == 1
     assert machine.statements.in_order() == [second]

@@ -256,8 +256,8 @@ class AccessRules(ReadResult):
     """The number of peers without a group that are not removed, with those of the tunnel's file."""
     groups: list[GroupAccess]
     """The groups, sorted by name."""
-    policy: Policy | None = None
-    """The same as it was written. Null from a leader before 0.7.0."""
+    policy: Policy
+    """The same as it was written."""
     warnings: tuple[str, ...] = ()
     """Likely mistakes in the policy. After a change, `effect` has them instead."""
     is_editable: bool | UnsetType = UNSET

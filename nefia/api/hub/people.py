@@ -14,15 +14,16 @@ from msgspec import Meta, Struct
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.hub.access import DryRun, Rule
 from nefia.api.hub.access_answers import Regroupings
-from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, PersonName
+from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, Invited, NewInvitation, PersonName
 from nefia.api.hub.portal import (
     Changed,
+    NewSecret,
     OnDevice,
-    PortalInvite,
     PortalRequest,
     Secret,
     SmallPageLimit,
     WithSecret,
+    check_secret,
 )
 from nefia.api.hub.tunnels import OnPeer, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
@@ -292,12 +293,16 @@ class PortalAddPerson(WithSecret[PersonDetail]):
     is_namesake: IsNamesake = False
 
 
-class PortalInvitePerson(PortalInvite, kw_only=True):
-    """Like `portal_invite`, and first add or change the person. The peer's `owner` is the person's
+class PortalInvitePerson(NewInvitation, PortalRequest[Invited], kw_only=True):
+    """Make an invitation, and first add or change its person. The peer's `owner` is the person's
     name. For administrators. Internal."""
 
     action = "portal_invite_person"
 
+    secret: Secret
+    new_secret: NewSecret = ""
+    person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
+    """Whose device it will be, as in `person_show`."""
     new_person: ShortText = ""
     """Instead of `person`, the subject of a guest who has no device yet."""
     person_name: ShortText = ""
@@ -311,6 +316,7 @@ class PortalInvitePerson(PortalInvite, kw_only=True):
     is_namesake: IsNamesake = False
 
     def check(self) -> Self:
+        check_secret(self.new_secret)
         if bool(self.person) == bool(self.new_person):
             raise InvalidArgument('give either "person" or "new_person"')
         check_change(None, self.person_unset, group=self.person_group, expires=self.person_expires)

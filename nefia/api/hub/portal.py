@@ -18,10 +18,8 @@ from nefia.api.history import LastFailover
 from nefia.api.hub.access import DryRun, Rule
 from nefia.api.hub.access_answers import Advice, Regroupings
 from nefia.api.hub.grants import (
-    MAX_PERSON_CHARACTERS,
     InvitationPage,
     Invited,
-    NewInvitation,
     PersonName,
     Revoked,
     SignIn,
@@ -680,21 +678,6 @@ class PortalEnable(OnDevice[Changed]):
     """Admit a disabled peer again. For administrators."""
 
     action = "portal_enable"
-
-
-class PortalInvite(NewInvitation, PortalRequest[Invited], kw_only=True):
-    """Make an invitation, which replaces an open one of this name. For administrators."""
-
-    action = "portal_invite"
-
-    secret: Secret
-    new_secret: NewSecret = ""
-    person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
-    """Whose device it will be, as in `person_show`. By default a guest's, who is called `name`."""
-
-    def check(self) -> Self:
-        check_secret(self.new_secret)
-        return super().check()
 
 
 class PortalReissue(OnDevice[Invited]):

@@ -173,9 +173,7 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
     message takes the place of its content. The data of the `services` does not count, since it is
     meant to differ.
 
-    The key is the path with a final slash. Members compare each key that both have, and nefia 0.8.0
-    has the plain path, with a digest that covers `BYTECODE`. So the plain path is a key too, unless
-    it is a directory with Python modules. That second key can go once no member of 0.8.0 may join.
+    The key is the path with a final slash, as in 0.9.0, since members compare by key.
     """
     if not paths:
         return {}
@@ -190,10 +188,7 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
                     tree["/"] = effective(tree["/"], map(reader.parent, real.parents[:-1]))
         except NefiaError as error:
             tree = error.message
-        digest = sha256(msgspec.msgpack.encode(tree)).digest()
-        found[f"{path}/"] = digest
-        if isinstance(tree, str) or not any(name.endswith(".py") for name in tree):
-            found[path] = digest
+        found[f"{path}/"] = sha256(msgspec.msgpack.encode(tree)).digest()
     return found
 
 

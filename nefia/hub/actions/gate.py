@@ -10,7 +10,13 @@ import trio
 
 from nefia.api.action import Request
 from nefia.api.hub import portal as api
-from nefia.api.hub.people import PortalOnPerson, PortalPeople, PortalRenamePerson, PortalSetPerson
+from nefia.api.hub.people import (
+    PortalInvitePerson,
+    PortalOnPerson,
+    PortalPeople,
+    PortalRenamePerson,
+    PortalSetPerson,
+)
 from nefia.api.hub.portal import refusal
 from nefia.base.caller import set_caller
 from nefia.base.errors import OutcomeUnknown
@@ -35,7 +41,7 @@ Asked: TypeAlias = (
     | PortalOnPerson
     | PortalSetPerson
     | PortalRenamePerson
-    | api.PortalInvite
+    | PortalInvitePerson
 )
 """A request with a secret. A struct can take its fields from only one base."""
 

@@ -180,12 +180,12 @@ class GrantActions:
             raise Conflict(f"the portal serves {served}, and no other tunnel", hint=hint)
         return served
 
-    async def invite(self, request: api.TunnelInvite, secret: str, by: str = "") -> api.Invited:
+    async def invite(self, request: api.TunnelInvite, secret: str) -> api.Invited:
         await self._node.replica.read()
         grant, warnings = await self.prepare_invitation(request, secret)
         grant = await self._with_invitee(grant, request.person)
         self._require_no_link_of_another(grant)
-        return await self.store_invitation(grant, secret, request.valid, by, warnings)
+        return await self.store_invitation(grant, secret, request.valid, "", warnings)
 
     def _require_no_link_of_another(self, new: Grant) -> None:
         """Refuse an invitation that would end somebody else's open one of the same name."""

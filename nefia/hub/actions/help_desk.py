@@ -20,7 +20,6 @@ from nefia.api.remarks.node import NoStandbyReady
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.grants import new_secret
 from nefia.hub.actions.machines import public_verdict
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.together import Attempt
@@ -178,23 +177,6 @@ class HelpDesk:
             asked = tunnels.OnPeer(peer.public_key, visit.grant.service)
             done = await visit.changer(peer).set_disabled(asked, is_disabled=is_disabled)
             return visit.changed(done)
-
-    @performs(api.PortalInvite)
-    async def portal_invite(self, request: api.PortalInvite) -> grants.Invited:
-        async with self._gate.turn(request):
-            grant = await self._gate.admin(request.secret)
-            check("bad_name", validation.check_name, as_stored(request.name))
-            check_settings(request.owner, request.group)
-            asked = grants.TunnelInvite(
-                request.name,
-                request.valid,
-                request.expires,
-                request.owner,
-                request.group,
-                person=request.person,
-            )
-            secret = request.new_secret or new_secret()
-            return await self._grants.invite(asked, secret, grant.hash)
 
     @performs(api.PortalInvitations)
     async def portal_invitations(self, request: api.PortalInvitations) -> grants.InvitationPage:

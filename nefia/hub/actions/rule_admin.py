@@ -218,7 +218,7 @@ class RuleAdmin:
             command = self._command(request, name, self._stored(name), AccessPolicy())
             await self._hubs.context.commit(command, request.request_id)
             await self._hubs.record(AccessEnded(name))
-        rules = api.AccessRules(name, None, 0, [])
+        rules = api.AccessRules(name, None, 0, [], edits.shown(AccessPolicy()))
         return api.AccessResult(rules, changed=not request.dry_run, in_effect=True)
 
     def _stored(self, service: str) -> AccessPolicy:

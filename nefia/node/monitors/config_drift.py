@@ -289,7 +289,7 @@ class DriftMonitor:
         # A file that only one side names is no drift. Either the other side's version does not
         # compare it, or it is a flag of one node. If a service names another path, its key differs.
         keys = [
-            key.removesuffix("/")  # A path of `files:` has two keys (`files.reading.digests`).
+            key.removesuffix("/")  # As in `files.reading.digests`.
             for key in differing(own, leaders)
             if key.startswith(prefix) and key != PIN
             if not _is_file(key) or (key in own and key in leaders)

@@ -140,15 +140,11 @@ class Failures:
         if self._awaits_more_offers(unaffected):
             return {}
         reachable = followers.caught_up(self._raft, self._clock.now(), 0)
-        offers = {}
-        for peer, heard in self._findings.heard.items():
-            team = (peer, *heard.reach.presumed)
-            if peer in unaffected and reachable.issuperset(team):
-                # A voter of an earlier version does not say how long its log is. If it is the
-                # longest, that voter would refuse its vote, but could win the election itself.
-                longest = max(team, key=lambda voter: leader.progress[voter].match_index)
-                offers[longest] = heard.reach.offers
-        return offers
+        return {
+            peer: heard.reach.offers
+            for peer, heard in self._findings.heard.items()
+            if peer in unaffected and peer in reachable
+        }
 
     def _awaits_more_offers(self, unaffected: list[str]) -> bool:
         """The best voter may not be the first whose offer counts, so the rest get a moment."""

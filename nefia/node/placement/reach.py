@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from contextlib import suppress
 from itertools import count
 
 import structlog
@@ -22,7 +23,6 @@ from attrs import evolve
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.net.call import UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.findings import PAUSE_SECONDS, Findings
 from nefia.node.placement.lease_trial import LeaseTrial
@@ -222,12 +222,8 @@ class ReachSurvey:
 
         async def ask() -> None:
             nonlocal state
-            try:
+            with suppress(NefiaError):
                 state = await self._mesh.calls.ask(peer, PROBE, request, 2 * longest)
-            except UnknownCall:
-                state = VoterState()
-            except NefiaError:
-                pass
             nursery.cancel_scope.cancel()
 
         self._round_trips.ping(peer)
@@ -274,7 +270,6 @@ class ReachSurvey:
             black_holes=tuple(self._black_holes()[:MAX_NAMED]),
             stalled=tuple(stalled[:MAX_NAMED]),
             offers=self._best_fitness_among(working) if would_win else (),
-            presumed=tuple(it for it in electors if not states[it].log_end)[:MAX_NAMED],
         )
 
     def _electors_among(self, voters: list[str]) -> list[str]:

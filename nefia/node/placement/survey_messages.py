@@ -50,7 +50,7 @@ class Reach:
     """If such a majority would also elect it, the best `Eligibility.fitness` in there besides the
     leader's. Otherwise it is empty."""
     presumed: tuple[str, ...] = ()
-    """The voters that it has counted although they are too old to describe their disk and log."""
+    """Always empty. It keeps its place, since 0.9.0 reads the fields by their order."""
     lapse: int = 0
     """If the node leads and has had two setbacks or more, the newest one (`results`)."""
     outlasted: int = 0

@@ -8,7 +8,7 @@ from __future__ import annotations
 import trio
 
 from nefia.base.errors import NefiaError
-from nefia.net.call import RAW, Call, UnknownCall
+from nefia.net.call import RAW, Call
 from nefia.node.node import Node
 from nefia.services.links import Links
 
@@ -30,8 +30,6 @@ class MemberMacs:
         async def ask(peer: str) -> None:
             try:
                 answers.add(await self._node.calls.ask(peer, HAS_MAC, mac, ASK_SECONDS))
-            except UnknownCall:  # An earlier version.
-                answers.add(False)
             except NefiaError:
                 answers.add(None)
 

@@ -515,7 +515,10 @@ class Company:
     async def invite(self, name: str) -> None:
         by, group = self.anybody(), self.random.choice(("", *GROUPS))
         params = {"name": f"i{next(self.numbers)}", "person": name, "group": group}
-        request = by.visitor("invite", **params) if by else self.office.tunnel("invite", **params)
+        if by:
+            request = by.visitor("invite_person", **params)
+        else:
+            request = self.office.tunnel("invite", **params)
         may = self.is_active(name) and not self.is_bound(name, group)
         if made := await outcome(request, is_allowed=may and (not by or self.administers(by))):
             people = name, *(by.people if by else ())

@@ -44,7 +44,7 @@ async def begin_restore(office: Office, saved: list):
     while cursor:
         page = await office.ask("snapshot_rights", cursor=cursor)
         records, cursor = records + page["records"], page["cursor"]
-    *parts, last = map(encode_step, steps(name, saved, 1, 4, decode_rights(records)))
+    *parts, last = map(encode_step, steps(name, saved, 1, decode_rights(records)))
     for part in parts:
         await office.ask("snapshot_restore", step=part)
 

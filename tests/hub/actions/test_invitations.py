@@ -122,8 +122,6 @@ async def test_nobody_is_invited_without_a_free_address(office):
         await office.tunnel("invite", name="anna")
     admin = await office.admin()
     with refused("no_address"):
-        await admin("invite", name="anna")
-    with refused("no_address"):
         await admin("invite_person", name="anna", new_person="Anna")
     assert not (await office.tunnel("invitations"))["invitations"]
 

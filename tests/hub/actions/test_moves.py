@@ -138,7 +138,8 @@ async def test_invitations_and_admitted_peers_follow(office):
     ada = await office.sign_in("ada", "it")
     await office.sign_in("bob")
     used, by_ada = [
-        Visitor(office, secret_in(await ada("invite", name=name))) for name in ("gina", "hugo")
+        Visitor(office, secret_in(await ada("invite_person", name=name, new_person=name)))
+        for name in ("gina", "hugo")
     ]
     await used.use()
     for_bob = await office.invite("laptop", person="bob")

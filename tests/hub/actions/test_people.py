@@ -30,7 +30,9 @@ pytestmark = pytest.mark.slow
 
 
 async def invited_by(admin, name):
-    return Visitor(admin.office, secret_in(await admin("invite", name=name)))
+    return Visitor(
+        admin.office, secret_in(await admin("invite_person", name=name, new_person=name))
+    )
 
 
 async def test_a_leaving_administrator_keeps_nothing(office):
@@ -199,7 +201,7 @@ async def test_the_preview_takes_an_unrecorded_persons_group_from_their_devices(
 
 async def test_a_restore_brings_back_old_rights_only_if_it_says_so(office):
     async def send(name, **params):
-        for step in steps(name, saved, 1, 5):
+        for step in steps(name, saved, 1):
             await office.ask("snapshot_restore", step=encode_step(step), **params)
         await trio.sleep(3)
 
@@ -223,7 +225,7 @@ async def test_a_namesake_inherits_no_group(office):
         await (await office.invite("gina", group="guests")).use()
         await office.tunnel("remove", name="gina")
     await office.ask("person_set", who="gina", group="office")
-    with refused("person_exists"):
+    with refused("known_person"):
         await invited_by(await office.admin(), "gina")
     with pytest.raises(Conflict, match="a person gina already") as raised:
         await office.invite("gina", group="guests")

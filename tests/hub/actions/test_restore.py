@@ -158,7 +158,7 @@ async def test_a_key_that_was_enabled_since_stays_so(office: Office, is_merged: 
         "disables it with or without --old-rights.",
         "ann of wg0 is enabled now, and disabled in the snapshot.",
     ]
-    for step in steps("r", saved, 1, 4, present if is_merged else ()):
+    for step in steps("r", saved, 1, present if is_merged else ()):
         await office.ask("snapshot_restore", step=encode_step(step))
     await trio.sleep(3)
     assert (key in access(office), PRINTER in access(office)) == (is_merged, False)

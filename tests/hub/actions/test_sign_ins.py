@@ -136,14 +136,15 @@ async def test_an_administrator_manages_a_peer_and_the_history_names_the_person(
     assert (await ada("overview"))["disabled"] == 1
     await ada("enable", name="anna")
     await ada("remove", name="anna")
-    made = await ada("invite", name="bob", new_secret="i" * 22)
-    assert await ada("invite", name="bob", new_secret="i" * 22) == made
+    for_bob = {"name": "bob", "new_person": "bob", "new_secret": "i" * 22}
+    made = await ada("invite_person", **for_bob)
+    assert await ada("invite_person", **for_bob) == made
     assert (await ada("invitations"))["invitations"] == [made["invitation"]]
     assert await ada("uninvite", name="bob") == {"revoked": 1}
     with refused("bad_link"):
         await Visitor(office, secret_in(made)).use()
     _, *events = await office.history()
-    assert len(events) == 9
+    assert len(events) == 10
     assert {by for _, by in events} == {f"Ada L. (portal {(await ada('me'))['id']}) on n1"}
 
 
@@ -170,8 +171,8 @@ async def test_what_an_administrator_types_is_checked(office, reason, params):
     ada, asked = await office.admin(), {"name": "anna"} | params
     with refused(reason):
         await ada("add", public_key=new_key(), **asked)
-    with refused(reason):
-        await ada("invite", **asked)
+    with refused("bad_device_group" if "group" in params else reason):
+        await ada("invite_person", new_person=asked.pop("owner", "Anna"), **asked)
 
 
 async def test_people_cannot_be_moved_to_a_group_without_a_name(office):

@@ -86,7 +86,7 @@ async def test_old_rights_are_those_of_the_snapshot(office):
     key, before, after = await around_eve(office)
     await office.ask("person_suspend", who="Eve")
     await restore(office, before)
-    for step in steps("old", after, 1, 5):
+    for step in steps("old", after, 1):
         await office.ask("snapshot_restore", step=encode_step(step), old_rights=True)
     await trio.sleep(3)
     assert key in access(office)

@@ -5,6 +5,7 @@ import pytest
 import trio
 
 from nefia.api.hub.access import AccessRules, Rule
+from nefia.api.hub.access_policy import Policy
 from nefia.api.hub.tunnels import PeerPage
 from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
@@ -43,7 +44,9 @@ async def test_restrictions_and_addresses_are_kept(office, tmp_path, write):
     assert (await office.peer("Jürgens-iPhone-5"))["has_preshared_key"]
     new = await office.tunnel("add", name="new", public_key=Client(0).public_key)
     assert [*new["peer"]["allowed_ips"]] == ["10.8.0.152/32"]
-    assert not (await planned(office, file, AccessRules("wg0", "none", 0, []))).peers
+    assert not (
+        await planned(office, file, AccessRules("wg0", "none", 0, [], Policy("none")))
+    ).peers
 
 
 async def test_no_state_on_the_way_admits_a_barred_client(three, tmp_path, nursery):
@@ -74,7 +77,9 @@ async def test_what_an_earlier_import_has_lost_is_named(office, tmp_path):
     file = write_15(tmp_path, [client])
     with pytest.raises(Conflict, match="would cut off old"):
         await planned(office, file)
-    note = (await planned(office, file, AccessRules("wg0", "none", 1, []))).notes[-1]
+    note = (await planned(office, file, AccessRules("wg0", "none", 1, [], Policy("none")))).notes[
+        -1
+    ]
     assert note.endswith(f"ends it at {client.expiry[:19]}Z, and wg-easy limits it to 10.1.0.1/32.")
 
 
@@ -82,12 +87,12 @@ async def test_unrestricted_clients_stay_so_and_too_many_rules_disable(office, t
     clients = [Client(2, limits=EVERYTHING)]
     clients += [Client(n, limits=[f"10.1.{n}.{i}:1" for i in range(100)]) for n in range(3, 8)]
     file = write_15(tmp_path, clients)
-    plan = await planned(office, file, AccessRules("wg0", "any", 0, []))
+    plan = await planned(office, file, AccessRules("wg0", "any", 0, [], Policy("any")))
     assert not plan.peers[0].group
     assert "added later reaches everything" in plan.notes[-1]
     assert not any(each.disabled for each in plan.peers)
 
-    plan = await planned(office, file, AccessRules("wg0", "none", 0, []))
+    plan = await planned(office, file, AccessRules("wg0", "none", 0, [], Policy("none")))
     assert plan.groups[plan.peers[0].group] == (Rule("any"),)
     assert [each.disabled for each in plan.peers] == [False] * 5 + [True]
     assert plan.groups[plan.peers[5].group] == ()

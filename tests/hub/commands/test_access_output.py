@@ -34,7 +34,7 @@ def places(text, excluded=()):
 
 
 def test_a_tunnel_without_rules(capsys):
-    access_output.show_rules(AccessRules("wg0", None, 2, []))
+    access_output.show_rules(AccessRules("wg0", None, 2, [], Policy("unrestricted")))
     assert printed(capsys) == ["wg0 has no access rules, so its peers reach everything."]
 
 

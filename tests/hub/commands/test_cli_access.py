@@ -14,6 +14,8 @@ from nefia.cli.output import note
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.hub.commands.answers import ADDED, DETAIL, sent
 
+WG0 = {"service": "wg0", "policy": {"default": "none"}}
+
 
 def test_a_change_names_the_groups_that_reach_nothing(tmp_path):
     groups = [
@@ -21,7 +23,7 @@ def test_a_change_names_the_groups_that_reach_nothing(tmp_path):
         {"group": "printers", "peers": 2, "rules": []},
         {"group": "staff", "peers": 9, "rules": []},
     ]
-    rules = {"service": "wg0", "default": "group:stafff", "ungrouped_peers": 1, "groups": groups}
+    rules = WG0 | {"default": "group:stafff", "ungrouped_peers": 1, "groups": groups}
     result = {"access": rules, "changed": True, "in_effect": True}
     with FakeDaemon(tmp_path, tunnel_access=rules, tunnel_access_allow=result):
         said = " ".join(run("tunnel", "access", "allow", "contractors", "hub").stderr.split())
@@ -46,7 +48,7 @@ def test_a_terminal_asks_before_the_first_rule_cuts_a_group_off(
 ):
     monkeypatch.setattr("os.isatty", lambda _: True)
     groups = [{"group": "staff", "peers": 9, "rules": []}]
-    rules = {"service": "wg0", "default": default, "ungrouped_peers": 0, "groups": groups}
+    rules = WG0 | {"default": default, "ungrouped_peers": 0, "groups": groups}
     result = {"access": rules, "changed": True, "in_effect": True}
     changes = {"tunnel_access_allow": result, "tunnel_access_default": result}
     with FakeDaemon(tmp_path, tunnel_access=rules, **changes) as fake:
@@ -95,7 +97,7 @@ def test_a_mistake_in_a_file_names_its_line_and_is_not_sent(tmp_path, text, line
     assert not fake.requests
 
 
-OF_0_9 = {"service": "wg0", "default": None, "ungrouped_peers": 0, "groups": []}
+OF_0_9 = WG0 | {"default": None, "ungrouped_peers": 0, "groups": []}
 
 
 @pytest.mark.parametrize(("version", "saved_at"), [("", 0), ("5e", 1_000)])
@@ -142,7 +144,7 @@ def test_a_name_without_an_address_is_published_and_never_deleted(tmp_path, word
 def test_a_preview_has_only_the_warnings_that_its_change_causes(tmp_path):
     def rules(*groups: str) -> dict:
         listed = [{"group": each, "peers": 0, "rules": [{"to": "hub"}]} for each in groups]
-        return {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": listed}
+        return WG0 | {"default": "none", "ungrouped_peers": 0, "groups": listed}
 
     effect = {"edits": [], "differences": [], "more_differences": 0, "groups": []}
     effect |= {"warnings": ["Old.", "New."], "caused": [{"text": "New."}]}
@@ -163,7 +165,7 @@ def test_apply_gives_a_missing_rule_as_lines_for_the_file(tmp_path, options):
     advice = [{"text": "No DNS.", "remedy": "Run access allow.", "rules": missing}]
     effect = {"edits": [], "differences": [], "more_differences": 0, "groups": []}
     effect |= {"warnings": ["No DNS. Run access allow."], "caused": advice, "advice": advice}
-    rules = {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": []}
+    rules = WG0 | {"default": "none", "ungrouped_peers": 0, "groups": []}
     result = {"access": rules, "changed": False, "in_effect": True, "effect": effect}
     with FakeDaemon(tmp_path, tunnel_access=rules, tunnel_access_apply=result):
         done = run("tunnel", "access", "apply", str(file), *options)
@@ -183,7 +185,7 @@ GUARDED = [{"group": "staff", "what": GAIN, "guard": "other groups are kept from
 def test_a_guarded_gain_is_printed_above_the_tables(tmp_path, monkeypatch):
     monkeypatch.setattr(access_output, "show_table", lambda titles, _: note(titles[2]))
     groups = [{"group": "staff", "peers": 9, "rules": [{"to": "10.1.0.0/24"}]}]
-    rules = {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": groups}
+    rules = WG0 | {"default": "none", "ungrouped_peers": 0, "groups": groups}
     effect = {"edits": [], "differences": [], "more_differences": 0, "groups": [], "warnings": []}
     result = {"access": rules, "changed": True, "in_effect": True}
     (tmp_path / "access.yaml").write_text(RULE)
@@ -203,7 +205,7 @@ def test_no_rules_are_advised_for_a_group_in_another_case_or_for_the_lost(tmp_pa
         {"group": "Staff", "peers": 1, "rules": []},
         {"group": "staff", "peers": 0, "rules": [{"to": "hub"}]},
     ]
-    rules = {"service": "wg0", "default": "none", "ungrouped_peers": 0, "groups": groups}
+    rules = WG0 | {"default": "none", "ungrouped_peers": 0, "groups": groups}
     with FakeDaemon(tmp_path, tunnel_access=rules | {"policy": {"default": "none"}}):
         said = " ".join(run("tunnel", "access", "show").stderr.split())
     assert said == case_advice("Staff", "staff")

@@ -17,11 +17,10 @@ def show_rules(rules: api.AccessRules) -> None:
         line(f"{rules.service} has no access rules, so its peers reach everything.")
     else:
         titles: tuple[str, ...] = ("GROUP", "PEERS", "MAY-REACH", "PORTS")
-        if rules.policy and any(rule.comment for rule in rules.policy.rules):
+        if any(rule.comment for rule in rules.policy.rules):
             titles += ("COMMENT",)
         show_table(titles, (row[: len(titles)] for row in _rows(rules, rules.default)))
-    if rules.policy:
-        _show_definitions(rules.policy)
+    _show_definitions(rules.policy)
     note_likely_mistakes(rules)
 
 
@@ -35,11 +34,8 @@ def _rows(rules: api.AccessRules, default: str) -> Iterator[tuple[object, ...]]:
     yield api.NO_GROUP, rules.ungrouped_peers, reach, ports, None
 
 
-def _cells(group: api.GroupAccess, policy: Policy | None) -> Iterator[tuple[str | None, ...]]:
-    """Yield a group's rules as they were written. An older leader has only flat ones."""
-    if policy is None:
-        yield from ((rule.to, rule.ports or "all", None) for rule in group.rules)
-        return
+def _cells(group: api.GroupAccess, policy: Policy) -> Iterator[tuple[str | None, ...]]:
+    """Yield a group's rules as they were written."""
     for included in policy.includes.get(group.group, ()):
         yield f"as {included}", None, None
     for rule in policy.rules:
@@ -109,7 +105,7 @@ def _likely_mistakes(rules: api.AccessRules) -> Iterator[str]:
     if rules.default is None:
         return
     like = api.named_group(rules.default)
-    includes = rules.policy.includes if rules.policy else {}
+    includes = rules.policy.includes
     lending = {like, *(group for included in includes.values() for group in included)}
     has_peers = {each.group for each in rules.groups if each.peers}
     has_rules = {each.group for each in rules.groups if each.rules}
@@ -133,7 +129,7 @@ def _likely_mistakes(rules: api.AccessRules) -> Iterator[str]:
 
 
 def note_kept_exceptions(asked: api.AccessAllow, rules: api.AccessRules) -> None:
-    for rule in rules.policy.rules if rules.policy else ():
+    for rule in rules.policy.rules:
         is_asked = rule.group == asked.group and rule.to in asked.to
         if is_asked and rule.ports in (asked.ports or ("",)) and rule.excluded:
             note(

@@ -14,7 +14,7 @@ from nefia.cli.output import note
 
 def check_name_servers(setup: Setup, service: str, device: str = "") -> None:
     """Warn if the rules drop a name server or a whole route of this device, or else of any."""
-    with suppress(NefiaError):  # An older leader does not know the action.
+    with suppress(NefiaError):  # The change is made, and this is only advice.
         found = setup.call(NameServerCheck(device, service))
         for warning in (*found.warnings, *found.routes):
             note(f"warning: {warning}")
