@@ -113,7 +113,9 @@ def test_each_host_runs_once_a_night_even_if_it_is_new(cluster_in):
 def test_more_frequent_pushes_still_make_one_task_for_each_period(cluster_in):
     cluster = cluster_in(BERLIN)
     for moment in firings(datetime(2026, 3, 28, 0, 30, tzinfo=UTC), 1, 71):
-        assert cluster.fire(moment, "--period=24h") == {0}
+        # That evening Lebanon's clocks go forward, so its timers would push at the same two times.
+        is_in_doubt = moment == datetime(2026, 3, 28, 23, 30, tzinfo=UTC)
+        assert cluster.fire(moment, "--period=24h") == {int(is_in_doubt)}
     assert [each.key for each in cluster.runs] == ["r@1774656000", "r@1774742400", "r@1774828800"]
 
 
@@ -132,3 +134,27 @@ def test_a_push_fails_if_an_outage_hides_the_age_of_the_last_run(cluster_in):
     cluster.fire(datetime(2026, 3, 29, 1, 30, tzinfo=BERLIN), "--period=24h")
     cluster.stood_still = 22 * 3600
     assert cluster.fire(datetime(2026, 3, 30, 1, 30, tzinfo=BERLIN), "--period=24h") == {1}
+
+
+@pytest.mark.parametrize(
+    ("machine", "zone", "first", "hours", "lost"),
+    [
+        ("UTC", "Europe/Berlin", "2026-03-27 01:30", 24, 1),
+        ("UTC", "Europe/Berlin", "2026-03-28 01:30", 12, 1),
+        ("UTC", "Europe/Berlin", "2026-03-27 04:30", 24, 0),
+        ("UTC", "Europe/Berlin", "2026-10-22 01:30", 24, 0),
+        ("Europe/Berlin", "America/New_York", "2026-03-05 19:15", 24, 1),
+        ("Asia/Tokyo", "Australia/Lord_Howe", "2026-10-01 10:45", 24, 1),
+        ("UTC", "UTC", "2026-03-27 00:00", 24, 0),
+        ("UTC", "UTC", "2026-03-27 23:30", 24, 0),
+    ],
+)
+def test_a_timer_in_another_zone_runs_or_fails(cluster_in, machine, zone, first, hours, lost):
+    cluster = cluster_in(ZoneInfo(machine))
+    moments = firings(datetime.fromisoformat(first).replace(tzinfo=ZoneInfo(zone)), hours, 6)
+    for moment in moments:
+        cluster.runs.clear()
+        codes = cluster.fire(moment, f"--period={hours}h")
+        assert (codes, len(cluster.runs)) in (({0}, 1), ({1}, 0)), moment
+        lost -= codes == {1}
+    assert lost == 0

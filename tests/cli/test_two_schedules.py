@@ -11,7 +11,7 @@ from tests.cli.fake_daemon import TASK, FakeDaemon, run
         ({"job": "files"}, (), False),
         ({"job": "db"}, (), True),
         ({"job": "db"}, ("--key", "backup"), False),
-        (None, (), False),  # A task that is done has no payload.
+        (None, (), True),
     ],
 )
 def test_a_job_that_would_never_run_is_refused(tmp_path, stored, options, is_refused):

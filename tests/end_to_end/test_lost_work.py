@@ -46,6 +46,25 @@ def test_status_names_a_dead_task_until_its_own_work_is_done(cluster):
     until(lambda: not is_named(), "it is made good")
 
 
+@pytest.mark.parametrize(
+    ("first", "hosts"), [('"report"', ()), ("null", ()), ('"report"', ("--hosts=web-1",))]
+)
+def test_a_second_schedule_without_a_key_fails_after_the_first_is_done(cluster, first, hosts):
+    leader = cluster.wait_leader()
+
+    def push(payload, *options):
+        words = ("queue", "push", "--queue=jobs", "--period=month", "--zone=UTC", *hosts)
+        return subprocess.run(leader.argv(*words, *options, payload), check=False).returncode
+
+    assert push(first) == 0
+    host = "web-1" if hosts else ""
+    task = leader.call("queue_claim", queue="jobs", worker="w", host=host)["task"]
+    leader.call("queue_ack", id=task["id"], token=task["token"])
+    assert push(first) == 0
+    assert push('"backup"') == 1
+    assert push('"backup"', "--key=backup") == 0
+
+
 def zone_that_springs_at(moment):
     """Return a value of TZ for UTC, whose clocks go forward then: tzset(3)."""
     at = time.gmtime(moment)

@@ -11,11 +11,16 @@ import time
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone, tzinfo
 from typing import Literal, TypeAlias
+from zoneinfo import ZoneInfo, available_timezones
 
 Unit: TypeAlias = Literal["day", "week", "month"]
 DAY_SECONDS = 24 * 3600
 LAST_ZONE = timezone(timedelta(hours=-12))
 """The time zone in which a day ends last."""
+MAX_SHIFT_SECONDS = 3600
+"""Summer time is at most this far ahead, in every zone but that of one Antarctic station."""
+MIN_FIRING_SECONDS = 1800
+"""Pushes that are closer together come from one firing of the nodes' timers."""
 
 _WEEK_OR_MONTH = re.compile(r"@([0-9]{4})-(W?)([0-9]{2})(?:/|$)")
 
@@ -104,3 +109,25 @@ def summer_hour(now: float, seconds: int) -> SummerHour | None:
         return None
     is_first = time.localtime(end - seconds).tm_gmtoff < offset
     return SummerHour(seconds, shift, is_first)
+
+
+def may_be_summer_hour(now: float, seconds: int, pushed_at: float) -> bool:
+    """Return whether a timer in any time zone may have fired both at `pushed_at` and now.
+
+    A timer can name another zone than the machine's, and its command does not learn which. It fires
+    twice in one period only if its clocks have gone forward in between, and only at the period's
+    two ends.
+    """
+    end = fixed_period(now, seconds).end
+    margin = max(pushed_at - (end - seconds), end - now)
+    if margin > MAX_SHIFT_SECONDS or now - pushed_at < MIN_FIRING_SECONDS:
+        return False
+    for zone in map(ZoneInfo, available_timezones()):
+        shift = _offset(now, zone) - _offset(pushed_at, zone)
+        if margin <= shift < seconds:
+            return True
+    return False
+
+
+def _offset(moment: float, zone: tzinfo) -> float:
+    return (datetime.fromtimestamp(moment, zone).utcoffset() or timedelta()).total_seconds()

@@ -14,11 +14,12 @@ from typing import Any, TypeAlias, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
+from msgspec import convert
 from msgspec.structs import replace
 
 from nefia.admin.client import Answer
 from nefia.api import queue as api
-from nefia.api.values import MAX_ATTEMPTS, MAX_PRIORITY, Duration
+from nefia.api.values import MAX_ATTEMPTS, MAX_PRIORITY, Duration, Json
 from nefia.base.errors import Conflict
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
@@ -30,6 +31,7 @@ from nefia.cli.tasks.periods import (
     Unit,
     calendar_period,
     fixed_period,
+    may_be_summer_hour,
     summer_hour,
 )
 
@@ -136,9 +138,15 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     # The daemon checks each task of a batch.
     request = _request(now, **params) if batch is None else api.QueuePushMany(batch)
     answer = _send(setup, request, is_retried)
-    if later := _for_next_period(setup, request, answer.result, now, **params):
-        request_id = f"{setup.request_id}/next" if setup.request_id else ""
-        answer = _send(setup, later, is_retried, request_id)
+    if params["period"] is not None:
+        tasks = _tasks_in(setup, answer)
+        has_added = answer.result.changed
+        are_all_new = has_added and len(tasks) == 1
+        if params["key"] is None and not are_all_new:
+            _require_same_job(tasks, params["payload"])
+        if later := _for_next_period(request, tasks, now, has_added=has_added, **params):
+            request_id = f"{setup.request_id}/next" if setup.request_id else ""
+            answer = _send(setup, later, is_retried, request_id)
     if isinstance(request, api.QueuePushMany):
         ids = [task.id for task in answer.result.tasks]
         if wait:
@@ -149,8 +157,6 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
         return 0
     task_id = answer.result.task.id
     if not answer.result.changed:
-        if params["period"] is not None and params["key"] is None:
-            _require_same_job(request, answer.result.task)
         note(f"Task {task_id} has this key already; nothing was changed.")
     if wait:
         from nefia.cli.tasks.outcomes import show_outcome
@@ -160,14 +166,25 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     return 0
 
 
-def _require_same_job(request: api.QueuePush, existing: api.Task) -> None:
-    """Raise Conflict if two schedules share the queue's name. A done task has lost its payload."""
-    if existing.payload not in (None, json.loads(request.payload.text)):
+def _tasks_in(setup: Setup, answer: Answer[Any]) -> list[api.Task]:
+    """Return the pushed tasks. A very large answer has only their ids."""
+    if isinstance(answer.result, api.Pushed):
+        return [answer.result.task]
+    return [
+        convert(each, api.Task) if "payload" in each else setup.call(api.QueueGet(each["id"])).task
+        for each in answer.json["tasks"]
+    ]
+
+
+def _require_same_job(tasks: list[api.Task], payload: Json) -> None:
+    """Raise Conflict if two schedules share the queue's name, and so the keys of its periods."""
+    own = json.loads(payload.text)
+    if other := next((each for each in tasks if each.payload != own), None):
         raise Conflict(
-            f"task {existing.id} has this period's key and another payload, so this job would "
-            "never run",
+            f"task {other.id} has this period's key and another payload, so this job would never "
+            "run",
             hint="give each schedule of the queue its own --key. If this is the same schedule, "
-            f"add --key {request.queue}",
+            f"add --key {other.queue}",
         )
 
 
@@ -237,28 +254,25 @@ def _fixed_period(now: float, length: Duration) -> Period:
 
 
 def _for_next_period(
-    setup: Setup, request: Push, pushed: api.Pushed | api.PushedMany, now: float, **params: Any
+    request: Push, tasks: list[api.Task], now: float, *, has_added: bool, **params: Any
 ) -> Push | None:
     """Return another push if summer time has made a timer fire twice in one period.
 
-    Raises Conflict if that cannot be told, since the run would be lost in silence.
+    `tasks` are those of the period. Raises Conflict if that cannot be told, since the run
+    would be lost in silence.
     """
     length = params["period"]
-    hour = summer_hour(now, length.ms // 1000) if isinstance(length, Duration) else None
-    if hour is None:
+    if not isinstance(length, Duration):
         return None
-    if isinstance(pushed, api.Pushed):
-        tasks = [pushed.task]
-    else:
-        tasks = [setup.call(api.QueueGet(each.id)).task for each in pushed.tasks]
-    ages = {each.host: now - datetime.fromisoformat(each.created_at).timestamp() for each in tasks}
-    due = {host for host, age in ages.items() if hour.is_of_last_firing(age)}
-    if not due and hour.is_first and not pushed.changed:
-        raise Conflict(
-            f"task {tasks[0].id} has this period's key already, and summer time has just begun, so "
-            "a timer in local time may have lost its run",
-            hint=f"unless nefia queue show {tasks[0].id} is this run, push it without --period",
-        )
+    seconds = length.ms // 1000
+    hour = summer_hour(now, seconds)
+    if hour is None:
+        if any(may_be_summer_hour(now, seconds, _pushed_at(each)) for each in tasks):
+            raise _lost_to_summer_time(tasks[0])
+        return None
+    due = {each.host for each in tasks if hour.is_of_last_firing(now - _pushed_at(each))}
+    if not due and hour.is_first and not has_added:
+        raise _lost_to_summer_time(tasks[0])
     if not due:
         return None
     later = _request(now + hour.seconds, **params)
@@ -270,6 +284,19 @@ def _for_next_period(
         pairs = zip(request.tasks, later.tasks, strict=True)
         later.tasks = tuple(then if then.host in due else present for present, then in pairs)
     return later
+
+
+def _pushed_at(task: api.Task) -> float:
+    return datetime.fromisoformat(task.created_at).timestamp()
+
+
+def _lost_to_summer_time(task: api.Task) -> Conflict:
+    return Conflict(
+        f"task {task.id} has this period's key already, and summer time has just begun, here or in "
+        "another time zone, so a timer in local time may have lost its run",
+        hint=f"unless nefia queue show {task.id} is this run, push it without --period. For a "
+        "daily job, use --period day with the timer's --zone",
+    )
 
 
 def _send(setup: Setup, request: Push, is_retried: bool, request_id: str = "") -> Answer[Any]:
