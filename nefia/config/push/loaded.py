@@ -49,6 +49,10 @@ class Loaded:
         if is_pushed:
             self._states = {}
 
+    def earliest(self) -> PushPlan | None:
+        """Return the oldest state that is remembered, for a node that has had no push yet."""
+        return next(iter(self._states.values()), None)
+
     def is_on_disk(self, config: Config) -> bool:
         """Return whether the disk still has what was last loaded. Raises NefiaError."""
         return self._newest == _fingerprint(PushPlan.present(config))

@@ -21,6 +21,8 @@ MAX_REQUEST_BYTES = 4096
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
 DOUBT = "differs, but stays since it may be data: "
 """Precedes a path among the `lines` of a `Check`, which a rollback would not bring back."""
+UNDONE = "was changed here, and that is undone: "
+"""Precedes a file or a service among those `lines`: see `config.push.local_changes`."""
 
 
 @frozen

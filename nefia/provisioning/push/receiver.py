@@ -28,13 +28,14 @@ from nefia.base.errors import (
     ShuttingDown,
 )
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files import writer
 from nefia.config.files.sparing import MAX_NAMED, refuse, spare
-from nefia.config.push import uncopied
+from nefia.config.push import local_changes, uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
-from nefia.config.push.installation import install, left_out_by_rollback
+from nefia.config.push.installation import install, left_out_by_rollback, stored_plan
 from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
@@ -272,7 +273,9 @@ class Receiver:
         data = await self.bundles.fetch(version_of(statement), [peer])
         config = self._config()
         cluster_id = self._node().cluster_id
-        plan, pushed, lines = await self.bundles.on_disk(self._review, config, data)
+        # A rollback on the leader is meant to undo the edits there.
+        is_leader = self._node().node_id == self._node().leader_id != peer
+        plan, pushed, lines = await self.bundles.on_disk(self._review, config, data, is_leader)
         await self._node().check_change(config.services, pushed.services, plan.tunnel_files())
         if why := await why_new_units_cannot_run(config, pushed):
             raise InvalidConfiguration(why)
@@ -282,7 +285,9 @@ class Receiver:
             )
         return Answer(lines=tuple(lines))
 
-    def _review(self, config: Config, data: bytes) -> tuple[PushPlan, Config, list[str]]:
+    def _review(
+        self, config: Config, data: bytes, is_leader: bool
+    ) -> tuple[PushPlan, Config, list[str]]:
         """Validate a bundle, and return its plan, configuration and diff. Raises NefiaError."""
         self.bundles.store.finish()
         bundle = Bundle.decode(data)
@@ -304,13 +309,26 @@ class Receiver:
             is_missing = any(each.endswith("does not exist") for each in obstacles)
             hint = "create it there, or name it in the service's files: to have it copied"
             raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
-        lines = describe(present, evolve(plan, file_sets=tuple(spared.sets)))
+        coming = evolve(plan, file_sets=tuple(spared.sets))
+        lines = describe(present, coming)
         if lines:
+            undone = self._undone(config, present, coming, is_leader)
+            lines += (messages.UNDONE + printable(each) for each in undone[:MAX_NAMED])
             lines += dict.fromkeys(f"data {each.path}: stays as it is" for each in spared.found)
         lines += (messages.DOUBT + path for path in spared.doubts[:MAX_NAMED])
         if lines and bundle.rollback_of:
             lines += left_out_by_rollback(config, self.bundles.history(), bundle.rollback_of, plan)
         return plan, loaded, lines
+
+    def _undone(
+        self, config: Config, present: PushPlan, coming: PushPlan, is_leader: bool
+    ) -> list[str]:
+        pushed = stored_plan(config, self.bundles.history(), self.bundles.store.installed())
+        base = pushed or self.loaded.earliest() or present
+        return [
+            *local_changes.deleted(pushed, present, coming),
+            *local_changes.overwritten(base, present, coming, is_leader=is_leader),
+        ]
 
     async def _compare(self, peer: str, statement: Statement) -> Answer:
         """The paths come from the signed bundle, so no member can ask about any other file."""

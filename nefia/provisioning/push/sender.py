@@ -131,6 +131,7 @@ class Sender:
         changes = {name: [*each.lines] for name, each in _with_files(answers).items()}
         if not source.force:
             _require_no_doubts(changes)
+            _require_nothing_undone(changes)
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
         is_needless = is_same and await self._is_confirmed(version - 1, absent)
@@ -361,19 +362,33 @@ def needed_holders(servers: int, voters: int) -> int:
 
 def _require_no_doubts(changes: Mapping[str, Sequence[str]]) -> None:
     """Raise Conflict if a rollback might leave some of the new code in place."""
-    doubts = [
-        f"  {name}: {line.removeprefix(messages.DOUBT)}"
-        for name, lines in changes.items()
-        for line in lines
-        if line.startswith(messages.DOUBT)
-    ]
-    if doubts:
+    if doubts := _marked(changes, messages.DOUBT):
         raise Conflict(
             "these files differ from the version, but a service can write them, and a rollback "
-            "never overwrites data:\n" + "\n".join(doubts),
+            f"never overwrites data:\n{doubts}",
             hint="on each server, run chmod -R a-w for the files and directories that hold only "
             "code, and repeat the command. Add --force once the rest is data, which then stays",
         )
+
+
+def _require_nothing_undone(changes: Mapping[str, Sequence[str]]) -> None:
+    if undone := _marked(changes, messages.UNDONE):
+        raise Conflict(
+            "this would delete or overwrite what a service or an operator has changed on a server, "
+            f"and what no push has copied:\n{undone}",
+            hint="move a service's data out of its files:, and push an edit from the server that "
+            "has it. To discard these changes, add --force to nefia config push or rollback",
+        )
+
+
+def _marked(changes: Mapping[str, Sequence[str]], mark: str) -> str:
+    """List the lines that begin with `mark`, each after its server."""
+    return "\n".join(
+        f"  {name}: {line.removeprefix(mark)}"
+        for name, lines in changes.items()
+        for line in lines
+        if line.startswith(mark)
+    )
 
 
 def _with_files(answers: Answers) -> dict[str, Answer]:

@@ -1,0 +1,64 @@
+"""Finds what has changed on one server since the last push, and what the next push would undo.
+
+Suppose that a service runs as root, and stores uploads in a directory of its `files:`. A standby
+lacks them, so a push from there would delete them. Or suppose that the operator has added a service
+on the leader, and has only reloaded. A push from another node would take that service out again.
+
+nefia cannot tell who has changed a file. So such a push is refused, unless it is forced. A
+standby's settings and single files do not count: no service runs on them, and a push is the cure
+for their drift.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from nefia.config.push.plan import PushPlan
+
+
+def deleted(pushed: PushPlan | None, present: PushPlan, coming: PushPlan) -> Iterator[str]:
+    """Yield the files that `coming` would delete, and that the last push has not put here."""
+    was = _set_files(pushed) if pushed else {}
+    stays = {path for each in coming.file_sets for path in each.entries}
+    for path, content in _set_files(present).items():
+        if path not in stays and _is_in_directory(coming, path) and was.get(path) != content:
+            yield path
+
+
+def overwritten(
+    base: PushPlan, present: PushPlan, coming: PushPlan, *, is_leader: bool
+) -> Iterator[str]:
+    """Yield the files and services that have changed since `base`, and that `coming` replaces."""
+    new = _all_files(coming)
+    was = _all_files(base)
+    for path in _changed_twice(was, _all_files(present), new):
+        if path in new and (_is_in_directory(base, path) or (is_leader and path in was)):
+            yield path
+    if is_leader:
+        names = _changed_twice(_services(base), _services(present), _services(coming))
+        yield from (f"the service {name}" for name in names)
+
+
+def _changed_twice(
+    was: Mapping[str, object], now: Mapping[str, object], new: Mapping[str, object]
+) -> list[str]:
+    return [key for key in now if now[key] not in (was.get(key), new.get(key))]
+
+
+def _is_in_directory(plan: PushPlan, path: str) -> bool:
+    tops = (top for each in plan.file_sets for top in each.paths if top in each.entries)
+    return any(Path(top) in Path(path).parents for top in tops)
+
+
+def _set_files(plan: PushPlan) -> dict[str, bytes]:
+    entries = (pair for each in plan.file_sets for pair in each.entries.items())
+    return {path: entry.content for path, entry in entries if entry.kind == "file"}
+
+
+def _all_files(plan: PushPlan) -> dict[str, bytes]:
+    return _set_files(plan) | {str(path): file.content for path, file in plan.files.items()}
+
+
+def _services(plan: PushPlan) -> dict[str, object]:
+    return {str(each.get("name")): each for each in plan.services() if isinstance(each, dict)}
