@@ -58,18 +58,25 @@ def make_app(source: Source, meters: Meters, names: Names) -> ASGIApp:
             Route("/leading", _probe(source, probes.not_leading)),
             Route("/replica", _probe(source, probes.not_following)),
             # A scraper knows this node by a name that nefia cannot guess.
-            Route("/metrics", _only_for(known, metrics) if names.listed else metrics),
+            Route("/metrics", _only_for(known, metrics, only_browsers=not names.listed)),
             Route("/api/overview", _only_for(known, _overview(source))),
         ]
     )
 
 
-def _only_for(known: Collection[str], endpoint: Endpoint) -> Endpoint:
-    """Refuse requests for other names, which a browser sends after DNS rebinding."""
+def _only_for(
+    known: Collection[str], endpoint: Endpoint, *, only_browsers: bool = False
+) -> Endpoint:
+    """Refuse requests for other names, which a browser sends after DNS rebinding.
+
+    A browser adds Accept-Language to every request, and a page cannot take that header off, as it
+    can replace User-Agent. Prometheus and curl do not send it.
+    """
 
     async def checked(request: Request) -> Response:
         name = _name_in(request.headers.get("host", ""))
-        if name and name not in known:
+        is_exempt = only_browsers and "accept-language" not in request.headers
+        if name and name not in known and not is_exempt:
             return PlainTextResponse(UNKNOWN_NAME, MISDIRECTED, UNCACHED)
         return await endpoint(request)
 

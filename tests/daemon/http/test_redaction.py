@@ -155,6 +155,14 @@ async def test_by_default_a_foreign_name_gets_neither_the_page_nor_its_data() ->
         assert (await get(port, "/metrics", host="node-1.example.org")).code == 200
 
 
+@pytest.mark.parametrize("languages", ["en-US,en;q=0.9", ""])
+async def test_by_default_a_browser_gets_no_metrics_under_a_foreign_name(languages: str) -> None:
+    of_browser = f"User-Agent: Prometheus/3.0\r\nAccept-Language: {languages}\r\n"
+    async with listening(Canned(WELL)) as port:
+        assert (await get(port, "/metrics", extra=of_browser, host="rebound.example")).code == 421
+        assert (await get(port, "/metrics", extra=of_browser, host="localhost")).code == 200
+
+
 @pytest.mark.parametrize("hosts", [(), ("hub.example.org",)])
 async def test_the_probes_answer_under_any_name(hosts) -> None:
     async with listening(Canned(WELL), *hosts) as port:
