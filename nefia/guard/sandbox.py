@@ -42,15 +42,22 @@ _OTHER_SIGNS = {
 """Each pattern matches an error text of libc, and maps to what systemd.exec(5) does to cause it."""
 
 
-def hint(output: str, unit: str, directory: str | None = None, *, is_hook: bool = False) -> str:
+def hint(
+    output: str,
+    unit: str,
+    directory: str | None = None,
+    *,
+    is_hook: bool = False,
+    writable: tuple[str, ...] = WRITABLE,
+) -> str:
     """Return a clause for the error. Without a sign of the sandbox, only a hook gets one.
 
     `output` must be masked, since the clause quotes it. `unit` is empty outside systemd.
-    `directory` is the command's working directory.
+    `directory` is the command's working directory. `writable` is what that unit leaves open.
     """
     if not unit:
         return ""
-    if closed := _closed_directory(output, directory):
+    if closed := _closed_directory(output, directory, writable):
         advice = (
             f"; the likely cause is the sandbox of {unit}: on each node, add "
             f"ReadWritePaths={closed} with systemctl edit {unit}, and restart that unit"
@@ -70,7 +77,7 @@ def hint(output: str, unit: str, directory: str | None = None, *, is_hook: bool 
     return f"; it ran in the sandbox of {unit}" if is_hook else ""
 
 
-def _closed_directory(output: str, directory: str | None) -> str:
+def _closed_directory(output: str, directory: str | None, writable: tuple[str, ...]) -> str:
     """Return the directory in which the sandbox has refused a write, or "" if it has not.
 
     That directory exists, or the error would be another. The refused file itself may not.
@@ -82,7 +89,7 @@ def _closed_directory(output: str, directory: str | None) -> str:
         closed = directory
     else:
         return ""
-    return "" if any(map(PurePath(closed).is_relative_to, WRITABLE)) else closed
+    return "" if any(map(PurePath(closed).is_relative_to, writable)) else closed
 
 
 def _directory_named_in(line: str, directory: str | None) -> str:

@@ -36,7 +36,9 @@ from nefia.config.schema.reactor import (
     ExecConfig,
     ReactorConfig,
 )
+from nefia.guard import sandbox
 from nefia.guard.commands import describe_exit, environment_for, find_account
+from nefia.guard.kinds.systemd import own_unit
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 
@@ -49,6 +51,8 @@ REAP_SECONDS = 1.0
 """How long to wait after SIGKILL. A process that the kernel cannot kill is left behind."""
 MAX_LOOKUPS = 4
 """The most threads that may wait for a user directory."""
+WRITABLE = ("/run", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")
+"""The sandbox of nefia.service leaves these writable, besides the daemon's own directories."""
 
 _LEVELS = {"debug": "debug", "info": "info", "warning": "warning"}
 _encode = msgspec.json.Encoder().encode
@@ -71,6 +75,7 @@ class Commands:
         self._lookups = trio.CapacityLimiter(MAX_LOOKUPS)
         self._running: set[CommandRunner] = set()
         self._fenced = False
+        self._unit = own_unit()
 
     def fence(self) -> None:
         """Kill all running commands, and each one that is still starting as soon as it runs."""
@@ -108,7 +113,9 @@ class Commands:
             cause = cause_of_failure(output)
             raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {cause}")
         if code != 0:
-            raise ActionFailed(f"{argv[0]} failed: {describe_exit(code, output.encode())}")
+            cause = describe_exit(code, output.encode())
+            hint = sandbox.hint(output, self._unit, writable=WRITABLE)
+            raise ActionFailed(f"{argv[0]} failed: {cause}{hint}")
         return {"output": output}
 
     async def _account(self, action: ExecConfig) -> Account | None:

@@ -66,6 +66,13 @@ class TestCommands:
         with pytest.raises(InvalidArgument, match=r"data\.gone"):
             await run(shell("true", "${data.gone}"))
 
+    async def test_a_write_that_the_sandbox_refuses_names_the_cure(self, monkeypatch) -> None:
+        monkeypatch.setattr(actions, "own_unit", lambda: "nefia.service")
+        refused = "echo 'sh: cannot create /var/spool/app/x: Read-only file system'; exit 2"
+        cure = "add ReadWritePaths=/var/spool/app with systemctl edit nefia.service"
+        with pytest.raises(ActionFailed, match=cure):
+            await run(shell(refused))
+
     async def test_only_the_end_of_its_output_is_kept(self) -> None:
         said = await run(shell("yes | head -c 1000000; echo end"))
         assert len(said) == MAX_OUTPUT_BYTES
