@@ -8,15 +8,13 @@ from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, Servic
 from nefia.api.services import ServiceStatus, stop_seconds
 from nefia.base.container import guard_log_command
 from nefia.base.errors import Conflict, ServiceFailed
-from nefia.base.text import format_duration
+from nefia.base.text import format_duration, parse_duration
 from nefia.cli.completion import service_names
 from nefia.cli.framework import SLOW_SECONDS, Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 from nefia.cli.service_logs import logs
 
-LONGEST_STOP_SECONDS = 600.0
-"""The greatest `stop_timeout`, which is also a worker's default."""
 POLL_SECONDS = 0.5
 """How often a command that waits for jobs asks the leader about them."""
 
@@ -88,7 +86,9 @@ def stop(setup: Setup, name: str) -> None:
 
     It stays stopped after a failover. The command waits until a worker's jobs have ended.
     """
-    timeout = setup.timeout or SLOW_SECONDS + LONGEST_STOP_SECONDS
+    from nefia.config.schema.service_base import LONGEST
+
+    timeout = setup.timeout or SLOW_SECONDS + parse_duration(LONGEST)
     answer = setup.answer(ServiceStop(name), timeout=timeout)
     found = answer.result.service
     if found.state != "stopped":
