@@ -38,10 +38,10 @@ OWN_MODULES = {
     "command": (
         "nefia.cli.dev.nodes",
         "nefia.config.queue_worker",
-        "nefia.config.validation.containers",
+        "nefia.config.validation.unfenced",
         "nefia.config.validation.services",
     ),
-    "hook": ("nefia.config.validation.containers", "nefia.services.guarded.promotions"),
+    "hook": ("nefia.config.validation.unfenced", "nefia.services.guarded.promotions"),
     "compose": (
         "nefia.config.compose",
         "nefia.config.schema.compose",

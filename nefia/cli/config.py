@@ -73,6 +73,7 @@ config.add_command(config_history.diff)
 @pass_setup
 def check(setup: Setup, file: str | None) -> None:
     """Validate nefia.yaml, or FILE, as the daemon does when it starts, and against this machine."""
+    from nefia.cli.reload_order import require_standbys_first
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
     from nefia.config.queue_worker import describe_stops, planned_stop_seconds
@@ -86,6 +87,7 @@ def check(setup: Setup, file: str | None) -> None:
     lacks = _require_no_mistakes(config)
     _require_no_machine_faults(setup, config)
     _require_reloadable(setup, config)
+    require_standbys_first(setup, config)
     notes = [*lacks, *_lacking(config), *cluster.advice(config), *advice(config)]
     try:
         collect(config)

@@ -15,6 +15,7 @@ from typing import assert_never
 from attrs import field, frozen
 
 from nefia.api.remarks.remark import KeyMissing
+from nefia.config import units
 from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
@@ -31,8 +32,8 @@ from nefia.config.schema.services import (
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation import compose, portal, reactor, services, virtual_ips, wireguard
-from nefia.config.validation.containers import check_containers, unfenced_containers
 from nefia.config.validation.findings import Check
+from nefia.config.validation.unfenced import check_starts, unfenced_starts
 
 
 @frozen(kw_only=True)
@@ -66,6 +67,9 @@ class ConfigKind:
     with_named_files: Callable[[Callable[[str], bool]], ServiceBase] | None = None
     """Returns the service with further `own_files`: those that its files name, and whose paths pass
     the given test."""
+    code_files: Callable[[], Iterable[str]] = tuple
+    """Yields the absolute paths of the files that say what it runs, such as its unit's file. A push
+    compares them too, and no planned move goes to a node that has another version."""
     script_files: Mapping[str, Path] = field(factory=dict)
     """The files that contain commands, by key. Only root may change them, and all nodes must have
     the same."""
@@ -96,15 +100,17 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(
-                checks=(services.check_commands, check_containers),
+                checks=(services.check_commands, check_starts),
                 advice=services.advice_on_homes,
-                missing_keys=partial(unfenced_containers, service),
+                missing_keys=partial(unfenced_starts, service),
+                code_files=partial(services.code_files, service),
             )
         case HookConfig():
             return ConfigKind(
-                checks=(check_containers,),
+                checks=(check_starts,),
                 advice=services.advice_on_homes,
-                missing_keys=partial(unfenced_containers, service),
+                missing_keys=partial(unfenced_starts, service),
+                code_files=partial(services.code_files, service),
                 may_mount=True,
             )
         case WireguardConfig():
@@ -128,6 +134,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             return ConfigKind(
                 checks=(services.check_units,),
                 host_checks=(services.check_container,),
+                code_files=partial(units.files_of, service.unit),
                 may_mount=True,
             )
         case ComposeConfig():
@@ -148,6 +155,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 host_checks=(reactor.check_reactor_files,),
                 advice=reactor.advice,
                 command_lines=partial(reactor.command_lines, service),
+                code_files=partial(reactor.code_files, service),
             )
         case PortalConfig():
             return ConfigKind(

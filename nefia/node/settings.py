@@ -7,7 +7,6 @@ file that the services use. `monitors.config_drift` compares them with the other
 from __future__ import annotations
 
 import os
-import re
 import secrets
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
@@ -19,7 +18,7 @@ from attrs import field, frozen
 from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
 from nefia.base.secret_files import clean_pem
-from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
+from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, units
 from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests as tree_digests
 from nefia.config.kinds import kind_of
@@ -27,6 +26,7 @@ from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.service_base import AUTO, RETRY
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
+from nefia.config.scripts import OF_OPERATOR
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import CODE_KEYS, programs_run_by
@@ -49,8 +49,8 @@ MAX_LOG_BYTES = 64 * 1024 * 1024
 larger."""
 
 _COMPILED = b"\x7fELF"
-_OPERATORS = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib)/)")
-"""Matches the paths that the operator maintains, as opposed to the distribution."""
+_OF_MACHINE = ("/run", "/var/lib")
+"""The places for what a unit reads, and what is meant to differ between the nodes."""
 
 
 class SecretDigest(str):
@@ -64,7 +64,7 @@ class FileDigest(SecretDigest):
     is_pushed = True
     """`nefia config push` copies this file."""
     is_code = False
-    """It is a script of `CODE_KEYS`. No planned move goes to a node that has another version."""
+    """It says what a service runs. No planned move goes to a node that has another version."""
 
 
 @frozen
@@ -209,9 +209,9 @@ def file_digests(config: Config) -> dict[str, str]:
         for each in (with_named_files(service, config) for service in config.services)
         for path, digest in tree_digests(each.all_files, config.services).items()
     }
-    code = {path for each in config.services for path in script_digests(each, CODE_KEYS)}
+    code = {path: it for each in config.services for path, it in _code_digests(each).items()}
     digests: dict[str, str] = {}
-    for path, text in (copied | scripts | trees).items():
+    for path, text in (code | copied | scripts | trees).items():
         digest = FileDigest(text)
         is_listed = any(Path(path).is_relative_to(tree) for tree in trees)
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
@@ -244,11 +244,29 @@ def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -
     # Each installation's launcher names its own environment, so it differs between the nodes.
     launcher = launcher_of_worker(service)
     found = (each.path() for each in programs if each.word != launcher)
-    paths = [each for each in found if each and _OPERATORS.match(each)]
+    paths = [each for each in found if each and OF_OPERATOR.match(each)]
     if directory := service.directory_for("run"):
         # A standby may not have the directory mounted. A file that only one side has is no drift.
         paths = [it for it in paths if os.path.exists(it) or not Path(it).is_relative_to(directory)]
     return {path: digest_of(_content(Path(path))) for path in paths}
+
+
+def _code_digests(service: ServiceConfig) -> dict[str, str]:
+    """Return the part of `file_digests` for the files that say what one service runs."""
+    paths = filter(_should_be_equal, kind_of(service).code_files())
+    found = {path: digest_of(_content(Path(path))) for path in paths}
+    for unit in service.units:
+        # A file that only one node has is no drift, but a further drop-in must be.
+        found[f"{units.DROP_INS / unit}.d"] = digest_of(units.drop_ins_of(unit))
+    return found | script_digests(service, CODE_KEYS)
+
+
+def _should_be_equal(path: str) -> bool:
+    """A missing directory may be on a volume that only the leader mounts."""
+    real = Path(os.path.realpath(path))
+    if any(map(real.is_relative_to, _OF_MACHINE)):
+        return False
+    return bool(OF_OPERATOR.match(str(real))) and real.parent.is_dir()
 
 
 def _content(path: Path) -> bytes | None:

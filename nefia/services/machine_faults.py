@@ -21,8 +21,9 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config
 from nefia.config.files import sparing
-from nefia.config.validation import check_scripts, containers, hook_links, loopback_names, portal
+from nefia.config.validation import check_scripts, hook_links, loopback_names, portal, unfenced
 from nefia.config.validation.public_addresses import public_names
+from nefia.config.validation.services import open_env_files
 from nefia.linux import nftables
 from nefia.services import fencing_status, systemd_units
 from nefia.services.kinds import kind_of
@@ -51,7 +52,9 @@ def of_services(config: Config) -> Iterator[Fault]:
     yield from hook_links.missing_links(config.node_id, services)
     yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
-    yield from containers.in_new_services(config)
+    yield from open_env_files(services)
+    yield from unfenced.command_faults(services)
+    yield from unfenced.in_new_services(config)
 
 
 CHECKS: tuple[Callable[[Config], Iterable[Fault]], ...] = (

@@ -19,7 +19,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeAlias
 
 import structlog
 import trio
@@ -28,8 +27,6 @@ from nefia.api.remarks import MachineFault, Remark
 from nefia.api.remarks.units import (
     StrayUnitRuns,
     UnitFileChanged,
-    UnitHasTimer,
-    UnitPartsUnlisted,
     UnitStillGated,
 )
 from nefia.api.remarks.workers import WorkerBehindShell
@@ -42,29 +39,26 @@ from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.compose import SLICE_PREFIX
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS
+from nefia.config.units import ASK_SECONDS, Shown, parse_shown, words
+from nefia.config.units import DROP_INS as DROP_INS
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
-from nefia.services import worker_units
+from nefia.services import unit_review, worker_units
+from nefia.services.unit_review import REVIEWED, SCHEDULE, STARTED_BY, idle_timers
 
-DROP_INS = Path("/etc/systemd/system")
 MISSING_UNIT = "nefia-start-gate-was-reset.service"
 """A later drop-in can remove the gate, by resetting ExecCondition=. The gated unit is then made to
 require this unit, which does not exist. So systemd refuses every start, and no drop-in can remove a
 dependency: systemd.unit(5)."""
 POLL_SECONDS = 1.0
 """The pause between checks of the drop-ins and of the running units."""
+POLLS_PER_REVIEW = 10
+"""A unit that has not changed is reviewed this rarely, since its scripts or helpers may have."""
 
 OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
-_SCHEDULE = ("Type", "RemainAfterExit", "TriggeredBy")
-"""The properties that `_idle_timers` reads."""
-_USABILITY = ("Id", "LoadState", "DropInPaths", "ExecCondition", *_SCHEDULE)
+_USABILITY = ("Id", "LoadState", "DropInPaths", "ExecCondition", *SCHEDULE)
 """The properties that `_why_unusable` reads."""
 _ENDING = ("ActiveState", "Result", "Job")
-_PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
-_PARTS = ("Id", "Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
-"""The properties that `_parts_of` reads."""
-_STARTED_BY = ("WantedBy", "RequiredBy", "UpheldBy", "TriggeredBy")
-_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState", "NeedDaemonReload", *worker_units.POLLED)
-ASK_SECONDS = 5.0
+_POLLED = (*_USABILITY, *_ENDING, *REVIEWED, "SubState", "NeedDaemonReload", *worker_units.POLLED)
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
 _SCRIPT = (
@@ -72,11 +66,6 @@ _SCRIPT = (
     f'[ -e "$$0" ] && flock -ns -E {_LOCKED} 0 < "$$0"; [ $$? = {_LOCKED} ] || '
     f'{{ echo "{_SKIPPED}"; exit 1; }}'
 )
-
-_Shown: TypeAlias = dict[str, str]
-"""The properties of one unit, by name, as `systemctl show` prints them."""
-_Mistake: TypeAlias = UnitPartsUnlisted | UnitHasTimer | WorkerBehindShell
-"""A unit that nefia can run, but probably not with the effect that the operator wants."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -220,9 +209,11 @@ class Units:
         self._unstoppable: dict[str, str] = {}
         """The error of each stray unit that systemd did not stop at the last poll."""
         self._changed: list[str] = []
-        """The units whose files systemd has yet to read. That is left to the operator, because a
-        `daemon-reload` also applies the unfinished edits of all other units."""
-        self._mistakes: list[_Mistake] = []
+        """The units whose files systemd has yet to read. That waits for their next start, because
+        a `daemon-reload` also applies the unfinished edits of all other units."""
+        self._mistakes: list[Remark] = []
+        self._reviewed: dict[str, Shown] = {}
+        self._polls_since_review = 0
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
         self._watched: dict[trio.MemorySendChannel[str], str] = {}
@@ -285,10 +276,20 @@ class Units:
         if shown is not None:
             self._changed = sorted(u for u in wanted if shown[u]["NeedDaemonReload"] == "yes")
             with suppress(ServiceFailed):
-                listed = {unit: shown[unit] for unit in wanted}
-                self._mistakes = await _mistakes(listed, self._workers())
+                await self._review({unit: shown[unit] for unit in sorted(wanted)})
 
-    async def _poll(self, wanted: set[str]) -> dict[str, _Shown] | None:
+    async def _review(self, listed: dict[str, Shown]) -> None:
+        self._polls_since_review += 1
+        if listed == self._reviewed and self._polls_since_review < POLLS_PER_REVIEW:
+            return
+        workers = (unit for unit in listed if unit in self._workers())
+        behind_shell = [unit for unit in workers if worker_units.has_shell_as_main(listed[unit])]
+        faults = await unit_review.faults(listed, show)
+        self._mistakes = [*faults, *map(WorkerBehindShell, behind_shell)]
+        self._reviewed = listed
+        self._polls_since_review = 0
+
+    async def _poll(self, wanted: set[str]) -> dict[str, Shown] | None:
         """Ask systemd about the units, report those that have ended, and stop the strays.
 
         Returns None if systemd does not answer, as during its upgrade. The units may still be fine.
@@ -335,7 +336,7 @@ class Units:
         find_owner = partial(other_owner, self._state_dir, unit)
         return await trio.to_thread.run_sync(find_owner, abandon_on_cancel=True)
 
-    async def _write(self, wanted: set[str], shown: dict[str, _Shown] | None) -> set[str]:
+    async def _write(self, wanted: set[str], shown: dict[str, Shown] | None) -> set[str]:
         """Write and remove drop-ins, and return the units whose file has changed."""
         reset = None if shown is None else [unit for unit in shown if _is_reset(shown[unit])]
         timeouts = None if shown is None else worker_units.to_raise(self._workers(), shown)
@@ -369,7 +370,7 @@ class Units:
                 kept[unit] = enabled
         self._kept = kept
 
-    def _unread(self, wanted: set[str], shown: dict[str, _Shown] | None) -> set[str]:
+    def _unread(self, wanted: set[str], shown: dict[str, Shown] | None) -> set[str]:
         """Return the units for which systemd has yet to read a new drop-in, or a deletion."""
         if shown is None:
             return set()
@@ -388,8 +389,11 @@ class Units:
                 f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
                 f"{_path_of(unit)}"
             )
-        names = (*_USABILITY, "Requires")
+        names = (*_USABILITY, "Requires", "NeedDaemonReload")
         async with self._lock:  # `update` may be about to stop it, if a reload has just added it.
+            [shown] = await show([unit], *names)
+        if shown["NeedDaemonReload"] == "yes":  # Otherwise it would start from its old file.
+            await systemctl("daemon-reload")
             [shown] = await show([unit], *names)
         if not _is_in_force(shown):
             await self.update()
@@ -398,7 +402,7 @@ class Units:
             raise ServiceFailed(reason)
         if not _has_gate(shown):
             raise ServiceFailed(_no_gate(unit))
-        triggers = await show(_words(shown["TriggeredBy"]), "Id", "ActiveState")
+        triggers = await show(words(shown["TriggeredBy"]), "Id", "ActiveState")
         return tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
 
 
@@ -407,8 +411,8 @@ async def _enabled_starters(unit: str, *, but: Collection[str]) -> tuple[str, ..
 
     A timer does not count, since a scheduled job is meant to start on every node.
     """
-    [shown] = await show([unit], "UnitFileState", *_STARTED_BY)
-    starters = {each for name in _STARTED_BY for each in _words(shown[name])}
+    [shown] = await show([unit], "UnitFileState", *STARTED_BY)
+    starters = {each for name in STARTED_BY for each in words(shown[name])}
     targets = {each for each in starters if each.endswith(".target")}
     if shown["UnitFileState"] == "enabled" or (shown["UnitFileState"] == "generated" and targets):
         return (unit,)
@@ -417,60 +421,15 @@ async def _enabled_starters(unit: str, *, but: Collection[str]) -> tuple[str, ..
     return tuple(name for name, each in found.items() if each["UnitFileState"] == "enabled")
 
 
-def _words(value: str) -> list[str]:
-    """Split a list of units. systemctl quotes a name that has a backslash."""
-    return [word.strip('"').replace("\\\\", "\\") for word in value.split()]
-
-
-def _parts_of(shown: _Shown) -> set[str]:
-    """Return the services that do a unit's work, as opposed to those that it merely needs."""
-
-    def services(*names: str) -> set[str]:
-        return {unit for name in names for unit in _words(shown[name]) if unit.endswith(".service")}
-
-    pulled_in = services(*_PULLED_IN)
-    stopped_with = services("ConsistsOf", "BoundBy")
-    programs = {Path(each).name for each in re.findall(r"\{ path=(\S+)", shown["ExecStart"])}
-    if shown["Type"] == "oneshot" and programs <= {"true", "echo"}:
-        return stopped_with or pulled_in
-    instances = {unit for unit in pulled_in if unit.startswith(f"{Path(shown['Id']).stem}@")}
-    return (stopped_with & pulled_in) | instances
-
-
-def _idle_timers(shown: _Shown) -> tuple[str, ...]:
-    """Return the timers that are meant to run this unit as a job.
-
-    A timer does nothing while its unit is active. That is harmless for a server, whose timer can
-    only be meant to delay its start.
-    """
-    if shown["Type"] != "oneshot" and shown["RemainAfterExit"] != "yes":
-        return ()
-    return tuple(sorted(unit for unit in _words(shown["TriggeredBy"]) if unit.endswith(".timer")))
-
-
-async def _mistakes(listed: dict[str, _Shown], workers: Collection[str] = ()) -> list[_Mistake]:
-    found: list[_Mistake] = []
-    for unit, shown in sorted(listed.items()):
-        if timers := _idle_timers(shown):
-            found.append(UnitHasTimer(unit, timers))
-        if unit in workers and worker_units.has_shell_as_main(shown):
-            found.append(WorkerBehindShell(unit))
-        parts = await show(sorted(_parts_of(shown) - listed.keys()), "Id", "LoadState")
-        if installed := tuple(each["Id"] for each in parts if each["LoadState"] == "loaded"):
-            found.append(UnitPartsUnlisted(unit, installed))
-    return found
-
-
 async def faults(services: Sequence[ServiceBase], clock: NodeClock) -> list[MachineFault]:
     """Return a fault for each unit that would do harm as a service."""
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
-        found = await _mistakes(await _show_by_unit(units, *_PARTS, *_SCHEDULE))
-        return [each for each in found if isinstance(each, MachineFault)]
+        return await unit_review.faults(await _show_by_unit(units, *REVIEWED), show)
     return []  # This machine may not be the one that is to run them.
 
 
-def _why_unusable(unit: str, shown: _Shown) -> str:
+def _why_unusable(unit: str, shown: Shown) -> str:
     if shown["LoadState"] == "not-found":
         return f"{unit} is not installed"
     if shown["LoadState"] != "loaded":
@@ -478,7 +437,7 @@ def _why_unusable(unit: str, shown: _Shown) -> str:
     if shown["Id"] != unit:
         return f"{unit} is an alias; write unit: {shown['Id']}"
     if shown["Type"] == "oneshot" and shown["RemainAfterExit"] != "yes":
-        return _ends_by_itself(unit, _idle_timers(shown))
+        return _ends_by_itself(unit, idle_timers(shown))
     return _no_gate(unit) if _is_reset(shown) else ""
 
 
@@ -495,30 +454,30 @@ def _ends_by_itself(unit: str, timers: Sequence[str]) -> str:
     )
 
 
-def _is_reset(shown: _Shown) -> bool:
+def _is_reset(shown: Shown) -> bool:
     """Return True if systemd has read the gate, and then a later drop-in that removes it."""
     return _has_drop_in(shown) and not _has_gate(shown)
 
 
-def _has_drop_in(shown: _Shown) -> bool:
+def _has_drop_in(shown: Shown) -> bool:
     return DROP_IN_NAME in shown["DropInPaths"]
 
 
-def _has_gate(shown: _Shown) -> bool:
+def _has_gate(shown: Shown) -> bool:
     return str(GATES) in shown["ExecCondition"]
 
 
-def _is_in_force(shown: _Shown) -> bool:
+def _is_in_force(shown: Shown) -> bool:
     """Return True if systemd uses the drop-in that this unit should have."""
     if shown["LoadState"] != "loaded":
         return True  # It cannot start, and systemd reads its drop-ins when it loads the unit.
-    refuses_every_start = MISSING_UNIT in _words(shown["Requires"])
+    refuses_every_start = MISSING_UNIT in words(shown["Requires"])
     if _has_gate(shown):
         return not refuses_every_start
     return refuses_every_start
 
 
-def _runs(shown: _Shown) -> bool:
+def _runs(shown: Shown) -> bool:
     """Return True if the unit is active, or is starting and has got past its gate."""
     if shown["ActiveState"] in ("inactive", "failed", "deactivating"):
         return False
@@ -546,7 +505,7 @@ async def why_ended(*units: str) -> list[str]:
     return [_why_ended(each) for each in await show(units, "Id", *_ENDING)]
 
 
-def _why_ended(shown: _Shown) -> str:
+def _why_ended(shown: Shown) -> str:
     if shown["ActiveState"] not in ("inactive", "failed") or shown["Job"]:
         return ""
     unit = shown["Id"]
@@ -572,23 +531,17 @@ async def reload(unit: str) -> str | None:
     return None
 
 
-async def _show_by_unit(units: Collection[str], *names: str) -> dict[str, _Shown]:
+async def _show_by_unit(units: Collection[str], *names: str) -> dict[str, Shown]:
     ordered = sorted(units)
     return dict(zip(ordered, await show(ordered, *names), strict=True))
 
 
-async def show(units: Sequence[str], *names: str) -> list[_Shown]:
+async def show(units: Sequence[str], *names: str) -> list[Shown]:
     """Return properties of each unit. Their lines are joined. Raises ServiceFailed."""
     if not units:
         return []
     output = await systemctl("show", f"--property={','.join(names)}", *units)
-    found = []
-    for paragraph in output.split("\n\n"):
-        shown = dict.fromkeys(names, "")
-        for name, _, value in (line.partition("=") for line in paragraph.splitlines()):
-            if name in shown:
-                shown[name] += value
-        found.append(shown)
+    found = parse_shown(output, names)
     if len(found) != len(units):
         raise ServiceFailed(f"systemctl show describes {len(found)} units, not {len(units)}")
     return found

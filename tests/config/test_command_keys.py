@@ -18,6 +18,7 @@ from nefia.config.validation.programs import lacking
 from nefia.node.settings import config_digests
 from nefia.provisioning.push.requirements import new_obstacles
 from nefia.services.checks.eligibility import why_unreadable
+from nefia.services.machine_faults import of_checks
 from tests.cli.fake_daemon import run
 from tests.config.pushed_files import as_root, configure
 from tests.config.pushed_files import open_directory as open_directory
@@ -249,12 +250,14 @@ def test_config_check_refuses_a_faulty_environment_file(tmp_path, content, said)
     assert "hunter2" not in result.stderr
 
 
-def test_an_environment_file_that_anybody_can_change_is_a_mistake(tmp_path):
+def test_an_environment_file_that_anybody_can_change_is_a_fault(tmp_path):
     (tmp_path / "app.env").touch()
     configure(tmp_path, env_file=tmp_path / "app.env")
     (tmp_path / "app.env").chmod(0o666)
-    with pytest.raises(InvalidConfiguration, match="env_file: any user can change"):
-        configure(tmp_path, env_file=tmp_path / "app.env")
+    config = configure(tmp_path, env_file=tmp_path / "app.env")  # The daemon still starts.
+    result = run("--config", str(config.path), "config", "check")
+    assert result.exit_code == 2
+    assert [each.code() for each in of_checks(config)] == ["env_file_writable"]
 
 
 def test_a_signal_that_would_kill_nefias_own_worker_is_a_mistake(tmp_path):

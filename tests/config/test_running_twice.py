@@ -81,6 +81,11 @@ def test_a_word_that_is_not_run_here_is_no_escape(tmp_path):
     [
         ("exec systemd-run --wait --pipe --collect chroot /srv/jail server", {}, True),
         ("/usr/bin/systemd-run --wait mkdir /srv/x", {"accept_unfenced": True}, False),
+        ('echo "systemd-run is not used"; exec server', {}, False),
+        ("command -v systemd-run >/dev/null || echo no systemd-run here", {}, False),
+        ("echo starting; systemd-run server", {}, True),
+        ('echo "$(systemd-run server)"', {}, True),
+        ('echo "systemd-run server" | sh', {}, True),
         ("exec server  # not by systemd-run any more", {}, False),
     ],
 )

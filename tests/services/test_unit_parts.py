@@ -40,7 +40,8 @@ async def test_the_real_units_are_named_until_they_are_listed(
 ):
     def described(unit):
         state = "not-found" if unit == "missing.service" else "loaded"
-        return f"Id={unit}\nLoadState={state}" + f"\n{shown}" * (unit == "db.service")
+        at_boot = "WantedBy=multi-user.target"
+        return f"Id={unit}\nLoadState={state}\n{at_boot}" + f"\n{shown}" * (unit == "db.service")
 
     async def systemctl(verb, *arguments):
         return "\n\n".join(map(described, arguments[1:]))
@@ -80,3 +81,34 @@ async def test_a_timer_that_cannot_run_its_job_is_named(
     assert [each.units for each in units.remarks()] == [("b.timer",)] * is_named
     services = [SystemdConfig(name="a", unit="a.service")]
     assert await systemd_units.faults(services, TrioNodeClock()) == units.remarks()
+
+
+@pytest.mark.parametrize(
+    ("others", "helpers"),
+    [
+        ({"b.service": "WantedBy=a.service"}, ("b.service",)),
+        ({"b.service": "RequiredBy=a.service\nType=oneshot\nExecStop={ x }"}, ("b.service",)),
+        (
+            {"b.target": "WantedBy=a.service\nWants=c.service", "c.service": "WantedBy=b.target"},
+            ("c.service",),
+        ),
+        ({"b.service": "WantedBy=a.service multi-user.target"}, None),
+        ({"b.service": "WantedBy=a.service\nTriggeredBy=b.socket"}, None),
+        ({"b.service": "WantedBy=a.service\nType=oneshot"}, None),
+        (
+            {"b.target": "RequiredBy=a.service z.service\nWants=c.service", "c.service": ""},
+            None,
+        ),
+    ],
+    ids=["helper", "forks", "through a target", "enabled", "socket", "step", "shared target"],
+)
+async def test_a_helper_that_only_the_unit_starts_is_named(others, helpers, monkeypatch):
+    known = {"a.service": f"{SERVER}Wants={next(iter(others))}", **others}
+
+    async def systemctl(verb, properties, *units):
+        return "\n\n".join(f"Id={unit}\nLoadState=loaded\n{known[unit]}" for unit in units)
+
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    services = [SystemdConfig(name="a", unit="a.service")]
+    faults = await systemd_units.faults(services, TrioNodeClock())
+    assert [each.parts for each in faults] == ([helpers] if helpers else [])

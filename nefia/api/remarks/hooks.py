@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault, StatusWarning
 
@@ -45,22 +47,18 @@ class CheckStopsKeepalived(MachineFault, tag="check_stops_keepalived"):
     """The script and the number of the line, or the check's own command."""
 
 
-class ScriptLeavesFence(MachineFault, tag="script_leaves_fence"):
-    """A command's script runs systemd-run, whose program nefia cannot stop."""
+class EnvFileWritable(MachineFault, tag="env_file_writable"):
+    """Every user of the machine can change a service's `env_file`."""
 
-    says = "{service} runs systemd-run {place}, so that program may run on two nodes at once"
-    advice = (
-        "write a unit for it, and use kind: systemd. If it leaves nothing running, give the "
-        "service accept_unfenced: true"
-    )
-    headline = "{service} may run on two nodes"
-    remedy = (
-        "Write a unit for that program, and use `kind: systemd`. If the command leaves nothing "
-        "running, give the service `accept_unfenced: true`."
-    )
+    headline = "any user can choose what {service} runs"
+    remedy = "Run `chmod o-w` on that file, and check that nobody has changed it."
     service: Public[str]
-    place: Public[str]
-    """The script and the number of the line."""
+    path: Public[str]
+
+    says = "any user can change {path}, and so choose what {service} runs"
+
+    def advised(self) -> str:
+        return f"run chmod o-w {shlex.quote(self.path)}"
 
 
 class DemotionFailed(StatusWarning, tag="demotion_failed"):

@@ -24,12 +24,15 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
 
 
 class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
-    """A unit's work is done by other units, which are not in `services:`."""
+    """A unit's work is done by other units, which are not in `services:`.
+
+    That includes a helper which only this unit starts, and which its stop leaves running.
+    """
 
     headline = "parts of {unit} can run on every node"
     remedy = (
         "Add each of the other units to `services:` with `kind: systemd`, before that unit or in "
-        "its place."
+        "its place. If one is meant to run on every node, enable it."
     )
     scope = "cluster"
     subject_fields = ("unit",)

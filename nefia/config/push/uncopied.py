@@ -94,7 +94,7 @@ def digests(
         named += _named_paths(service)
         if are_all_new:
             declared = [*kind_of(service).compared_files()]
-            only_read += [*_scripts(service), *declared]
+            only_read += [*_scripts(service), *kind_of(service).code_files(), *declared]
             directories += filter(None, [service.directory_for("run"), *declared])
 
     found: dict[str, str] = {}

@@ -8,19 +8,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 
-from nefia.api.remarks.hooks import CheckStopsKeepalived, ScriptLeavesFence
+from nefia.api.remarks.hooks import CheckStopsKeepalived
 from nefia.api.remarks.remark import MachineFault
-from nefia.base.scripts import head_of, why_not_startable
-from nefia.base.secret_files import text_lines
+from nefia.base.scripts import why_not_startable
 from nefia.config.environment import search_path
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.validation.programs import programs_run_by
+from nefia.config.scripts import scripts_of
 
 KEYS = ("can_run", "check", "ready")
-MAX_SCRIPT_BYTES = 64 * 1024
 
 _STOPS_KEEPALIVED = re.compile(
     r"""\bsystemctl\b[^;&|]*\b(stop|kill|disable)\b[^;&|]*\bkeepalived
@@ -29,7 +26,6 @@ _STOPS_KEEPALIVED = re.compile(
     |\bkeepalived\b[^;&]*\|\s*xargs\s+kill\b""",
     re.VERBOSE,
 )
-_RUNS_SYSTEMD_RUN = re.compile(r"(?<![\w.-])systemd-run\s")
 
 
 def warnings(config: Config) -> Iterator[str]:
@@ -42,24 +38,12 @@ def warnings(config: Config) -> Iterator[str]:
 
 
 def script_faults(services: Iterable[ServiceConfig]) -> Iterator[MachineFault]:
-    """Yield a fault for each line that stops keepalived, or that leaves the fence. Blocks."""
+    """Yield a fault for each line of a check that stops keepalived. Blocks."""
     for service in services:
         for key in (key for key in KEYS if getattr(service, key, ())):
-            command = ("in its command", " ".join(getattr(service, key)))
-            for place, line in (command, *_script_lines(service, key)):
+            command = " ".join(getattr(service, key))
+            scripts = scripts_of(command, search_path(service, key))
+            lines = (each for script in scripts for each in script.lines())
+            for place, line in (("in its command", command), *lines):
                 if _STOPS_KEEPALIVED.search(line):
                     yield CheckStopsKeepalived(service.name, key, place)
-        if getattr(service, "run", ()) and not getattr(service, "accept_unfenced", False):
-            for place, line in _script_lines(service, "run"):
-                if _RUNS_SYSTEMD_RUN.search(line):
-                    yield ScriptLeavesFence(service.name, place)
-
-
-def _script_lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:
-    """Yield the location and the text, without a comment, of each line of a command's scripts."""
-    found = (program.path() for program in programs_run_by(service) if program.key == key)
-    for path in map(Path, dict.fromkeys(filter(None, found))):
-        if (content := head_of(path, MAX_SCRIPT_BYTES)).startswith(b"\x7fELF"):
-            continue
-        for number, line in enumerate(text_lines(content), 1):
-            yield f"at {path}:{number}", re.sub(r"(^|\s)#.*", "", line)

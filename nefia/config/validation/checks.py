@@ -29,7 +29,6 @@ from nefia.config.validation.public_addresses import check_public_addresses
 from nefia.config.validation.services import (
     check_accounts,
     check_eligibility,
-    check_env_files,
     check_environments,
     check_names,
     check_no_accounts,
@@ -103,7 +102,6 @@ CHECKS: tuple[Check, ...] = (
     check_eligibility,
     check_role,
     check_data,
-    check_env_files,
     check_environments,
     check_validators,
     check_systemd_run,

@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 
 from nefia.base.places import SYSTEM_CONFIG
 from nefia.base.text import quoted
+from nefia.config.environment import search_path
 from nefia.config.parsing.reactor_files import file_errors, how_to_make_secret
 from nefia.config.schema.reactor import (
     AlertConfig,
@@ -16,6 +17,7 @@ from nefia.config.schema.reactor import (
     why_no_header,
 )
 from nefia.config.schema.top_level import Config
+from nefia.config.scripts import code_of
 from nefia.config.validation.findings import Finding, Messages, duplicates, services_of_kind
 
 
@@ -26,6 +28,11 @@ def command_lines(reactor: ReactorConfig) -> Iterator[tuple[str, list[str]]]:
             if isinstance(action, ExecConfig):
                 plain = [str(each.parts[0]) for each in action.run if each.is_plain]
                 yield f"rules[{number}].do", plain
+
+
+def code_files(reactor: ReactorConfig) -> Iterator[str]:
+    for key, line in command_lines(reactor):
+        yield from code_of(" ".join(line), search_path(reactor, key))
 
 
 def accounts(config: Config) -> Iterator[tuple[str, tuple[str | None, str | None]]]:

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import os
-import shlex
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from urllib.parse import urlsplit
 
 from attrs import fields
 
+from nefia.api.remarks.hooks import EnvFileWritable
 from nefia.base.container import is_container
+from nefia.config.environment import search_path
 from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
-from nefia.config.schema.services import CommandConfig
+from nefia.config.schema.services import CommandConfig, ProgramBase
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
+from nefia.config.scripts import code_of
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
 
@@ -51,16 +53,17 @@ def advice_on_homes(config: Config) -> Iterator[str]:
         yield from notes_on_homes(service)
 
 
-def check_env_files(config: Config) -> Iterator[Finding]:
-    """Refuse an environment file that is open to all, since PATH or LD_PRELOAD can be set there."""
-    for number, service in enumerate(config.services if config.cluster.may_lead else ()):
+def open_env_files(services: Iterable[ServiceBase]) -> Iterator[EnvFileWritable]:
+    """Yield a fault for an environment file that is open to all, since it can set LD_PRELOAD."""
+    for service in services:
         with suppress(OSError):
             if (path := service.environment_file) and os.stat(path).st_mode & stat.S_IWOTH:
-                yield Finding(
-                    (f"services[{number}].env_file",),
-                    f"any user can change {path}, and so choose what the service runs; "
-                    f"chmod o-w {shlex.quote(path)}",
-                )
+                yield EnvFileWritable(service.name, path)
+
+
+def code_files(service: ProgramBase) -> Iterator[str]:
+    for key in ("run", "on_promote", "on_demote"):
+        yield from code_of(" ".join(getattr(service, key, ())), search_path(service, key))
 
 
 def check_eligibility(config: Config) -> Iterator[Finding]:

@@ -36,6 +36,8 @@ from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.portal import unprotected_ports
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
+from nefia.config.validation.services import open_env_files
+from nefia.config.validation.unfenced import command_faults
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.health import Health
@@ -418,6 +420,8 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
         *missing_links(node_id, services),
         *data_in_files(services),
         *script_faults(services),
+        *command_faults(services),
+        *open_env_files(services),
         *unprotected_ports(services),
         *missing_keys(services),
     ]

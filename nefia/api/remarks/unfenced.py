@@ -1,0 +1,117 @@
+"""The faults about work of a service that runs outside its fence."""
+
+from __future__ import annotations
+
+import shlex
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import KeyMissing, MachineFault
+
+
+class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
+    """A command or hook starts containers, which nefia cannot stop.
+
+    They belong to Docker or Podman, so killing the service's processes leaves them running. A
+    service has this fault if it ran before 0.10.0, or if its script was edited in place.
+    """
+
+    headline = "the containers of {service} are not fenced"
+    remedy = (
+        "Run the containers as `kind: compose`, which fences them. Add `accept_unfenced: true` "
+        "only if two copies at once do no harm. Look for leftovers with `docker ps` on each node."
+    )
+    service: Public[str]
+    key: Public[str]
+    """`run` or `on_promote`."""
+
+    says = (
+        "{key} of {service} starts containers, which are not fenced, so after a switchover or a "
+        "failover they may run on two nodes"
+    )
+    advice = "run them as kind: compose, or add accept_unfenced: true if two copies do no harm"
+
+
+class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
+    """A command or hook starts a systemd unit, which nefia neither gates nor fences.
+
+    A service has this fault if it ran before 0.10.0, or if its script was edited in place.
+    """
+
+    headline = "the unit that {service} starts is not fenced"
+    remedy = (
+        "List the unit as `kind: systemd`, which fences it. Add `accept_unfenced: true` only if it "
+        "ends by itself, or if two copies at once do no harm."
+    )
+    service: Public[str]
+    key: Public[str]
+    """`run` or `on_promote`."""
+
+    says = (
+        "{key} of {service} starts a systemd unit, which is not fenced, so after a switchover or a "
+        "failover it may run on two nodes"
+    )
+    advice = "list it as kind: systemd, or add accept_unfenced: true if two copies do no harm"
+
+
+class ScriptLeavesFence(MachineFault, tag="script_leaves_fence"):
+    """A command's script runs systemd-run, whose program nefia cannot stop."""
+
+    says = "{service} runs systemd-run {place}, so that program may run on two nodes at once"
+    advice = (
+        "write a unit for it, and use kind: systemd. If it leaves nothing running, give the "
+        "service accept_unfenced: true"
+    )
+    headline = "{service} may run on two nodes"
+    remedy = (
+        "Write a unit for that program, and use `kind: systemd`. If the command leaves nothing "
+        "running, give the service `accept_unfenced: true`."
+    )
+    service: Public[str]
+    place: Public[str]
+    """The script and the number of the line."""
+
+
+class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
+    """A unit in `services:` starts containers or another unit, which outlast the unit's cgroup."""
+
+    headline = "{unit} may run on two nodes"
+    remedy = (
+        "Run containers as `kind: compose` or as a Quadlet, and let a unit run its program itself. "
+        "Add the code to `ignore_warnings` only if two copies at once do no harm."
+    )
+    subject_fields = ("unit", "key")
+    unit: Public[str]
+    key: Public[str]
+    """Such as `ExecStart`."""
+    what: Public[str]
+    """`containers` or `another unit`."""
+
+    says = (
+        "{key}= of {unit} starts {what} outside the fence, so after a switchover or a failover "
+        "that work may run on two nodes"
+    )
+    advice = (
+        "run containers as kind: compose or as a Quadlet, and list any other unit as a service of "
+        "its own. If two copies do no harm, add this fault's code to ignore_warnings"
+    )
+
+
+class CommandIsAlsoUnit(MachineFault, tag="command_is_also_unit"):
+    """An enabled or running unit has the same program and arguments as a command."""
+
+    headline = "{service} also runs as {unit}, on any node"
+    remedy = (
+        "Run `systemctl disable --now UNIT` on each node, or make the unit the service, with "
+        "`kind: systemd`."
+    )
+    subject_fields = ("service", "unit")
+    service: Public[str]
+    unit: Public[str]
+
+    says = "{unit} runs the same command as {service}, whether or not this node leads"
+
+    def advised(self) -> str:
+        return (
+            f"run systemctl disable --now {shlex.quote(self.unit)} on each node, or make that unit "
+            "the service, with kind: systemd"
+        )

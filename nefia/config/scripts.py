@@ -1,0 +1,99 @@
+"""Finds the scripts that a command line names, and those that its shell scripts name in turn.
+
+Nothing here parses a shell's syntax. A word names a script if it leads to a text file that begins
+with `#!`, or if it follows an interpreter, as in `python app.py` or `. lib.sh`. So the search
+cannot see what a variable holds, or what a compiled program runs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice, pairwise
+from pathlib import Path
+
+from attrs import frozen
+
+from nefia.base.scripts import head_of
+from nefia.base.search_path import SearchPath
+
+MAX_SCRIPTS = 32
+MAX_SCRIPT_BYTES = 256 * 1024
+MAX_WORDS = 2000
+"""Only this many different words of one script are looked up."""
+OF_OPERATOR = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib|proc|sys)/)")
+"""Matches the paths that the operator maintains. The distribution's scripts are not read, since
+they have many branches that never run."""
+
+_WORD = re.compile(r"""[^\s;&|()'"<>`=]+""")
+_SHELL = re.compile(r"(ba|da|z|k)?sh|source|\.")
+_OTHER_INTERPRETER = re.compile(r"(python|php)[0-9.]*|perl|ruby|node")
+_SHELL_SCRIPT = re.compile(rb"#!.*\b(ba|da|z|k)?sh\b")
+_COMMENT = re.compile(r"(^|\s)#.*")
+
+
+@frozen
+class Script:
+    path: str
+    content: bytes
+    is_shell: bool
+
+    def lines(self) -> Iterator[tuple[str, str]]:
+        """Yield the place, as in `at PATH:LINE`, and the text without a comment, of each line."""
+        for number, line in enumerate(self.content.decode(errors="replace").split("\n"), 1):
+            yield f"at {self.path}:{number}", _COMMENT.sub("", line)
+
+    def text(self) -> str:
+        """Return its commands, each on one line."""
+        return "\n".join(line for _, line in self.lines()).replace("\\\n", " ")
+
+
+def scripts_of(line: str, search: SearchPath) -> list[Script]:
+    """Return the operator's scripts that a command line may run. Blocks."""
+    found: dict[str, Script] = {}
+    waiting = deque(_named_in(line, search))
+    while waiting and len(found) < MAX_SCRIPTS:
+        script = waiting.popleft()
+        if script.path not in found:
+            found[script.path] = script
+            if script.is_shell:
+                waiting += _named_in(script.text(), search, os.path.dirname(script.path))
+    return list(found.values())
+
+
+def code_of(line: str, search: SearchPath) -> Iterator[str]:
+    """Yield the paths of those of its scripts that should be equal on all servers. Blocks."""
+    for script in scripts_of(line, search):
+        is_sourced = script.is_shell and not script.content.startswith(b"#!")
+        # A sourced file often has a machine's own values, and an installer writes the other two.
+        is_installed = os.path.exists(Path(script.path).parent.parent / "pyvenv.cfg")
+        if not (is_sourced or is_installed or os.path.basename(script.path) == "nefia"):
+            yield script.path
+
+
+def _named_in(text: str, search: SearchPath, beside: str = "") -> Iterator[Script]:
+    """`beside` is the directory of the script with this text, for `$(dirname "$0")/other`."""
+    words = [word for word in _WORD.findall(text) if not word.startswith("-")]
+    for before, word in islice(dict.fromkeys(pairwise(["", *words])), MAX_WORDS):
+        paths = [search.located(word), search.find(word) or ""]
+        if beside and "/" in word and not os.path.exists(paths[0]):
+            paths.append(os.path.join(beside, word.partition("/")[2]))
+        for path in map(os.path.normpath, paths):
+            if script := _script_at(path, interpreter=os.path.basename(before)):
+                yield script
+
+
+def _script_at(path: str, interpreter: str) -> Script | None:
+    if not OF_OPERATOR.match(path):
+        return None
+    head = head_of(Path(path), len(b"#!"))
+    is_for_shell = bool(_SHELL.fullmatch(interpreter))
+    if head != b"#!" and not (is_for_shell or _OTHER_INTERPRETER.fullmatch(interpreter)):
+        return None
+    content = head_of(Path(path), MAX_SCRIPT_BYTES)
+    if not content or b"\0" in content:
+        return None
+    is_shell = bool(_SHELL_SCRIPT.match(content)) if head == b"#!" else is_for_shell
+    return Script(path, content, is_shell)

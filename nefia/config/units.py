@@ -1,0 +1,95 @@
+"""Reads what systemd says of units: their command lines, and the files that they consist of."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TypeAlias
+
+from nefia.base.search_path import SearchPath
+from nefia.config.schema.systemd import DROP_IN_NAME
+from nefia.config.scripts import code_of
+
+ASK_SECONDS = 5.0
+DROP_INS = Path("/etc/systemd/system")
+BOOTED = Path("/run/systemd/system")
+"""It exists if the machine runs systemd: sd_booted(3)."""
+STARTING_KEYS = ("ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload")
+"""The commands that a unit runs on the leader, as opposed to those of its stop."""
+GATING = ("UnitFileState", "ActiveState", "DropInPaths")
+"""The properties that `runs_ungated` reads."""
+_EXEC_KEYS = (*STARTING_KEYS, "ExecStop", "ExecStopPost")
+_FILE_KEYS = ("FragmentPath", "SourcePath", "DropInPaths", "EnvironmentFiles")
+_PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
+"""The PATH that systemd gives to a unit."""
+
+Shown: TypeAlias = dict[str, str]
+"""The properties of one unit, by name, as `systemctl show` prints them."""
+
+
+def parse_shown(output: str, names: Sequence[str]) -> list[Shown]:
+    """Return these properties of each unit. The lines of one property are joined."""
+    found = []
+    for paragraph in output.split("\n\n"):
+        shown = dict.fromkeys(names, "")
+        for name, _, value in (line.partition("=") for line in paragraph.splitlines()):
+            if name in shown:
+                shown[name] += value
+        found.append(shown)
+    return found
+
+
+def show(pattern: str, *names: str) -> list[Shown]:
+    """Return properties of the units that match, or nothing if systemd does not answer. Blocks."""
+    if not BOOTED.is_dir():
+        return []
+    # Without --all, a pattern matches only the active units.
+    argv = ("systemctl", "show", "--all", f"--property={','.join(names)}", "--", pattern)
+    try:
+        done = subprocess.run(argv, capture_output=True, timeout=ASK_SECONDS, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return []
+    return parse_shown(os.fsdecode(done.stdout), names)
+
+
+def words(value: str) -> list[str]:
+    """Split a list of units or paths. systemctl quotes a name that has a backslash."""
+    return [word.strip('"').replace("\\\\", "\\") for word in value.split()]
+
+
+def command_lines(value: str) -> list[str]:
+    """Return the lines of a property such as ExecStart=. systemctl has dropped their quotes."""
+    return re.findall(r"argv\[\]=(.*?)(?: ; ignore_errors=| \}$)", value)
+
+
+def search_path(shown: Shown) -> SearchPath:
+    return SearchPath(_PLACES, shown["WorkingDirectory"].lstrip("!-"))
+
+
+def runs_ungated(shown: Shown) -> bool:
+    """Return whether a unit runs on this machine whoever leads, now or after a boot."""
+    runs = shown["UnitFileState"] == "enabled" or shown["ActiveState"] == "active"
+    return runs and DROP_IN_NAME not in shown["DropInPaths"]
+
+
+def drop_ins_of(unit: str) -> list[str]:
+    """Return the operator's drop-ins in the place where `systemctl edit` puts them. Blocks."""
+    found = (DROP_INS / f"{unit}.d").glob("*.conf")
+    return sorted(str(path) for path in found if path.name != DROP_IN_NAME)
+
+
+def files_of(unit: str) -> Iterator[str]:
+    """Yield a unit's file, drop-ins, environment files and scripts. Some may not exist. Blocks."""
+    for shown in show(unit, *_FILE_KEYS, *_EXEC_KEYS, "WorkingDirectory"):
+        # These two are there even if systemd has yet to read them.
+        yield str(DROP_INS / unit)
+        yield from drop_ins_of(unit)
+        yield from (it for it in words(shown["DropInPaths"]) if Path(it).name != DROP_IN_NAME)
+        yield from filter(None, (shown["FragmentPath"], shown["SourcePath"]))
+        yield from re.findall(r"(/.*?) \(ignore_errors=\w+\)", shown["EnvironmentFiles"])
+        for key in _EXEC_KEYS:
+            for line in command_lines(shown[key]):
+                yield from code_of(line, search_path(shown))

@@ -1,0 +1,143 @@
+"""Finds the commands, hooks and units whose work would run outside their fence.
+
+Containers belong to their engine, and other units to systemd, so killing a service's processes
+leaves them running. The search is best effort, with the limits of `config.scripts`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+
+from nefia.api.remarks.remark import KeyMissing, MachineFault
+from nefia.api.remarks.unfenced import (
+    CommandIsAlsoUnit,
+    ContainersNotFenced,
+    ScriptLeavesFence,
+    UnitLeavesFence,
+    UnitNotFenced,
+)
+from nefia.base.search_path import SearchPath
+from nefia.config import units
+from nefia.config.environment import search_path
+from nefia.config.schema.service_base import Origin, ServiceBase
+from nefia.config.schema.services import CommandConfig, ProgramBase
+from nefia.config.schema.top_level import Config
+from nefia.config.scripts import scripts_of
+from nefia.config.validation.findings import Finding, services_of_kind
+
+STARTING_KEYS = ("run", "on_promote")
+
+_OPTIONS = r"(?:[ \t]+-[^\s;&|]+(?:[ \t]+[^-\s;&|][^\s;&|]*)?){0,20}"
+_STARTS_CONTAINERS = re.compile(
+    rf"(?<![\w.-])(?:docker|podman|nerdctl)(?:-compose|{_OPTIONS}[ \t]+(?:compose|container))?"
+    rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
+)
+_STARTS_UNIT = re.compile(r"(?<![\w.-])systemctl(?:[ \t]+-\S+)*[ \t]+start(?![\w./-])")
+_SYSTEMD_RUN = re.compile(r"(?<![\w.-])systemd-run[ \t]")
+_DETACHED_SYSTEMD_RUN = re.compile(rf"{_SYSTEMD_RUN.pattern}(?!.*(?:--wait|--pipe))")
+_IN_OWN_CGROUP = re.compile(r"\bpodman\b[^;&|\n]*--cgroups[= ](?:split|disabled)\b")
+"""A Quadlet's command. Its container stays in the unit's cgroup, and so inside the fence."""
+_MENTION = re.compile(
+    r"""(?<![^\s;&|(/])(?:echo|printf|logger|which|type|command[ ]-v)[ \t]
+    (?:'[^'\n]*'|"(?:(?!\$\()[^"`\n])*"|[^;&|()`'"\n])*+(?!\|[^|])""",
+    re.VERBOSE,
+)
+"""A command that only prints or looks up its arguments, and that feeds no pipe."""
+
+
+def check_starts(config: Config) -> Iterator[Finding]:
+    """Refuse a command that itself starts containers or a unit.
+
+    Its scripts are a fact of the machine, since an edit must not keep the daemon from starting.
+    """
+    for number, service in services_of_kind(config, ProgramBase):
+        if service.origin is Origin.CARRIED_OVER:
+            continue
+        for key, line in _unaccepted_lines(service):
+            for fault in _faults(service, key, _MENTION.sub("", line)):
+                yield Finding((f"services[{number}].{key}",), str(fault))
+
+
+def in_new_services(config: Config) -> Iterator[KeyMissing]:
+    """Yield the faults for which commands refuse this machine's scripts. Blocks."""
+    for _, service in services_of_kind(config, ProgramBase) if config.cluster.may_lead else ():
+        if service.origin is not Origin.CARRIED_OVER:
+            yield from unfenced_starts(service)
+
+
+def unfenced_starts(service: ProgramBase) -> Iterator[KeyMissing]:
+    """Yield a fault for each command that starts such things, or whose scripts do. Blocks."""
+    for key, line in _unaccepted_lines(service):
+        yield from _faults(service, key, _with_scripts(line, search_path(service, key)))
+
+
+def command_faults(services: Iterable[ServiceBase]) -> Iterator[MachineFault]:
+    """Yield the faults that even a command from before the upgrade has. Blocks."""
+    commands = [it for it in services if isinstance(it, CommandConfig) and not it.accept_unfenced]
+    if not commands:
+        return
+    loaded = units.show("*.service", "Id", "ExecStart", "WorkingDirectory", *units.GATING)
+    ungated = [*filter(units.runs_ungated, loaded)]
+    for command in commands:
+        search = search_path(command, "run")
+        for script in scripts_of(" ".join(command.run), search):
+            for place, line in script.lines():
+                if _SYSTEMD_RUN.search(_MENTION.sub("", line)):
+                    yield ScriptLeavesFence(command.name, place)
+        for shown in ungated:
+            if _runs_the_same(shown, " ".join(command.run), search):
+                yield CommandIsAlsoUnit(command.name, shown["Id"])
+
+
+def unit_faults(shown: units.Shown) -> Iterator[UnitLeavesFence]:
+    """Yield a fault for each key of a unit that starts such things, or whose scripts do. Blocks."""
+    for key in units.STARTING_KEYS:
+        lines = units.command_lines(shown[key])
+        text = "\n".join(_with_scripts(line, units.search_path(shown)) for line in lines)
+        # A step that waits for systemd-run has ended before the unit's real work begins.
+        systemd_run = _SYSTEMD_RUN if key == "ExecStart" else _DETACHED_SYSTEMD_RUN
+        if _STARTS_CONTAINERS.search(_IN_OWN_CGROUP.sub("", text)):
+            yield UnitLeavesFence(shown["Id"], key, "containers")
+        elif systemd_run.search(text) or _STARTS_UNIT.search(text):
+            yield UnitLeavesFence(shown["Id"], key, "another unit")
+
+
+def _with_scripts(line: str, search: SearchPath) -> str:
+    """Return the commands of a line and of its shell scripts."""
+    scripts = (each.text() for each in scripts_of(line, search) if each.is_shell)
+    return _MENTION.sub("", "\n".join([line, *scripts]))
+
+
+def _unaccepted_lines(service: ProgramBase) -> Iterator[tuple[str, str]]:
+    for key in () if service.accept_unfenced else STARTING_KEYS:
+        if argv := getattr(service, key, ()):
+            yield key, " ".join(argv)
+
+
+def _faults(service: ProgramBase, key: str, commands: str) -> Iterator[KeyMissing]:
+    if _STARTS_CONTAINERS.search(commands):
+        yield ContainersNotFenced(service.name, key)
+    # An `on_demote` is no fence: it may run late, and an enabled unit starts at a standby's boot.
+    leaves_unit = _STARTS_UNIT.search(commands)
+    # For `run`, systemd-run is refused even if the service ran before.
+    leaves_transient_unit = key == "on_promote" and _DETACHED_SYSTEMD_RUN.search(commands)
+    if leaves_unit or leaves_transient_unit:
+        yield UnitNotFenced(service.name, key)
+
+
+def _runs_the_same(shown: units.Shown, line: str, search: SearchPath) -> bool:
+    of_unit = units.search_path(shown)
+    directories = {os.path.realpath(it.directory) for it in (search, of_unit) if it.directory}
+    if len(directories) > 1:
+        return False  # `npm start` is another program in each directory.
+    own = _with_full_path(line, search)
+    return any(
+        _with_full_path(it, of_unit) == own for it in units.command_lines(shown["ExecStart"])
+    )
+
+
+def _with_full_path(line: str, search: SearchPath) -> tuple[str, str]:
+    program, _, arguments = line.partition(" ")
+    return os.path.realpath(search.find(program) or program), arguments

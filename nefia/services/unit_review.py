@@ -1,0 +1,95 @@
+"""Finds the units that nefia can run, but not with the effect that the operator wants."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from pathlib import Path
+from typing import TypeAlias
+
+import trio
+
+from nefia.api.remarks import MachineFault
+from nefia.api.remarks.units import UnitHasTimer, UnitPartsUnlisted
+from nefia.config.units import STARTING_KEYS, Shown, words
+from nefia.config.validation.unfenced import unit_faults
+
+MAX_DEPTH = 8
+"""How far a chain of helpers is followed."""
+SCHEDULE = ("Type", "RemainAfterExit", "TriggeredBy")
+"""The properties that `idle_timers` reads."""
+STARTED_BY = ("WantedBy", "RequiredBy", "UpheldBy", "TriggeredBy")
+_PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
+_PARTS = ("Id", "ConsistsOf", "BoundBy", *_PULLED_IN)
+REVIEWED = (*SCHEDULE, *_PARTS, *STARTING_KEYS, "WorkingDirectory")
+"""The properties that `faults` reads."""
+
+Show: TypeAlias = Callable[..., Awaitable[list[Shown]]]
+"""See `systemd_units.show`."""
+
+
+async def faults(listed: Mapping[str, Shown], show: Show) -> list[MachineFault]:
+    """Return the faults of the units that are services. Raises ServiceFailed."""
+    found: list[MachineFault] = []
+    for unit, shown in sorted(listed.items()):
+        if timers := idle_timers(shown):
+            found.append(UnitHasTimer(unit, timers))
+        parts = _parts_of(shown) | await _helpers_of(shown, listed, show)
+        unlisted = await show(sorted(parts - listed.keys()), "Id", "LoadState")
+        if installed := tuple(each["Id"] for each in unlisted if each["LoadState"] == "loaded"):
+            found.append(UnitPartsUnlisted(unit, installed))
+        found += await trio.to_thread.run_sync(list, unit_faults(shown), abandon_on_cancel=True)
+    return found
+
+
+def idle_timers(shown: Shown) -> tuple[str, ...]:
+    """Return the timers that are meant to run this unit as a job.
+
+    A timer does nothing while its unit is active. That is harmless for a server, whose timer can
+    only be meant to delay its start.
+    """
+    if shown["Type"] != "oneshot" and shown["RemainAfterExit"] != "yes":
+        return ()
+    return tuple(sorted(_units_in(shown, "TriggeredBy", suffixes=".timer")))
+
+
+def _units_in(shown: Shown, *names: str, suffixes: str | tuple[str, ...] = "") -> set[str]:
+    return {unit for name in names for unit in words(shown[name]) if unit.endswith(suffixes)}
+
+
+def _parts_of(shown: Shown) -> set[str]:
+    """Return the services that do a unit's work, as opposed to those that it merely needs."""
+    pulled_in = _units_in(shown, *_PULLED_IN, suffixes=".service")
+    stopped_with = _units_in(shown, "ConsistsOf", "BoundBy", suffixes=".service")
+    programs = {Path(each).name for each in re.findall(r"\{ path=(\S+)", shown["ExecStart"])}
+    if shown["Type"] == "oneshot" and programs <= {"true", "echo"}:
+        return stopped_with or pulled_in
+    instances = {unit for unit in pulled_in if unit.startswith(f"{Path(shown['Id']).stem}@")}
+    return (stopped_with & pulled_in) | instances
+
+
+async def _helpers_of(unit: Shown, listed: Collection[str], show: Show) -> set[str]:
+    """Return the services that run only because this unit pulls them in, and that outlast it.
+
+    Suppose that `shop.service` wants `mailer.service` and `docker.service`. A boot starts Docker on
+    every node, by the operator's choice. Only the shop starts the mailer, so the mailer is meant to
+    run where the shop runs. But systemd leaves it running when the shop stops.
+    """
+    own = {*listed}
+    helpers = set()
+    newest = [unit]
+    for _ in range(MAX_DEPTH):
+        kinds = (".service", ".target")
+        pulled_in = {it for each in newest for it in _units_in(each, *_PULLED_IN, suffixes=kinds)}
+        names = ("Id", "Type", "ExecStop", *STARTED_BY, *_PULLED_IN)
+        found = await show(sorted(pulled_in - own), *names)
+        newest = [each for each in found if _units_in(each, *STARTED_BY) <= own]
+        own |= {each["Id"] for each in newest}
+        helpers |= {each["Id"] for each in newest if _lasts(each)}
+    return helpers
+
+
+def _lasts(shown: Shown) -> bool:
+    """A oneshot unit leaves nothing running, unless it has something to stop."""
+    is_service = shown["Id"].endswith(".service")
+    return is_service and (shown["Type"] != "oneshot" or bool(shown["ExecStop"]))

@@ -1,0 +1,177 @@
+"""Commands, hooks and units whose work would run outside their fence are found."""
+
+import shlex
+from collections import defaultdict
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from nefia.base.clock import TrioNodeClock
+from nefia.config import units
+from nefia.config.kinds import missing_keys
+from nefia.config.schema.services import CommandConfig, HookConfig
+from nefia.config.validation.unfenced import command_faults, unit_faults
+from nefia.raft.leader_preference import FailedChecks
+from nefia.services.checks.eligibility import EligibilityCheck
+from tests.waiting import eventually
+
+
+def command(line):
+    return CommandConfig(name="app", run=tuple(shlex.split(line)))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "docker run --rm shop",
+        "/usr/bin/docker --context default container start -a shop",
+        "docker compose -f /srv/shop/compose.yaml -p shop up",
+        "docker-compose --file=compose.yaml up -d",
+        "sh -c 'cd /srv/shop && exec docker compose up'",
+        "systemd-run --wait docker restart shop",
+        "nefia queue work -- docker run job",
+        "podman run --rm shop",
+    ],
+)
+def test_a_start_of_containers_is_named(line):
+    [fault] = missing_keys([command(line)])
+    assert str(fault).startswith("run of app starts containers, which are not")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "docker ps",
+        "docker logs -f run-1",
+        "docker exec db pg_ctl start",
+        "docker compose -f up.yaml down",
+        "traefik --providers.docker start",
+        "my-docker run",
+    ],
+)
+def test_other_commands_are_not_named(line):
+    assert missing_keys([command(line)]) == []
+
+
+def test_the_script_of_a_hook_is_read_without_its_comments(tmp_path):
+    script = tmp_path / "promote.sh"
+    hook = HookConfig(name="shop", on_promote=(str(script),), on_demote=("docker", "stop", "shop"))
+    script.write_text("#!/bin/sh\n# docker start shop\n")
+    assert missing_keys([hook]) == []
+    script.write_text("#!/bin/sh\ndocker compose \\\n  --file /srv/shop.yaml \\\n  up -d\n")
+    assert [each.key for each in missing_keys([hook])] == ["on_promote"]
+
+
+async def test_the_fault_lasts_until_a_reload_removes_the_command(nursery):
+    own = SimpleNamespace(may_lead=True, reason="", failed=FailedChecks(), turns=0)
+    members = SimpleNamespace(own=own, update=vars(own).update, node_id="n1", leader_id="n1")
+    links = SimpleNamespace(changed=trio.Event(), is_known=True)
+    health = SimpleNamespace(links=links, hold=str, obstacle=lambda _: "")
+    check = EligibilityCheck(members, TrioNodeClock(), [command("docker run shop")], None, health)
+    nursery.start_soon(check.run)
+
+    def codes():
+        return [each.code() for each in check.remarks()]
+
+    await eventually(lambda: codes() == ["containers_not_fenced"])
+    check.configure([], None)
+    await eventually(lambda: codes() == [])
+
+
+@pytest.mark.parametrize(
+    ("service", "is_named"),
+    [
+        (command("sh -c 'systemctl --no-block start app; exec sleep infinity'"), True),
+        (command("sh -c 'systemctl reload nginx; exec app'"), False),
+        (HookConfig(name="a", on_promote=("systemctl", "start", "app")), True),
+        (HookConfig(name="a", on_promote=("systemctl", "start", "app"), on_demote=("x",)), True),
+        (HookConfig(name="a", on_promote=("systemd-run", "app")), True),
+        (HookConfig(name="a", on_promote=("systemd-run", "--wait", "chattr", "+i", "/a")), False),
+    ],
+)
+def test_a_unit_that_nothing_stops_is_named(service, is_named):
+    assert [each.code() for each in missing_keys([service])] == ["unit_not_fenced"] * is_named
+
+
+def script(path, text, first_line="#!/bin/sh\n"):
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f"{first_line}{text}\n")
+    path.chmod(0o755)
+    return path
+
+
+@pytest.mark.parametrize(
+    "call",
+    ["exec {}/inner", "nice inner", '"$(dirname "$0")/inner"', '"$HERE/inner"', ". {}/library"],
+)
+def test_scripts_are_followed_to_any_depth(tmp_path, monkeypatch, call):
+    monkeypatch.setenv("PATH", str(tmp_path) if call == "nice inner" else "/usr/bin")
+    outer = script(tmp_path / "outer", f"{tmp_path}/middle")
+    script(tmp_path / "middle", f"{outer} --check\n{call.format(tmp_path)}")
+    service = command(str(outer))
+    assert not [*command_faults([service]), *missing_keys([service])]
+
+    starts = "systemd-run server\ndocker run shop"
+    script(tmp_path / "inner", starts)
+    script(tmp_path / "library", starts, first_line="")
+    assert [each.code() for each in command_faults([service])] == ["script_leaves_fence"]
+    assert [each.code() for each in missing_keys([service])] == ["containers_not_fenced"]
+
+
+def test_text_that_is_only_printed_starts_nothing(tmp_path):
+    usage = script(tmp_path / "start", "echo 'try docker run shop'\nlogger systemctl start a\napp")
+    program = script(tmp_path / "app.py", '"""docker run shop"""', "#!/usr/bin/python3\n")
+    assert missing_keys([command(str(usage)), command(str(program))]) == []
+
+
+def exec_line(line):
+    """Return an Exec property as systemd 252 shows it."""
+    state = "start_time=[n/a] ; stop_time=[n/a] ; pid=0 ; code=(null) ; status=0/0"
+    return f"{{ path={line.split()[0]} ; argv[]={line} ; ignore_errors=no ; {state} }}"
+
+
+@pytest.mark.parametrize(
+    ("key", "line", "what"),
+    [
+        ("ExecStart", "/usr/bin/docker run --rm shop", "containers"),
+        ("ExecStart", "/usr/bin/docker compose up -d", "containers"),
+        ("ExecStart", "/usr/bin/podman run --cgroups=no-conmon -d shop", "containers"),
+        ("ExecStart", "/usr/bin/systemd-run --wait server", "another unit"),
+        ("ExecStart", "{script}", "another unit"),
+        ("ExecStartPre", "/bin/sh -c true ; systemd-run server", "another unit"),
+        ("ExecStartPost", "/bin/systemctl start mailer", "another unit"),
+        ("ExecStart", "/usr/bin/podman run --name=a --replace --rm --cgroups=split -d a", None),
+        ("ExecStartPre", "/usr/bin/systemd-run --wait chattr +i /a", None),
+        ("ExecStartPre", "/usr/bin/docker pull shop", None),
+    ],
+)
+def test_a_unit_cannot_leave_its_fence(tmp_path, key, line, what):
+    inner = script(tmp_path / "inner", "systemd-run server")
+    line = line.format(script=script(tmp_path / "outer", inner))
+    shown = defaultdict(str, {"Id": "a.service", key: exec_line("/bin/true") + exec_line(line)})
+    assert [(it.key, it.what) for it in unit_faults(shown)] == ([(key, what)] if what else [])
+
+
+@pytest.mark.parametrize(
+    ("of_unit", "of_command", "is_named"),
+    [
+        ({}, {}, True),
+        ({"UnitFileState": "disabled", "ActiveState": "active"}, {}, True),
+        ({"WorkingDirectory": "/srv/a"}, {}, True),
+        ({"WorkingDirectory": "/srv/a"}, {"directory": "/srv/b"}, False),
+        ({"UnitFileState": "disabled"}, {}, False),
+        ({"DropInPaths": "/etc/systemd/system/a.service.d/zz-nefia.conf"}, {}, False),
+        ({"ExecStart": exec_line("/bin/sleep 8")}, {}, False),
+        ({}, {"accept_unfenced": True}, False),
+    ],
+)
+def test_a_command_that_a_unit_runs_too_is_named(monkeypatch, of_unit, of_command, is_named):
+    enabled = {
+        "Id": "a.service",
+        "UnitFileState": "enabled",
+        "ExecStart": exec_line("/bin/sleep 9"),
+    }
+    monkeypatch.setattr(units, "show", lambda *_: [defaultdict(str, enabled | of_unit)])
+    service = CommandConfig(name="app", run=("sleep", "9"), **of_command)
+    assert [each.unit for each in command_faults([service])] == ["a.service"] * is_named
