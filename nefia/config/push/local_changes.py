@@ -17,12 +17,19 @@ from pathlib import Path
 from nefia.config.push.plan import PushPlan
 
 
-def deleted(pushed: PushPlan | None, present: PushPlan, coming: PushPlan) -> Iterator[str]:
-    """Yield the files that `coming` would delete, and that the last push has not put here."""
+def deleted(
+    pushed: PushPlan | None, base: PushPlan, present: PushPlan, coming: PushPlan, *, is_leader: bool
+) -> Iterator[str]:
+    """Yield the files that `coming` would delete, and that the last push has not put here.
+
+    `base` is that push, or before the first one, what the daemon has loaded. A directory that is
+    newly listed counts only on the leader, since a standby has only its package's files there.
+    """
     was = _set_files(pushed) if pushed else {}
     stays = {path for each in coming.file_sets for path in each.entries}
     for path, content in _set_files(present).items():
-        if path not in stays and _is_in_directory(coming, path) and was.get(path) != content:
+        is_deleted = path not in stays and _is_in_directory(coming, path)
+        if is_deleted and was.get(path) != content and (is_leader or _is_in_directory(base, path)):
             yield path
 
 

@@ -326,7 +326,7 @@ class Receiver:
         pushed = stored_plan(config, self.bundles.history(), self.bundles.store.installed())
         base = pushed or self.loaded.earliest() or present
         return [
-            *local_changes.deleted(pushed, present, coming),
+            *local_changes.deleted(pushed, base, present, coming, is_leader=is_leader),
             *local_changes.overwritten(base, present, coming, is_leader=is_leader),
         ]
 

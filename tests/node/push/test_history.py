@@ -384,7 +384,9 @@ async def test_a_half_installed_directory_is_not_kept_as_an_edit(three):
         (three.directory("n1") / "site" / name).write_text("two")
     (three.directory("n2") / "site/index").write_text("edited")
     (three.directory("n3") / "site/index").write_text("two")  # As after the first rename.
-    await three.push("n1")
+    with pytest.raises(Conflict, match=r"no push has copied:\n  n2: \S+/site/index$"):
+        await three.push("n1")
+    await three.push("n1", force=True)
     assert ["1.1" in three.history(name).by_name() for name in ("n2", "n3")] == [True, False]
 
 

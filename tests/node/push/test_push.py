@@ -246,7 +246,9 @@ async def test_a_member_cannot_make_others_write_what_was_not_signed(three, monk
 async def test_of_two_pushes_at_once_one_wins(three):
     three.edit("n1", "one")
     three.edit("n2", "other")
-    late = three.signed("n2", (await three.check("n2")).version)
+    with pytest.raises(Conflict, match=r"n1: \S+/job.sh"):  # The leader's own edit.
+        await three.check("n2")
+    late = three.signed("n2", (await three.check("n2", force=True)).version)
     await three.send("n1", three.signed("n1", 1))
     three.edit("n2", "other")
     with pytest.raises(Conflict, match="version 1 has been pushed meanwhile"):
